@@ -2,6 +2,7 @@
 
     types/options/node.py ─▶ options.md       every option
     types/metrics.py ─▶ metrics.md       every metric
+    types/introspection.py, types/cluster_tables.py ─▶ sql-tables.md   every column
     restatectl       ─▶ restatectl.md    every command
     protocol/diagnosis/catalog.py ─▶ troubleshooting.md   every finding
     sim/checkers     ─▶ simulation.md    the table of invariants, between two marks
@@ -28,6 +29,8 @@ from restate_node.runtime.recent_lines import LINES_MAX
 from restate_node.runtime.summary import PENDING_MAX, STRIDE, WINDOW_S
 from restate_node.sim.checkers.catalog import CHECKERS
 from restate_node.sim.checkers.checker import Checker
+from restate_node.types.cluster_tables import CLUSTER_TABLES
+from restate_node.types.introspection import USER_TABLES
 from restate_node.types.metrics import TOPICS
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import Setting, reloaded_keys, walk
@@ -66,6 +69,13 @@ METRICS_HEAD: Final = f"""# Metrics
 - A node has labels for its first {NAMES_MAX} services and {NAMES_MAX} handlers. Further ones count
   as `{OTHER}`.
 - `db="db"` is the sum of all partition stores of a node."""
+TABLES_HEAD: Final = f"""# SQL tables
+
+{GENERATED}
+
+[Operations](operations.md#sql) says how to send a query. A column is null where it does not apply.
+`u32` and `u64` are unsigned integers, and `texts` and `u32s` are lists. Times and durations have
+milliseconds. Some columns exist only because Restate's clients select them, and are always null."""
 FINDINGS_HEAD: Final = f"""# Troubleshooting
 
 {GENERATED}
@@ -115,6 +125,7 @@ def pages() -> dict[str, str]:
     return {
         "options.md": "\n".join(_options()) + "\n",
         "metrics.md": "\n".join(_metrics()) + "\n",
+        "sql-tables.md": "\n".join(_tables()) + "\n",
         "restatectl.md": "\n".join(_commands()) + "\n",
         "troubleshooting.md": "\n".join(_findings()) + "\n",
         "simulation.md": INVARIANTS.sub(lambda _: "\n".join(_invariants()) + "\n", simulation),
@@ -161,6 +172,20 @@ def _metrics() -> Iterator[str]:
         for metric in topic.metrics:
             labels = ", ".join(f"`{label}`" for label in metric.labels)
             yield _row(f"`{metric.name}`", metric.kind.value, labels, metric.meaning)
+
+
+def _tables() -> Iterator[str]:
+    yield TABLES_HEAD
+    for title, tables in (("Services and invocations", USER_TABLES), ("Cluster", CLUSTER_TABLES)):
+        yield f"\n## {title}"
+        for table in tables:
+            yield f"\n### `{table.name}`\n\n{table.meaning}\n"
+            yield "| column | type | meaning |\n|---|---|---|"
+            for column in table.columns:
+                if column.meaning:
+                    yield _row(f"`{column.name}`", column.type.value, column.meaning)
+            if null := [f"`{column.name}`" for column in table.columns if not column.meaning]:
+                yield f"\nAlways null: {', '.join(null)}."
 
 
 def _findings() -> Iterator[str]:

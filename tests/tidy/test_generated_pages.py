@@ -10,14 +10,15 @@ from docs.generate import DOCS, pages
 from restate_node.sim.checkers.catalog import CHECKERS
 from tests.tidy.sources import of_package
 
+PAGES = pages()
 NAMED = re.compile(r"\((?:invariant )?([A-Z][0-9]{1,2})\)")
 
 
-@pytest.mark.parametrize("name", ["metrics.md", "options.md", "restatectl.md", "simulation.md"])
+@pytest.mark.parametrize("name", sorted(PAGES))
 def test_pages_are_current(name: str) -> None:
     """Goal: the manual says what the code does. How: make the page again and compare."""
     text = (DOCS / name).read_text(encoding="utf-8")
-    assert text == pages()[name], "run `make config`"
+    assert text == PAGES[name], "run `make config`"
 
 
 def test_named_invariants_are_listed() -> None:

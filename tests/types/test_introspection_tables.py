@@ -14,23 +14,11 @@ from restate_node.types.introspection import (
     SYS_INBOX,
     SYS_INVOCATION,
     USER_TABLES,
-    ColumnType,
-    Source,
-    SqlTable,
-    columns_of,
 )
+from restate_node.types.sql_table import Column, ColumnType, Source, SqlTable, columns_of
 
 CAPTURED = Path(__file__).parent / "captured_sql_columns.txt"
 """Table, column and type of a Restate 1.7 node, users' tables first; `canonical_id` is of 1.8."""
-OURS = {"rate_count", "rate_per", "rate_burst", "waits_for"}
-OURS |= {"last_operation", "last_operation_by", "operations_json"}
-OURS |= {"last_failure_count", "failure_count", "restarted_as", "stop_reason", "invoked_as"}
-OURS_IN = {
-    "sys_inbox": {"scope"},
-    "sys_keyed_service_status": {"scope"},
-    "sys_journal": {"value_start", "value_length"},
-}
-"""Columns whose names Restate has in other tables."""
 NAMES = {
     ColumnType.TEXT: "Utf8",
     ColumnType.BYTES: "Binary",
@@ -60,20 +48,23 @@ def described(table: SqlTable) -> list[str]:
             return text
         return text.replace("Utf8", "LargeUtf8").replace("Binary", "LargeBinary")
 
-    ours = OURS | OURS_IN.get(table.name, set())
-    return [
-        f"{column.name} {name(column.type)}" for column in table.columns if column.name not in ours
-    ]
+    return [f"{column.name} {name(column.type)}" for column in table.columns]
+
+
+def assert_extends(tables: tuple[SqlTable, ...], theirs: dict[str, list[str]]) -> None:
+    """Our own columns follow those of Restate."""
+    ours = {table.name: described(table) for table in tables}
+    assert {name: ours[name][: len(columns)] for name, columns in theirs.items()} == theirs
 
 
 def test_users_tables_are_those_of_restate() -> None:
     """Goal: clients find every column, in place and of its type. How: against a capture."""
-    assert {table.name: described(table) for table in USER_TABLES} == captured(0)
+    assert_extends(USER_TABLES, captured(0))
 
 
 def test_cluster_tables_are_those_of_restate() -> None:
     """Goal: the same for operators."""
-    assert {table.name: described(table) for table in CLUSTER_TABLES} == captured(1)
+    assert_extends(CLUSTER_TABLES, captured(1))
 
 
 def test_every_table_of_partitions_can_be_narrowed() -> None:
@@ -97,12 +88,17 @@ def test_a_row_is_made_from_names() -> None:
 
 
 def test_columns_are_read_from_text() -> None:
-    """Goal: the short form of a table means what it says. How: one of each kind."""
-    read = columns_of("a b:u64\n c:texts")
-    assert [(column.name, column.type) for column in read] == [
-        ("a", ColumnType.TEXT),
-        ("b", ColumnType.UINT64),
-        ("c", ColumnType.TEXTS),
-    ]
-    with pytest.raises(ValueError, match="u65"):
-        columns_of("a:u65")
+    """Goal: the notation of a table means what it says. How: one line of each kind."""
+    assert columns_of("a  One.\n b:u64 c:texts  -\n value_length", like=STATE) == (
+        Column("a", ColumnType.TEXT, "One."),
+        Column("b", ColumnType.UINT64),
+        Column("c", ColumnType.TEXTS),
+        STATE.columns[-1],
+    )
+
+
+@pytest.mark.parametrize("line", ["a:u65  One.", "a", "a One.", "scope:u64"])
+def test_a_column_needs_a_type_and_a_meaning(line: str) -> None:
+    """Goal: a wrong declaration fails at the import. How: an unknown type, and no sentence."""
+    with pytest.raises(ValueError, match=r"u65|its meaning"):
+        columns_of(line)

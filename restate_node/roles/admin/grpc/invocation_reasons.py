@@ -24,10 +24,10 @@ from restate_node.types.introspection import (
     SYS_JOURNAL,
     SYS_KEYED_SERVICE_STATUS,
     SYS_VQUEUES,
-    SqlTable,
 )
 from restate_node.types.messages.grpc_status import StatusCode, as_status
 from restate_node.types.messages.invocations import ReadRows, Rows
+from restate_node.types.sql_table import SqlTable
 from restate_node.wire.pb.operator_pb2 import (
     ExplainInvocationRequest,
     ExplainInvocationResponse,

@@ -30,13 +30,13 @@ from restate_node.types.ids import (
     loglet_text,
     plain_text,
 )
-from restate_node.types.introspection import SqlTable
 from restate_node.types.log.chains import InMemorySegment, ReplicatedSegment, SealMarker, Segment
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.messages.processors import ProcessorStatus
 from restate_node.types.nodes import Node, Role
 from restate_node.types.partitions import EpochMetadata, Partition, ReplicaSetConfiguration
+from restate_node.types.sql_table import SqlTable
 from restate_node.wire.storage_codec import CodecError
 
 NODE_TIMEOUT_S: Final = 5.0

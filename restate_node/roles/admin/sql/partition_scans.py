@@ -29,9 +29,9 @@ from restate_node.roles.admin.sql.planning.read_plan import plan_reads
 from restate_node.roles.admin.sql.sources import Missing, OnlyByKey, Restriction, RowScan
 from restate_node.runtime.memory_budget import Share
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import SqlTable
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partitions import PartitionTable
+from restate_node.types.sql_table import SqlTable
 
 PAGES_AT_ONCE_MAX: Final = 8
 FIRST_ROWS: Final = 2

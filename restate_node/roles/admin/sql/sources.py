@@ -16,8 +16,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from restate_node.types.introspection import SqlTable
 from restate_node.types.messages.invocations import Reading
+from restate_node.types.sql_table import SqlTable
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,10 +59,12 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.execution.rules import queue_id_text
+from restate_node.types.introspection import SYS_VQUEUE_ENTRY_STATUS, SYS_VQUEUES
 
 INBOX_SEARCHED_MAX: Final = 32
 """How many entries of an object's inbox are searched for the first invocation of a queue."""
 
+_OF_ENTRIES: Final = SYS_VQUEUES.known | SYS_VQUEUE_ENTRY_STATUS.known
 _LEVELS: Final = ("Scope", "Level1", "Level2")
 _INBOX: Final = (Phase.DELAYED, Phase.LOCKED_OUT, Phase.IN_LINE, Phase.BACKING_OFF)
 _IN_THE_INVOKER: Final = {
@@ -102,6 +104,7 @@ def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values |
     if record.target.scope and (ticket := read_ticket(view.store, invocation)) is not None:
         values |= _ticket_values(ticket)
     values |= {"id": values.get("vqueue_id"), "next_at": values["run_at"]}
+    assert values.keys() <= _OF_ENTRIES, "a value without a column"
     return {name: values.get(name) for name in wanted}
 
 
@@ -297,8 +300,11 @@ def counter_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values | N
         return None
     slots = limits.concurrency
     is_blocking = counter.is_throttled or counter.is_full(limits)
+    scope, first, second, *_deeper = (*counter.path, None, None)
     return {
-        **dict(zip(("scope", "l1", "l2"), counter.path, strict=False)),
+        "scope": scope,
+        "l1": first,
+        "l2": second,
         "partition_key": partition_key_of_id(counter.id),
         "level": _level(counter),
         "usage": counter.running,

@@ -66,10 +66,10 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.execution.journal import CompletionId, Entry
-from restate_node.types.introspection import SqlTable
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
+from restate_node.types.sql_table import SqlTable
 from restate_node.types.textual_ids import state_patch_id
 from restate_node.wire import journal_codec
 from restate_node.wire.journal_texts import Called, LargeText, call_of, describe

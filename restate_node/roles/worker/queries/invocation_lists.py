@@ -41,9 +41,9 @@ from restate_node.types.introspection import (
     LISTED_TABLES,
     PARTITION_TABLES,
     SYS_INVOCATION,
-    SqlTable,
 )
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
+from restate_node.types.sql_table import SqlTable
 
 INVOCATIONS_AT_ONCE: Final = 16
 """The invocations read between two checks of the time. Most lists need fewer per partition."""

@@ -282,6 +282,7 @@ _STORED: Final[Mapping[str, _Column]] = {
     "last_operation_by": _of_operations(lambda found: found[-1]["by"]),
     "operations_json": _of_operations(lambda found: msgspec.json.encode(found).decode()),
 }
+assert _STORED.keys() <= sql.SYS_INVOCATION.known | sql.SYS_INVOCATION_STATUS.known
 
 
 # ---------------------------------------------------------------- attempts

@@ -27,7 +27,7 @@ from restate_node.types.ids import (
     Version,
     loglet_id,
 )
-from restate_node.types.introspection import STATE, SYS_DEPLOYMENT, SYS_LOCKS, SYS_SERVICE, SqlTable
+from restate_node.types.introspection import STATE, SYS_DEPLOYMENT, SYS_LOCKS, SYS_SERVICE
 from restate_node.types.log.chains import (
     Chain,
     Logs,
@@ -55,6 +55,7 @@ from restate_node.types.metadata import MetadataKind
 from restate_node.types.metadata_kv import VersionedValue
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.partitions import EpochMetadata
+from restate_node.types.sql_table import SqlTable
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import encode_epoch_metadata
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages

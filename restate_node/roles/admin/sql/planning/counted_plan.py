@@ -32,9 +32,9 @@ from restate_node.types.introspection import (
     LISTED_TABLES,
     SYS_INVOCATION_STATE,
     SYS_INVOCATION_STATUS,
-    SqlTable,
 )
 from restate_node.types.messages.invocations import Reading
+from restate_node.types.sql_table import SqlTable
 
 NUMBER: Final = "number of rows"
 _TOP: Final = frozenset(["Projection", "SubqueryAlias", "Filter", "Sort", "Limit"])
