@@ -108,6 +108,18 @@ groups:
           summary: "Invocations of {{ $labels.rpc_service }} in {{ $labels.cluster_name }} have {{ $labels.status }}"
           description: "Look for `invocation failed` and `invocation paused` in the logs of the workers."
 
+      # Keep `for` above the time that your workers need to start from zero.
+      - alert: RestateNoWorker
+        expr: |
+          max by (cluster_name, application) (restate_worker_waiting_attempts) > 0
+          unless max by (cluster_name, application) (restate_workers_connected) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Calls of {{ $labels.application }} in {{ $labels.cluster_name }} wait, and it has no worker"
+          description: "Start one. `restatectl workers` lists them, and a worker's log says why it cannot connect."
+
       # A quiet partition needs no new snapshot. Keep both numbers above your snapshot intervals.
       - alert: RestateSnapshotsTooOld
         expr: |

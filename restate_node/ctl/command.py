@@ -104,10 +104,12 @@ def command(
     return register
 
 
-def noun(help_text: str, aliases: Mapping[str, str] | None = None) -> typer.Typer:
-    """The application of one noun, to be filled with commands."""
+def noun(
+    help_text: str, aliases: Mapping[str, str] | None = None, default: str | None = None
+) -> typer.Typer:
+    """The application of one noun, to be filled with commands. `default` runs if none is named."""
     app = typer.Typer(
-        cls=prefix_group(aliases or {}),
+        cls=prefix_group(aliases or {}, default=default),
         help=help_text,
         add_completion=False,
         rich_markup_mode=None,

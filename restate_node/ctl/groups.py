@@ -24,9 +24,13 @@ class PrefixGroup(TyperGroup):
 
     aliases: ClassVar[Mapping[str, str]] = {"ls": "list"}
     modules: ClassVar[Mapping[str, str]] = {}
+    default: ClassVar[str | None] = None
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Without a command, the help page is the error."""
+        """Without a command, the default runs. Without that, the help page is the error."""
+        if self.default and not ctx.resilient_parsing:
+            _, words, _ = self.make_parser(ctx).parse_args(list(args))
+            args = args if words else [*args, self.default]
         if not args and not ctx.resilient_parsing:  # a shell that completes gives no command
             sys.stderr.write(f"{ctx.get_help()}\n")
             raise typer.Exit(2)
@@ -55,11 +59,15 @@ class PrefixGroup(TyperGroup):
 
 
 def prefix_group(
-    aliases: Mapping[str, str], modules: Mapping[str, str] | None = None
+    aliases: Mapping[str, str], modules: Mapping[str, str] | None = None, default: str | None = None
 ) -> type[PrefixGroup]:
     """A group with these aliases besides the usual ones."""
     return type(
         "NamedPrefixGroup",
         (PrefixGroup,),
-        {"aliases": {**PrefixGroup.aliases, **aliases}, "modules": modules or {}},
+        {
+            "aliases": {**PrefixGroup.aliases, **aliases},
+            "modules": modules or {},
+            "default": default,
+        },
     )

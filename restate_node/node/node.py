@@ -81,7 +81,14 @@ class Node(BareNode):
 
     async def _boot(self) -> None:
         self.running = await boot(self, self.restorer)
+        if self.running.admin is not None:
+            self.workers.at_first_worker(self._keep_releases)
         self.ready.set(True)
+
+    def _keep_releases(self) -> None:
+        from restate_node.node.releases import start_keeper  # Most clusters never need it.
+
+        start_keeper(self)
 
     async def _stop(self, cause: ShutdownCause) -> None:
         """Let open requests end while all roles still work. Then tell the other nodes to take over,

@@ -75,7 +75,8 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
         admin=start_roles.start_admin(node, me, membership, log),
     )
     _watch_disk(node, me, running)
-    own = OwnRows(me, lambda: node.live.options, log.bifrost, opened and opened.server)
+    server, workers = opened and opened.server, node.workers.local
+    own = OwnRows(me, lambda: node.live.options, log.bifrost, server, workers, node.cache.schema)
     node.fabric.router.on(ReadNodeRows, own.answer)
     membership.ready()
     return running

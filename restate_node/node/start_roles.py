@@ -247,6 +247,7 @@ def services_of(node: BareNode, calls: PartitionCalls) -> Services:
         service_control,
         node.memory,
         node.cluster_format,
+        pool=node.workers,
         distance=calls.distance,
         slots=slots,
         portions=Portions(node.ports.loop_processor_s),

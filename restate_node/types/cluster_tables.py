@@ -1,5 +1,5 @@
 """The tables about the cluster itself, for `restatectl sql`. Their columns are those of Restate
-1.7.
+1.7, which has no table `workers`.
 
 Ids have their usual text form: nodes `N1`, generations of nodes `N1:2`, loglets `0_1`.
 """
@@ -169,7 +169,15 @@ BIFROST_READ_STREAMS = _table(
     like=LOGS,
 )
 
-NODE_TABLES: Final = by_name((CONFIG, LOGLET_WORKERS, BIFROST_READ_STREAMS))
+WORKERS = _table(
+    "workers",
+    """
+    plain_node_id gen_node_id application version endpoint kind name address token
+    connected_at:time slots:u32 running:u32 is_stalled:bool services:texts
+    """,
+)
+
+NODE_TABLES: Final = by_name((CONFIG, LOGLET_WORKERS, BIFROST_READ_STREAMS, WORKERS))
 """Tables for which each node returns its own rows."""
 
 CLUSTER_TABLES: Final = (
@@ -182,5 +190,6 @@ CLUSTER_TABLES: Final = (
     CONFIG,
     LOGLET_WORKERS,
     BIFROST_READ_STREAMS,
+    WORKERS,
 )
 """All tables of `restatectl sql`."""

@@ -67,6 +67,8 @@ class Feature(Enum):
     BATCHES = Format.FIFTH, "operations that a batch applies once (`wal.OperateInBatch`)"
     OPEN_RESTARTS = Format.FIFTH, "restarts keep open commands, and check state (`kept_journal`)"
     CONNECTED_WORKERS = Format.FIFTH, "deployments at `connect://`, and relays (`workers`)"
+    LAST_WAITS = Format.FIFTH, "a record keeps its wait until the next entry (`lifecycle`)"
+    STRANDING = Format.FIFTH, "pauses of invocations whose version has no worker (`wal.Strand`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -58,6 +58,20 @@ INVOCATIONS_PAUSED: Final = _INVOCATIONS.gauge(
     "rpc_service",
 )
 
+_WORKERS: Final = Topic("Workers that dial in")
+WAITING_ATTEMPTS: Final = _WORKERS.gauge(
+    "restate_worker_waiting_attempts",
+    "Attempts that wait for a worker. No worker is connected, none has room, or the node's limit "
+    "of concurrent invocations is reached. Each leader counts its own.",
+    "application",
+)
+RUNNING_ATTEMPTS: Final = _WORKERS.gauge(
+    "restate_worker_running_attempts", "Attempts that the workers of a node run.", "application"
+)
+CONNECTED_WORKERS: Final = _WORKERS.gauge(
+    "restate_workers_connected", "Workers that are connected to a node.", "application", "version"
+)
+
 _INGRESS: Final = Topic("Ingress")
 INGRESS_REQUESTS: Final = _INGRESS.counter(
     "restate_ingress_requests_total",
@@ -405,6 +419,7 @@ ROCKSDB_TIMERS: Final = {
 
 TOPICS: Final = (
     _INVOCATIONS,
+    _WORKERS,
     _INGRESS,
     _INVOKER,
     _NODE,

@@ -26,6 +26,7 @@ from typing import ClassVar, Final, TypeAlias
 import msgspec
 
 from restate_node.types.data_format import Feature, Format
+from restate_node.types.execution.incidents import Stranding
 from restate_node.types.execution.invocations import (
     Failure,
     Invocation,
@@ -288,7 +289,7 @@ class Hook(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-hook"):
-    """The last report of a run that may pause or fail its invocation."""
+    """The last report of a run that may pause or fail its invocation, or suspends on a worker."""
 
     since = Feature.HOOKS.since
     hook: Hook | None = None
@@ -393,6 +394,16 @@ class Repin(Whole, frozen=True, tag="repin"):
     since = Feature.REPLAYS.since
     ticket: bytes
     change: Repinning
+
+
+class Strand(Whole, frozen=True, tag="strand"):
+    """Pause and announce an invocation, if it is still pinned to a deployment without workers."""
+
+    since = Feature.STRANDING.since
+    ticket: bytes
+    change: Stranding
+    last_wait: Suspended | None
+    hook: Hook | None
 
 
 class Restart(OperateAs, frozen=True, tag="restart"):
@@ -554,6 +565,7 @@ Command: TypeAlias = (
     | Repin
     | Restart
     | OperateInBatch
+    | Strand
     | JoinCall
     | CarryOver
     | ContinueWorkflow

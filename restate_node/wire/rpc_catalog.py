@@ -137,6 +137,7 @@ METHODS: tuple[Method, ...] = (
     _row(98, invocations.ReadBounds, invocations.Bounds, Swimlane.READ),
     _row(100, journals.ReadJournal, journals.JournalPart, Swimlane.READ),
     _row(101, journals.MoveInvocation, invocations.Controlled, Swimlane.INGRESS),
+    _row(102, journals.StrandInvocation, invocations.Controlled, Swimlane.INGRESS),
     _row(104, invocations.RestartInvocation, invocations.Controlled, Swimlane.INGRESS),
     _row(105, rules.SyncRules, rules.RulesSynced, Swimlane.GENERAL),
     _row(106, rules.PauseQueue, processors.Proposed, Swimlane.INGRESS),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -27,6 +27,7 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import CONNECTED, Schema
 from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.workers import WorkerGroup
 from restate_node.workers.claims import SlotHolder, Wanted
 from restate_node.workers.fabric_pipe import FabricPipes
 from restate_node.workers.local_workers import LocalWorkers
@@ -68,6 +69,7 @@ class WorkerPool:
         self._lines: dict[Wanted, WaitingLine] = {}
         self._loads: dict[str, Counter[SlotHolder]] = {}
         self._following: asyncio.Task[None] | None = None
+        self._at_first_worker: Callable[[], None] | None = None
         self._is_closed = False
 
     def join_cluster(
@@ -76,6 +78,15 @@ class WorkerPool:
         """Share workers with the other nodes."""
         self._presence = Presence(me, fabric, alive, self._tasks, self._refresh)
         self._pipes = FabricPipes(fabric, partial(LinkConnection, self._serve_relay))
+
+    def at_first_worker(self, action: Callable[[], None]) -> None:
+        """Run the action once, as soon as any node has a worker of a connected application."""
+        self._at_first_worker = action
+        self._notice_first_worker()
+
+    def serves(self, uri: str) -> bool:
+        """Whether requests to this address go to workers."""
+        return uri.startswith(self.schemes)
 
     def open(self, address: EndpointAddress, head: RequestHead) -> Awaitable[Exchange]:
         """See the port."""
@@ -99,16 +110,29 @@ class WorkerPool:
     def worker_counts(self) -> Counter[str]:
         """How many workers each address has, on all nodes."""
         counts = Counter[str]()
-        others = self._presence.others() if self._presence else ()
-        for groups in (self.local.groups, *(groups for _, groups in others)):
-            for group in groups:
-                counts[group.uri] += group.count
+        for group in self._all_groups():
+            counts[group.uri] += group.count
         return counts
+
+    def has_workers(self, uri: str, service: str) -> bool:
+        """Whether any node has a worker for the service."""
+        return any(group.uri == uri and service in group.services for group in self._all_groups())
 
     def waiting(self) -> Iterator[WaitingAttempts]:
         for (uri, service, needs_slot), line in self._lines.items():
             if needs_slot and service is not None and line:
                 yield WaitingAttempts(uri, service, len(line), line.waiting_s, line.has_workers)
+
+    def _all_groups(self) -> Iterator[WorkerGroup]:
+        yield from self.local.groups
+        for _, groups in self._presence.others() if self._presence else ():
+            yield from groups
+
+    def _notice_first_worker(self) -> None:
+        action = self._at_first_worker
+        if action is not None and any(one.uri.startswith(CONNECTED) for one in self._all_groups()):
+            self._at_first_worker = None
+            action()
 
     def _open(self, address: EndpointAddress, head: RequestHead) -> Awaitable[Exchange]:
         if self._is_closed:
@@ -172,6 +196,7 @@ class WorkerPool:
         """Follow a change of workers or nodes. Lines in which nothing waits are built again."""
         if self._is_closed:
             return
+        self._notice_first_worker()
         if self._presence is not None and self._pipes is not None:
             self._pipes.close(is_kept=self._presence.alive.value.__contains__)
         self._lines = {wanted: line for wanted, line in self._lines.items() if line}

@@ -53,6 +53,8 @@ STRANGERS = (None, "wrong", "expired")
 ROLES = {
     "POST /query": "read",
     "GET /deployments": "read",
+    "GET /workers": "read",
+    "POST /workers/use": "operate",
     "POST /deployments": "admin",
     "PATCH /deployments/{deployment}": "admin",
     "DELETE /deployments/{deployment}": "admin",

@@ -50,6 +50,16 @@ def snapshots(applied: str) -> dict[str, str]:
     return {"partition_snapshot_lag_seconds": "30000x40", "partition_applied_lsn": applied}
 
 
+def workers(waiting: str, connected: str) -> dict[str, str]:
+    """The attempts wait at one node, and the workers connect to another."""
+    name = 'workers_connected{application="shop",version="v1"'
+    return {
+        'worker_waiting_attempts{application="shop"}': waiting,
+        name + "}": "0x9",
+        name + ',node_name="b"}': connected,
+    }
+
+
 ERROR, WARNING = (
     f'cluster_findings{{severity="{kind}",code="c"}}' for kind in ("error", "warning")
 )
@@ -91,6 +101,12 @@ CASES = {
         Case(incidents("3x59 stale _ 3x30", GAP), "71m", False),
         Case(incidents("3x29 stale _x29 3x30", "9000+60x29 stale _x29 12600+60x30"), "63m", False),
         Case(incidents("3x29 stale _x29 3x30", "9000+60x29 stale _x27 0+60x40"), "63m", True),
+    ],
+    "RestateNoWorker": [
+        Case(workers("3x9", "0x9"), "7m", True),
+        Case(workers("3x9", "1x0 stale"), "8m", True),
+        Case(workers("3x9", "0x3 1x5"), "7m", False),
+        Case(workers("0x9", "0x9"), "7m", False),
     ],
     "RestateSnapshotsTooOld": [
         Case(snapshots("0+9000x40"), "30m", True),

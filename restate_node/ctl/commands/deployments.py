@@ -103,7 +103,7 @@ async def check(
 
     An admin node replays their journals against the code, which need not be registered. No step
     runs, and nothing is stored. Code outside steps does run. URL can also be the ARN of a Lambda
-    function, or the id of a deployment.
+    function, the id of a deployment, or a version with workers: connect://shop/4f2a.
 
     Example:
       restatectl deployments check http://localhost:9081
@@ -146,7 +146,7 @@ async def move(
 ) -> Report:
     """Check each open invocation of a deployment, and pin those that are proven to fit to another
     one. Suspended and paused invocations do not wake. Lists the rest, and exits with 1 if there is
-    one.
+    one. OLD and NEW are ids, or addresses such as connect://shop/4f2a.
 
     Example:
       restatectl deployments move dp_11pXug0mWsff2NOoRBZbOcV

@@ -30,9 +30,9 @@ async def sql(
     ] = False,
 ) -> Report:
     """Run a query over nodes, logs, logs_tail_segments, partitions, partition_state,
-    partition_replica_set, config, loglet_workers and bifrost_read_streams.
+    partition_replica_set, config, loglet_workers, bifrost_read_streams and workers.
 
-    Each node contributes rows to the last three. The command reports nodes that do not answer.
+    Each node contributes rows to the last four. The command reports nodes that do not answer.
 
     Examples:
       restatectl sql "select name, state from nodes"

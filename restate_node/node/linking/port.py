@@ -18,6 +18,7 @@ import structlog
 
 from restate_node.node.linking.admission import Admission
 from restate_node.node.linking.apis import LinkApis
+from restate_node.node.linking.first_check import FirstChecks
 from restate_node.node.linking.session import NotAdmitted
 from restate_node.node.node import Node
 from restate_node.node.stop_times import StopTimes
@@ -65,6 +66,7 @@ class WorkersPort:
         self.node = node
         self.admission = Admission(node)
         self.apis = LinkApis(node, node.live.gates.workers)
+        self._first_checks = FirstChecks(node)
         self._guests_max = guests_max
         self._strangers = ConnectionSlots[Guest](STRANGERS_MAX)
         self._ticks: dict[Guest, int] = {}
@@ -95,11 +97,12 @@ class WorkersPort:
         """Give attempts to a worker that `admission` has admitted. Raises NotAdmitted."""
         if guest in self._moving or guest not in self._guests:
             raise NotAdmitted(NOT_NOW, "this node gives up its workers")
-        self.node.workers.local.add(worker)
+        self._first_checks.add(worker)
         logger.info("worker connected", **_described(worker))
 
     def dismiss(self, worker: Worker) -> None:
         """Give the worker no further attempts. Idempotent."""
+        self._first_checks.cancel(worker)
         if worker.is_in_pool:
             self.node.workers.local.remove(worker)
             logger.info("worker has left", **_described(worker))

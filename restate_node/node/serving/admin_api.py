@@ -32,6 +32,8 @@ from restate_node.roles.admin.rest.guard import RELAYED, Relayed
 from restate_node.roles.admin.rest.invocations import Invocations
 from restate_node.roles.admin.rest.replays import ReplayRoutes
 from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.rest.workers import WorkerRoutes
+from restate_node.roles.admin.sql.cluster_catalog import ClusterRows
 from restate_node.roles.admin.sql.endpoint import query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
@@ -48,7 +50,7 @@ OPERATOR_CHARACTERS_MAX = 128
 def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
     """The admin API of a node that is ready, by default behind the gate of the admin port."""
     ingress = node.options.ingress.advertised_address
-    registry = _registry(node)
+    registry, admin = _registry(node), node.parts.admin
     listed = InvocationList(node.parts.calls, node.cache.partition_table)
     return AdminApplication(
         AdminSources(
@@ -65,6 +67,7 @@ def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
             batches=BatchRoutes(_batches(node), _query_engine(node), listed, node.cluster_format),
             listed=listed,
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
+            workers=admin and WorkerRoutes(ClusterRows(admin.sources), node.workers, registry),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
             no_room=node.disk_watch.no_room,

@@ -19,6 +19,7 @@ from prometheus_client.core import Metric as Family
 from prometheus_client.registry import Collector
 
 from restate_node.node.node import Node
+from restate_node.protocol.workers.releases import applications
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.control_plane.handlers import Page, PageHandler
@@ -99,6 +100,7 @@ class _NodeCollector(Collector):
         yield from _disk(self._node.ports.disk)
         yield from _cluster(self._node)
         yield from _raft(self._node)
+        yield from _workers(self._node)
         for read in self._node.ports.meters.readers:
             yield from read()
 
@@ -142,6 +144,18 @@ def _cluster(node: Node) -> Readings:
     states = Counter(running.membership.states.value.values())
     yield from (((metrics.NODES, one.name.lower()), states[one]) for one in NodeLiveness)
     yield from (((metrics.FORMER_NODES, one.value), states[one]) for one in states)
+
+
+def _workers(node: Node) -> Readings:
+    """Each registered version has its series on each node, so that a sum is 0 and not absent."""
+    connected, running = Counter[str](), Counter[str]()
+    for worker in node.workers.local:
+        connected[worker.uri] += 1
+        running[worker.uri] += worker.taken
+    for application in applications(node.cache.schema.value):
+        for name, version in application.versions.items():
+            yield (metrics.CONNECTED_WORKERS, application.name, name), connected[version.uri]
+            yield (metrics.RUNNING_ATTEMPTS, application.name), running[version.uri]
 
 
 def _raft(node: Node) -> Readings:

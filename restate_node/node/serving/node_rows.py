@@ -1,4 +1,4 @@
-"""Rows for queries that only this node has: its configuration, its loglets, its readers.
+"""Rows for queries that only this node has: its configuration, loglets, readers and workers.
 
     restatectl sql ─▶ an admin node ─ ReadNodeRows ─▶ every node ─▶ its own rows
 
@@ -7,16 +7,19 @@ The data is small and in memory, so the answer comes at once. It contains no sec
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.reader import LogReader
 from restate_node.fabric.router import Reply
 from restate_node.node.config.values import render
+from restate_node.protocol.workers.releases import names_of
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.roles.log_server.service import LogServer
-from restate_node.types.cluster_tables import BIFROST_READ_STREAMS, CONFIG, LOGLET_WORKERS
+from restate_node.runtime.watch import Watch
+from restate_node.types.cluster_tables import BIFROST_READ_STREAMS, CONFIG, LOGLET_WORKERS, WORKERS
+from restate_node.types.execution.schema import Deployment, Schema
 from restate_node.types.ids import (
     GenerationalNodeId,
     loglet_log,
@@ -30,9 +33,12 @@ from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk, without_secrets
+from restate_node.workers.worker import Worker
 
 NO_END: Final = (1 << 64) - 1
 """The end of a reader that follows the log without end."""
+SLOTS_MAX: Final = (1 << 32) - 1
+"""Of the column. A worker may name any number."""
 
 Values = list[dict[str, Any]]
 
@@ -46,15 +52,20 @@ class OwnRows:
         options: Callable[[], NodeOptions],
         bifrost: Bifrost,
         log_server: LogServer | None,
+        workers: Iterable[Worker] = (),
+        schema: Watch[Schema] | None = None,
     ) -> None:
         self._me = me
         self._options = options
         self._bifrost = bifrost
         self._log_server = log_server
+        self._workers = workers
+        self._schema = schema
         self._makers: Mapping[str, tuple[SqlTable, Callable[[], Values]]] = {
             CONFIG.name: (CONFIG, self._configuration),
             LOGLET_WORKERS.name: (LOGLET_WORKERS, self._loglet_workers),
             BIFROST_READ_STREAMS.name: (BIFROST_READ_STREAMS, self._readers),
+            WORKERS.name: (WORKERS, self._connected),
         }
 
     def answer(self, _: Peer, request: ReadNodeRows, reply: Reply) -> None:
@@ -83,6 +94,29 @@ class OwnRows:
 
     def _readers(self) -> Values:
         return [_reader_values(reader) for reader in self._bifrost.readers()]
+
+    def _connected(self) -> Values:
+        deployments = () if self._schema is None else self._schema.value.deployments.values()
+        at = {deployment.uri: deployment for deployment in deployments}
+        return [_connected_values(worker, at.get(worker.uri)) for worker in self._workers]
+
+
+def _connected_values(worker: Worker, deployment: Deployment | None) -> dict[str, Any]:
+    (application, version), origin = names_of(deployment), worker.origin
+    return {
+        "application": application,
+        "version": version,
+        "endpoint": worker.uri,
+        "kind": origin.kind,
+        "name": origin.name,
+        "address": origin.address or None,
+        "token": origin.token,
+        "connected_at": origin.since_ms,
+        "slots": None if worker.slots is None else min(max(worker.slots, 0), SLOTS_MAX),
+        "running": worker.taken,
+        "is_stalled": worker.is_stalled,
+        "services": sorted(worker.services),
+    }
 
 
 def _worker_values(worker: LogletWorker) -> dict[str, Any]:

@@ -186,6 +186,24 @@ class Code(Enum):
         "Start the service, or register its new address. The invocations continue at their next "
         "attempt; [Errors](errors.md) explains the code.",
     )
+    NO_WORKER = (
+        "Attempts wait, because their version has no worker for their service. For a minute this "
+        "is a warning, or a note for an old version: workers may be starting, or the cluster is "
+        "about to move the invocations.",
+        "Start [a worker](workers.md). If one runs, its log says why it cannot connect. The "
+        "attempts use up no retries.",
+    )
+    WORKERS_FULL = (
+        "Attempts have waited for seconds, because no worker has room. After a minute this is a "
+        "warning.",
+        "[Add workers](workers.md#scaling), or raise their `concurrency`.",
+    )
+    INVOCATIONS_STRANDED = (
+        "Invocations are paused, because their version has no worker, and the current version is "
+        "not proven to fit them.",
+        "They [continue by themselves](workers.md#releases) when their version returns, or a later "
+        "one fits. Otherwise [restart or kill](invocations.md) them.",
+    )
     JOURNAL_MISMATCH = (
         "The code of a handler no longer matches the journals of invocations that have begun.",
         "Deploy the former code again, and make it deterministic. Or "

@@ -37,6 +37,7 @@ SHARED_OPTIONS: Final = (
     SharedOption("default-retry-policy.", Role.WORKER),
     SharedOption("ingress.request-size-limit", Role.HTTP_INGRESS),
     SharedOption("metadata-server.raft-", Role.METADATA_SERVER),
+    SharedOption("workers.move-after", Role.ADMIN),
     SharedOption("default-on-failure", Role.WORKER),
     SharedOption("default-journal-retention"),
     SharedOption("default-idempotency-retention"),

@@ -17,7 +17,7 @@ from restate_node.protocol.diagnosis.words import (
     some,
     span,
 )
-from restate_node.types.diagnosis.facts import Blame, Failing, HeldKey, WorkFacts
+from restate_node.types.diagnosis.facts import AwaitedWorkers, Blame, Failing, HeldKey, WorkFacts
 from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 
 PATIENCE_MS: Final = {Blame.DEPLOYMENT: 2_000, Blame.HANDLER: 10_000}
@@ -27,6 +27,9 @@ HOLDER_NOTE_MS: Final = 30_000
 HOLDER_WARNING_MS: Final = 600_000
 """A holder that neither fails nor is paused may wait on purpose."""
 OUTBOX_MS_MAX: Final = 15_000
+WORKER_WAIT_MS: Final = 3_000
+WORKER_LONG_WAIT_MS: Final = 60_000
+_OF_OUTAGE: Final = Severity.WARNING, Severity.ERROR
 FINDINGS_MAX: Final = 5
 """Of one kind. The oldest come first."""
 
@@ -102,6 +105,50 @@ def deployments(situation: Situation) -> Iterator[Finding]:
         )
 
 
+def workers(situation: Situation) -> Iterator[Finding]:
+    groups = defaultdict[tuple[str, bool], list[AwaitedWorkers]](list)
+    lines = (one for work in _work(situation) for one in work.awaited_workers)
+    for one in sorted(lines, key=lambda one: -one.for_ms):
+        groups[one.address, one.has_workers].append(one)
+    lasting = [group for group in groups.values() if group[0].for_ms >= WORKER_WAIT_MS]
+    yield from map(_awaited_workers, lasting[:FINDINGS_MAX])
+
+
+def _awaited_workers(group: Sequence[AwaitedWorkers]) -> Finding:
+    first, services = group[0], sorted({one.service for one in group})
+    count = sum(one.attempts for one in group)
+    code, cause, action = Code.NO_WORKER, "is connected", "Start one."
+    if first.has_workers:
+        code, cause, action = Code.WORKERS_FULL, "has room", "Add workers, or raise their limit."
+    is_outage = not first.has_workers and any(one.is_latest for one in group)
+    early, late = _OF_OUTAGE if is_outage else (Severity.NOTE, Severity.WARNING)
+    return code.finding(
+        late if first.for_ms >= WORKER_LONG_WAIT_MS else early,
+        (first.address, *services),
+        f"No worker of {first.address} {cause}: {counted(count, 'attempt')} of {listed(services)} "
+        f"{by_number(count, 'has', 'have')} waited for up to {span(first.for_ms)}.",
+        (f"an attempt of {one.service} has waited for {span(one.for_ms)}" for one in group),
+        Remedy(f"{action} To see the workers, run", "restatectl workers"),
+    )
+
+
+def stranded(situation: Situation) -> Iterator[Finding]:
+    all_ = (one for work in _work(situation) for one in work.paused if one.is_stranded)
+    for group in _groups(all_, lambda one: one.handler):
+        first, count = group[0], _count(group)
+        yield Code.INVOCATIONS_STRANDED.finding(
+            Severity.WARNING,
+            (first.handler, first.example),
+            f"{counted(count, 'invocation')} of {first.handler} {by_number(count, 'is', 'are')} "
+            "paused after a release: the old version has no worker, and the current one is not "
+            "proven to fit.",
+            (f"{one.example}: {one.message or one.error_code}" for one in group),
+            _look_at(
+                first.example, "Start a worker of the old version, or release code that fits."
+            ),
+        )
+
+
 def mismatches(situation: Situation) -> Iterator[Finding]:
     paused = [one for work in _work(situation) for one in work.paused if one.blame is Blame.JOURNAL]
     for group in _groups(_failing(situation, Blame.JOURNAL) + paused, lambda one: one.handler):
@@ -130,7 +177,7 @@ def handlers(situation: Situation) -> Iterator[Finding]:
 
 
 def paused(situation: Situation) -> Iterator[Finding]:
-    all_ = (one for work in _work(situation) for one in work.paused)
+    all_ = (one for work in _work(situation) for one in work.paused if not one.is_stranded)
     for group in _groups((o for o in all_ if o.blame is not Blame.JOURNAL), lambda o: o.handler):
         failed, count = [one for one in group if one.error_code], _count(group)
         first = (failed or group)[0]
@@ -258,6 +305,8 @@ def hooks(situation: Situation) -> Iterator[Finding]:
 RULES: Final = (
     hold,
     deployments,
+    workers,
+    stranded,
     mismatches,
     handlers,
     paused,

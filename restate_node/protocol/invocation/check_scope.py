@@ -48,6 +48,13 @@ class CheckScope:
         """An invocation that is not pinned needs no move: it goes to the latest deployment."""
         return (pinned if self.is_move else self.home_of(service, pinned)) in self.sources
 
+    def stays_session(self, service: str, pinned: str | None) -> bool:
+        """Whether it is a session object of workers, before and after. Those ignore journals."""
+        own = self.schema.deployment(pinned or "")
+        if own is None or not own.is_connected or service not in own.services:
+            return False
+        return own.services[service].is_session and self.code[service].services[service].is_session
+
     def obstacle(self, service: str, handler: str, service_type: str | None = None) -> Verdict:
         """The verdict for all invocations of a handler. None if their journals decide."""
         if service in self.skip or f"{service}/{handler}" in self.skip:

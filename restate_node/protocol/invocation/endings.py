@@ -2,7 +2,7 @@
 
 Awakeables and signals have no command, so a journal does not show that a handler waits for one.
 The partition knows it while the invocation waits. Otherwise a replay against the code of its own
-deployment tells.
+deployment tells. If that code is gone, the journal is checked as it was at its last wait.
 
     the invocation    the code: waits     goes on      ends         raises
     waits             for the same: fits  not proven   misfit       misfit
@@ -19,10 +19,13 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation.awaiting import notifications
 from restate_node.types.execution.journal import (
     CANCEL_SIGNAL,
     AwaitPoint,
+    MessageType,
     NotificationId,
     SignalIndex,
 )
@@ -74,6 +77,18 @@ def by_record(journal: Journal, new: Ending) -> Misfit | None:
     if isinstance(new, AwaitPoint):
         return _MAY_WAIT
     return {Goes.ON: _MAY_GO_ON, Goes.OUT: _MAY_END, Goes.INTO_STEP: None}[new]
+
+
+def at_last_wait(journal: Journal) -> Journal | None:
+    """The journal before the notifications that its handler has last waited for. The handler has
+    recorded nothing since, so code that could have taken over then can do so now.
+    """
+    if (wait := journal.last_wait) is None:
+        return None
+    entries = tuple(entry for at, entry in enumerate(journal.entries) if at not in wait.arrived)
+    was_in_step = any(journal.entries[at].kind == MessageType.RUN_COMPLETION for at in wait.arrived)
+    awaiting = None if was_in_step else wait.point
+    return replace(journal, entries=entries, awaiting=awaiting, last_wait=None)
 
 
 def compared(old: Ending, new: Ending) -> Misfit | None:

@@ -12,7 +12,7 @@ A chain of calls sends one event. So the event of a failed callee first goes to 
 The event is a message like any call between partitions, so it arrives exactly once. Operators
 do not end a run by a report, so what they kill or pause causes no incident.
 
-Used by `protocol.partition.commands.progress`. The leader names the hook (`invoker.hooks`).
+Used by the commands `progress` and `repin`. The leader names the hook (`invoker.hooks`).
 """
 
 from __future__ import annotations

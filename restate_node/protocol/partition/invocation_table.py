@@ -78,7 +78,9 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     events: int = 0
     pinned: Pinned | None = None
     awaiting: AwaitPoint | None = None
-    """What it waits for while it is suspended, and `entries_read` as in `wal.Suspended`."""
+    """What it waits for while it is suspended, and `entries_read` as in `wal.Suspended`. Since
+    format 5, it stays in later stages until the handler adds an entry.
+    """
     outcome: Outcome | None = None
     """From its Output entry on; final once the stage is COMPLETED."""
     waiters: tuple[Waiter, ...] = ()

@@ -1,4 +1,4 @@
-"""Events beside a journal that the state machine writes when an operator pauses an invocation.
+"""Events beside a journal that the state machine writes when it pauses an invocation.
 
 The event also contains the last failure, which the invoker has recorded. So operators can later
 read from any leader why a paused invocation made no progress.
@@ -13,7 +13,7 @@ import msgspec
 from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.journal_table import CountedEvent, EventRecord, read_event
 from restate_node.protocol.partition.tables import CorruptTable, TableReader
-from restate_node.types.execution.attempts import FailureCounts
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, ErrorCode, FailureCounts
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 
 TRANSIENT_ERROR: Final = "TransientError"
@@ -41,6 +41,23 @@ def paused_by_hand(
         del failure[KIND]
         content[LAST_FAILURE] = failure
     return EventRecord(after_index, now_ms, PAUSED, msgspec.json.encode(content).decode())
+
+
+def paused_as_stranded(
+    record: InvocationRecord, reason: str, now_ms: int
+) -> tuple[EventRecord, EventRecord]:
+    """A failure and a pause, as after the last attempt of a retry policy."""
+    failure = {
+        "error_code": ATTEMPT_FAILED,
+        "error_message": reason,
+        "restate_doc_error_code": ErrorCode.NO_DEPLOYMENT.value,
+    }
+
+    def event(kind: str, content: dict[str, Any]) -> EventRecord:
+        text = msgspec.json.encode({KIND: kind, **content}).decode()
+        return EventRecord(record.entries - 1, now_ms, kind, text)
+
+    return event(TRANSIENT_ERROR, failure), event(PAUSED, {LAST_FAILURE: failure})
 
 
 def failure_of_pause(

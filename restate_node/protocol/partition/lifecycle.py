@@ -48,6 +48,7 @@ from restate_node.protocol.partition.stages import STAGES, Phase, Stage
 from restate_node.protocol.partition.stops import with_final_stop
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.timer_table import Timer
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     Caller,
     Failure,
@@ -56,7 +57,13 @@ from restate_node.types.execution.invocations import (
     RawInvocationId,
     partition_key_of_id,
 )
-from restate_node.types.execution.journal import Entry, MessageType, NotificationId, is_repeatable
+from restate_node.types.execution.journal import (
+    AwaitPoint,
+    Entry,
+    MessageType,
+    NotificationId,
+    is_repeatable,
+)
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import BackingOff, Respond
@@ -137,7 +144,8 @@ def run(
     if not record.target.scope or record.stage is Stage.INVOKED:
         return _start(machine, invocation, record)
     if record.has_begun:
-        return move(machine, invocation, record, Stage.READY, Phase.IN_LINE, awaiting=None)
+        awaiting = _last_wait(machine, record)
+        return move(machine, invocation, record, Stage.READY, Phase.IN_LINE, awaiting=awaiting)
     since_ms = record.inboxed_at_ms or machine.now_ms
     return move(machine, invocation, record, Stage.INBOXED, Phase.IN_LINE, inboxed_at_ms=since_ms)
 
@@ -162,7 +170,7 @@ def _start(
         Stage.INVOKED,
         Phase.RUNNING,
         run=record.run + 1,
-        awaiting=None,
+        awaiting=_last_wait(machine, record),
         running_at_ms=record.running_at_ms or machine.now_ms,
     )
 
@@ -195,9 +203,16 @@ def _stop(
 ) -> InvocationRecord:
     machine.put(write_running(invocation, False))
     machine.effects.append(StopRun(invocation))
+    awaiting = _last_wait(machine, record)
     return move(
-        machine, invocation, record, stage, phase, due_ms, run=record.run + 1, awaiting=None
+        machine, invocation, record, stage, phase, due_ms, run=record.run + 1, awaiting=awaiting
     )
+
+
+def _last_wait(machine: Machine, record: InvocationRecord) -> AwaitPoint | None:
+    """A check of other code needs it if the invocation's own code no longer answers."""
+    is_kept = record.awaiting is not None and machine.has(Feature.LAST_WAITS)
+    return record.awaiting if is_kept else None
 
 
 # ---------------------------------------------------------------- notifications

@@ -1,6 +1,6 @@
 """Notes in the record of an invocation who has killed, cancelled, paused, resumed or restarted it.
 
-Used by `operate` and `restart` of `protocol.partition.commands`.
+Used by `operate`, `repin` and `restart` of `protocol.partition.commands`.
 """
 
 from __future__ import annotations
@@ -37,6 +37,14 @@ NOTED: Final = {
 def operations_of(record: InvocationRecord) -> tuple[Operation, ...]:
     """The oldest first."""
     return record.operations if isinstance(record, OperatedRecord) else ()
+
+
+def paused_by(record: InvocationRecord) -> str | None:
+    """The operator who has paused the invocation, while it is paused."""
+    operations = operations_of(record)
+    if record.stage is Stage.PAUSED and operations and operations[-1].control is Control.PAUSE:
+        return operations[-1].by
+    return None
 
 
 def note_operation(

@@ -7,13 +7,13 @@ Each version is an ordinary deployment, whose metadata names application and ver
 one also lists all versions in the order of their first registration. So a worker of a version that
 was removed long ago is still known as old, and takes no new calls.
 
-Driven by `node.linking.admission`.
+Driven by `node.linking` and `roles.admin.releases`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
@@ -31,6 +31,8 @@ PROMOTION_KEY: Final = "restate-node.promotion"
 """A number. The version with the highest is current."""
 ORDER_KEY: Final = "restate-node.versions"
 """A list in JSON, oldest first."""
+UNCHECKED_KEY: Final = "restate-node.unchecked"
+"""The services, between spaces, whose open invocations began with the code of an embedded node."""
 REMEMBERED_MAX: Final = 100
 """A version from before so many others counts as new, once it is removed."""
 
@@ -103,6 +105,7 @@ def admit(
     if application is None and (embedded := _embedded_with(schema, found)) is not None:
         # It keeps its id and its other services, so that its open invocations go on.
         found = replace(found, id=embedded.id, services={**embedded.services, **found.services})
+        found = _with_unchecked(found, set(embedded.services))
     order = (*(application.order if application else ()), applicant.version)
     return _promoted(schema, application, found, order)
 
@@ -119,6 +122,50 @@ def promote(
     if (version, order) == (application.current, application.order):
         return Registered(schema, application.versions[version], is_new=False)
     return _promoted(schema, application, application.versions[version], order)
+
+
+def use(
+    schema: Schema, name: str, version: str, counts: Mapping[str, int]
+) -> Registered | RegistrationRefusal:
+    """An operator's choice of the current version. `counts` has the workers at each address."""
+    application = application_named(schema, name)
+    if application is None or version not in application.versions:
+        text = f"{uri_of(name, version)} is not registered: start one of its workers first"
+        return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
+    attended = [one for one, known in application.versions.items() if counts.get(known.uri)]
+    if attended and version not in attended:
+        text = (
+            f"{application.versions[version].uri} has no worker, so new calls would return to "
+            f"{attended[-1]}: start one first"
+        )
+        return RegistrationRefusal(RefusalKind.CONFLICT, text)
+    return promote(schema, application, version, as_newest=True)
+
+
+def names_of(deployment: Deployment | None) -> tuple[str | None, str | None]:
+    """The application and the version, if workers have registered the deployment."""
+    if deployment is None or not deployment.is_connected:
+        return None, None
+    return deployment.metadata.get(APPLICATION_KEY), deployment.metadata.get(VERSION_KEY)
+
+
+def unchecked_services(deployment: Deployment) -> set[str]:
+    """Those whose open invocations must be checked before a worker gets their attempts."""
+    return set(deployment.metadata.get(UNCHECKED_KEY, "").split())
+
+
+def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> Registered:
+    """Note that the open invocations of these services were checked."""
+    known = schema.deployment(deployment.id)
+    if known is None or unchecked_services(known).isdisjoint(services):
+        return Registered(schema, known or deployment, is_new=False)
+    known = _with_unchecked(known, unchecked_services(known) - services)
+    return Registered(schema_registration.with_deployment(schema, known), known, is_new=False)
+
+
+def _with_unchecked(deployment: Deployment, services: Set[str]) -> Deployment:
+    metadata = {**deployment.metadata, UNCHECKED_KEY: " ".join(sorted(services))}
+    return replace(deployment, metadata={key: text for key, text in metadata.items() if text})
 
 
 def _promoted(

@@ -197,6 +197,20 @@ class SchemaRegistry:
         await self._edit(lambda schema: registration.remove(schema, deployment))
         logger.info("deployment removed", deployment=deployment)
 
+    async def remove_if(self, deployment: str, is_unused: Callable[[Schema], bool]) -> bool:
+        """Whether it was removed. Raises MetadataError, CodecError."""
+        is_removed = False
+
+        def edit(schema: Schema) -> Schema:
+            nonlocal is_removed
+            is_removed = deployment in schema.deployments and is_unused(schema)
+            return registration.without(schema, {deployment}) if is_removed else schema
+
+        await self._edit(edit)
+        if is_removed:
+            logger.info("deployment removed", deployment=deployment)
+        return is_removed
+
     async def remove_existing(self, deployments: Sequence[str]) -> list[str]:
         """Remove them at once. Returns those that existed. Raises MetadataError, CodecError."""
         removed: list[str] = []

@@ -5,7 +5,7 @@ It also remembers what it has read: only a change over time shows that something
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -21,7 +21,13 @@ from restate_node.roles.worker.leader.waiting_work import FACTS_MAX, WaitingWork
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
-from restate_node.types.diagnosis.facts import Failing, ReplicaFacts, ReplicaPosition, WorkFacts
+from restate_node.types.diagnosis.facts import (
+    AwaitedWorkers,
+    Failing,
+    ReplicaFacts,
+    ReplicaPosition,
+    WorkFacts,
+)
 from restate_node.types.ids import PartitionId
 
 PROGRESS_SPAN_S: Final = 8.0
@@ -86,7 +92,18 @@ class WorkerFacts:
             retried=tuple(map(self._with_address, facts.retried)),
             earlier_backlog=self._backlog.earlier(clock.monotonic()) or 0,
             hook_problems=self._hook_problems(),
+            awaited_workers=tuple(islice(self._awaited_workers(), FACTS_MAX)),
         )
+
+    def _awaited_workers(self) -> Iterator[AwaitedWorkers]:
+        pool, schema = self._context.services.pool, self._context.services.schema.value
+        lines = () if pool is None else pool.waiting()
+        for uri, service, attempts, for_s, has_workers in sorted(lines, key=lambda o: -o.longest_s):
+            latest = schema.latest_deployment(service)
+            is_latest = latest is not None and latest.uri == uri
+            yield AwaitedWorkers(
+                uri, service, attempts, round(for_s * 1000), has_workers, is_latest
+            )
 
     def _with_address(self, failing: Failing) -> Failing:
         deployment = self._context.services.schema.value.deployment(failing.deployment)

@@ -15,6 +15,7 @@ from restate_node.protocol.lag import Lag
 from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_groups import Group, Order, in_order
 from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.workers.releases import applications
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorLife
@@ -60,6 +61,7 @@ class PartitionMetrics:
         yield from self._progress(lives, len(processors))
         yield from self._slots(leaders)
         yield from self._queues(leaders)
+        yield from self._waiting_attempts(leaders)
         with suppress(StoreError):  # the processor reports it
             yield metrics.INGESTION_BACKLOG, sum(waiting_calls(life.store) for life in leaders)
 
@@ -83,6 +85,20 @@ class PartitionMetrics:
         shares = self._context.services.slots.shares
         yield metrics.SLOTS, shares.limit if leaders else 0
         yield metrics.SLOTS_RELEASED, self._meters.counts[metrics.SLOTS_ACQUIRED] - shares.taken
+
+    def _waiting_attempts(self, leaders: Sequence[ProcessorLife]) -> Readings:
+        """Those in the pool, and the runs behind them, which wait for a slot of this node."""
+        pool, schema = self._context.services.pool, self._context.services.schema.value
+        by_uri = Counter[str]()
+        for line in () if pool is None else pool.waiting():
+            by_uri[line.uri] += line.attempts
+        for life in leaders:
+            for service, length, _ in life.duty.work.invoker.queued():
+                if (latest := schema.latest_deployment(service)) is not None:
+                    by_uri[latest.uri] += length
+        for application in applications(schema):
+            waiting = sum(by_uri[version.uri] for version in application.versions.values())
+            yield (metrics.WAITING_ATTEMPTS, application.name), waiting
 
     def _queues(self, leaders: Sequence[ProcessorLife]) -> Readings:
         """Only leaders count, so the sum over all nodes is that of the cluster."""

@@ -94,6 +94,20 @@ class Failing(_Facts, frozen=True):
     """Users' text."""
     deployment: str = ""
     address: str = ""
+    is_stranded: bool = False
+    """The keeper of releases has paused the example."""
+
+
+class AwaitedWorkers(_Facts, frozen=True):
+    """The attempts of one service that wait for a worker of one version."""
+
+    address: str
+    service: str
+    attempts: int
+    for_ms: int
+    has_workers: bool
+    is_latest: bool = True
+    """New calls of the service go to this version."""
 
 
 class HeldKey(_Facts, frozen=True):
@@ -146,6 +160,7 @@ class WorkFacts(_Facts, frozen=True):
     """For how many milliseconds calls have waited in each."""
     hook_problems: tuple[str, ...] = ()
     """Why hooks cannot be used, one line for each."""
+    awaited_workers: tuple[AwaitedWorkers, ...] = ()
 
 
 # ---------------------------------------------------------------- the backup

@@ -9,7 +9,11 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from restate_node.types.execution.invocations import RawInvocationId
+
 MESSAGE_CHARACTERS_MAX: Final = 4096
+KEEPER: Final = "release keeper"
+"""The name under which records and the audit trail note what the keeper of releases does."""
 
 IncidentStatus: TypeAlias = Literal["failed", "paused"]
 
@@ -30,3 +34,11 @@ class Incident(msgspec.Struct, frozen=True):
     """How many attempts in a row have failed there."""
     caller: str | None
     """The id of the invocation that made the call."""
+
+
+class Stranding(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """An invocation is stranded: its deployment has no worker, and it cannot move to another."""
+
+    invocation: RawInvocationId
+    deployment: str
+    reason: str

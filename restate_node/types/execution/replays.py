@@ -22,6 +22,14 @@ JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
 """A larger journal is neither checked nor exported."""
 
 
+class LastWait(msgspec.Struct, frozen=True, array_like=True):
+    """What a handler has waited for after its last entry. It may have woken or paused since."""
+
+    point: AwaitPoint
+    arrived: tuple[int, ...]
+    """The indexes of the awaited notifications that the journal has now."""
+
+
 class Journal(msgspec.Struct, frozen=True, array_like=True):
     """The entries of an invocation, and what its handler can observe besides them."""
 
@@ -40,6 +48,7 @@ class Journal(msgspec.Struct, frozen=True, array_like=True):
     """The operator who has paused it, while it is paused."""
     awaiting: AwaitPoint | None = None
     """What it waits for after its last entry, if its partition knows that."""
+    last_wait: LastWait | None = None
 
 
 class MisfitCause(StrEnum):
@@ -92,6 +101,12 @@ class Misfit(msgspec.Struct, frozen=True):
     """The number of the recorded command, as in the errors of SDKs and on the page."""
     doubt: str | None = None
     """A `Doubt`, with the cause UNANSWERED."""
+
+    @property
+    def may_pass(self) -> bool:
+        """Whether the same check of the same code may give another verdict."""
+        is_unanswered = self.cause is MisfitCause.UNANSWERED and self.doubt is None
+        return is_unanswered or self.cause is MisfitCause.BUSY
 
     def __str__(self) -> str:
         if self.recorded is None:

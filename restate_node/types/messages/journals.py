@@ -1,15 +1,17 @@
 """The requests with which an admin node checks an invocation against other code, and moves it.
 
-    ReadJournal     return the journal, with all else that a replay needs
-    MoveInvocation  pin the invocation to another deployment, if it is still as it was read
+    ReadJournal       return the journal, with all else that a replay needs
+    MoveInvocation    pin the invocation to another deployment, if it is still as it was read
+    StrandInvocation  pause it, because it cannot move and its deployment has no worker
 
-Both go to the leader of the partition, and may be repeated. Since format 4.
+All go to the leader of the partition, and may be repeated. Since format 4.
 """
 
 from __future__ import annotations
 
 import msgspec
 
+from restate_node.types.execution.incidents import Stranding
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.execution.replays import Journal
@@ -44,3 +46,12 @@ class MoveInvocation(msgspec.Struct, frozen=True, array_like=True):
 
     partition: PartitionId
     change: Repinning
+
+
+class StrandInvocation(msgspec.Struct, frozen=True, array_like=True):
+    """The answer is `Controlled`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED if it has moved,
+    or PIN_FIXED while a worker runs it. Since format 5.
+    """
+
+    partition: PartitionId
+    change: Stranding

@@ -134,9 +134,13 @@ def ratio(documentation: str, minimum: float = 0.0, maximum: float | None = None
     return Setting(kind=Kind.RATIO, documentation=documentation, minimum=minimum, maximum=maximum)
 
 
-def duration(documentation: str, key: str | None = None, minimum: int = 1) -> Setting:
+def duration(
+    documentation: str, key: str | None = None, minimum: int = 1, unset: str | None = None
+) -> Setting:
     """Milliseconds, written as in `100ms`."""
-    return Setting(kind=Kind.DURATION, documentation=documentation, key=key, minimum=minimum)
+    return Setting(
+        kind=Kind.DURATION, documentation=documentation, key=key, minimum=minimum, unset=unset
+    )
 
 
 def size(

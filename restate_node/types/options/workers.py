@@ -1,4 +1,4 @@
-"""The table `[workers]`: the port for workers that dial in."""
+"""The table `[workers]`: the port for workers that dial in, and their releases."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Annotated
 
 from restate_node.types.options.choices import TlsMode
 from restate_node.types.options.ports import PORT_MAX
-from restate_node.types.options.settings import choice, count, text
+from restate_node.types.options.settings import SECOND_MS, choice, count, duration, reloaded, text
 from restate_node.types.options.tls import PORT_MODE
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkersOptions:
-    """Where workers connect. Nodes with the role http-ingress serve it."""
+    """Where workers connect. Nodes with the role http-ingress serve the port."""
 
     bind_port: Annotated[
         int | None,
@@ -24,3 +24,14 @@ class WorkersOptions:
         text("Local address to listen on. Unset: the node's bind-ip, or loopback without tokens."),
     ] = None
     tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None
+    move_after_ms: Annotated[
+        int | None,
+        reloaded(
+            duration(
+                "How long an old version may have no worker. Then its invocations are moved or "
+                "paused, and it is removed when it is drained. `never` turns all three off.",
+                minimum=SECOND_MS,
+                unset="never",
+            )
+        ),
+    ] = 30 * SECOND_MS

@@ -136,6 +136,12 @@ def copies(replication: int, nodeset: tuple[int, ...] = ALL) -> Change:
     return layout(log_replication=text, open_segments=(f.Copies(nodeset, text, (0, 1, 2), 1),))
 
 
+def awaited(for_ms: int, **facts: bool):
+    return work(
+        awaited_workers=(f.AwaitedWorkers("connect://shop/v1", "Shop", 2, for_ms, **facts),)
+    )
+
+
 def backup(age_ms: int | None, **changes: object) -> Change:
     """N1 uploads. What N2 has heard is older."""
     own = f.BackupFacts("s3://b/shop", 5000, age_ms=age_ms, is_uploader=True, **changes)
@@ -285,6 +291,23 @@ TABLE: list[tuple[list[Change], str, str]] = [
         [work(schedules=(f.MissedRuns("night", 1, "inv_1"),))],
         "warning schedule-misses-runs",
         "inv_1",
+    ),
+    ([awaited(1000, has_workers=False)], "", ""),
+    ([awaited(5000, has_workers=False)], "warning no-worker", "2 attempts of Shop"),
+    ([awaited(90_000, has_workers=False)], "error no-worker", "connect://shop/v1 is connected"),
+    ([awaited(20_000, has_workers=False, is_latest=False)], "note no-worker", "20 s"),
+    ([awaited(5000, has_workers=True)], "note workers-full", "has room"),
+    ([awaited(90_000, has_workers=True)], "warning workers-full", "90 s"),
+    (
+        [
+            work(
+                paused=(
+                    f.Failing(f.Blame.HANDLER, "A/b", 2, "inv_1", 9, "RT0011", is_stranded=True),
+                )
+            )
+        ],
+        "warning invocations-stranded",
+        "2 invocations of A/b",
     ),
     ([work(hook_problems=("the hook 'A/b' is gone",))], "warning hook-unusable", "'A/b'"),
     ([replica(1, 0, repository_failure="denied")], "warning repository-fails", "denied"),

@@ -1,4 +1,6 @@
-"""An invocation moves to another deployment only with the journal that was checked."""
+"""An invocation moves to another deployment only with the journal that was checked. One that
+cannot move is stranded.
+"""
 
 from __future__ import annotations
 
@@ -6,15 +8,18 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.effects import Operated, RunInvocation
+from restate_node.protocol.partition.operations import paused_by
 from restate_node.protocol.partition.stages import Stage
 from restate_node.types import wal
 from restate_node.types.data_format import Format
+from restate_node.types.execution.incidents import KEEPER, Incident, Stranding
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.wire.wal import decode_record, encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
+from tests.protocol.partition.test_batched_operations import ledger
 
 OLD, NEW = wal.Pinned("dp_old", 6), wal.Pinned("dp_new", 6)
 WAITING = wal.Suspended(AwaitPoint((1,)))
@@ -78,3 +83,36 @@ def test_the_record_has_format_4() -> None:
     envelope = wal.Envelope(None, 7, wal.Repin(b"t", begun(Ledger(), None)))
     record = encode_record(envelope)
     assert (format_of_record(record), decode_record(record)) == (Format.FOURTH, envelope)
+
+
+def strand(book: Ledger, invocation: RawInvocationId, pinned: wal.Pinned = OLD) -> ControlStatus:
+    command = wal.Strand(b"t", Stranding(invocation, pinned.deployment, "it differs"), None, None)
+    envelope = wal.Envelope(None, 7, command)
+    assert format_of_record(encode_record(envelope)) == Format.FIFTH
+    book.write(7, command)
+    return book.of(Operated)[-1].status
+
+
+@pytest.mark.parametrize("end", [None, WAITING], ids=["invoked", "suspended"])
+def test_a_stranded_invocation_is_announced_once(end: wal.RunEnd | None) -> None:
+    """Goal: also if the request is repeated, and not after a move. Method: three commands."""
+    book = Ledger()
+    invocation = begun(book, end).invocation
+    results = [strand(book, invocation, pinned) for pinned in (NEW, OLD, OLD)]
+    assert results == [ControlStatus.CHANGED, ControlStatus.DONE, ControlStatus.ALREADY]
+    assert paused_by(book.record(invocation)) == KEEPER
+    assert [(one.status, one.message) for one in book.of(Incident)] == [("paused", "it differs")]
+
+
+@pytest.mark.parametrize("written", [Format.FOURTH, Format.FIFTH])
+def test_the_last_wait_stays_until_the_next_entry(written: Format) -> None:
+    """Goal: only format 5 writes the new rows. Method: a sleep ends, and the handler goes on."""
+    book = ledger(written)
+    invocation = begun(book, WAITING).invocation
+    book.now_ms += 10
+    book.fire_due()
+    record = book.record(invocation)
+    expected = WAITING.awaiting if written is Format.FIFTH else None
+    assert (record.stage, record.awaiting) == (Stage.INVOKED, expected)
+    book.report(invocation, sdk.run(2))
+    assert book.record(invocation).awaiting is None

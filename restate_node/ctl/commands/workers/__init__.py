@@ -1,5 +1,7 @@
 """`restatectl workers`: the processes that dial in and run handlers."""
 
 from restate_node.ctl.command import noun
+from restate_node.ctl.commands.workers import versions
 
-app = noun("The workers that dial in, and their versions.")
+app = noun("The workers that dial in, and their versions.", default="list")
+app.add_typer(versions.app)

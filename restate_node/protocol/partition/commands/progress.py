@@ -36,6 +36,7 @@ from restate_node.protocol.partition.lifecycle import (
 )
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.stages import Stage
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import Failure, RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, is_notification
@@ -62,6 +63,8 @@ def progress(machine: Machine, command: AttemptProgress) -> None:
         return
     if command.pinned is not None:
         record = replace(record, pinned=command.pinned)
+    if record.awaiting is not None and command.entries:
+        record = replace(record, awaiting=None)
     if command.events:
         record = _keep_events(machine, record, command)
     notifications: list[Entry] = []
@@ -145,6 +148,8 @@ def _end(machine: Machine, report: AttemptProgress, record: InvocationRecord, en
             if is_runnable(
                 awaiting, arrivals(machine.rows, machine.codec, invocation, entries_read)
             ):
+                if machine.has(Feature.LAST_WAITS):
+                    record = replace(record, awaiting=awaiting, entries_read=entries_read)
                 run(machine, invocation, record)
                 return
             record = stop(machine, invocation, record, Stage.SUSPENDED)

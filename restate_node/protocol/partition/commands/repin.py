@@ -1,4 +1,5 @@
-"""Moves an invocation to another deployment, whose code has replayed its journal.
+"""Moves an invocation to another deployment, whose code has replayed its journal. Or pauses one
+that cannot move, and whose deployment has no worker.
 
 Invariant: a deployment gets only a journal that it was checked against, and then extends it alone.
 So the journal must still have the checked length, and a run on the former deployment ends here.
@@ -9,16 +10,21 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.protocol.partition.effects import Operated
+from restate_node.protocol.partition.incidents import announce
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
     find_invocation,
     write_invocation,
 )
-from restate_node.protocol.partition.lifecycle import run
+from restate_node.protocol.partition.journal_events import paused_as_stranded
+from restate_node.protocol.partition.journal_table import write_event
+from restate_node.protocol.partition.lifecycle import run, stop
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.stages import Stage
-from restate_node.types.messages.invocations import ControlStatus
-from restate_node.types.wal import Pinned, Repin, Repinning
+from restate_node.protocol.partition.operations import note_operation
+from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.types.execution.incidents import KEEPER
+from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.wal import AttemptProgressWithHook, Paused, Pinned, Repin, Repinning, Strand
 
 
 def repin(machine: Machine, command: Repin) -> None:
@@ -49,4 +55,32 @@ def _repin(machine: Machine, change: Repinning) -> ControlStatus:
     return ControlStatus.DONE
 
 
-COMMANDS: Final[Commands] = {Repin: repin}
+def strand(machine: Machine, command: Strand) -> None:
+    """Pause and announce the invocation or refuse, and send the result to the caller."""
+    machine.effects.append(Operated(command.ticket, _strand(machine, command), None))
+
+
+def _strand(machine: Machine, command: Strand) -> ControlStatus:
+    change, invocation = command.change, command.change.invocation
+    record = find_invocation(machine.rows, invocation)
+    if record is None:
+        return ControlStatus.NOT_FOUND
+    if record.pinned is None or record.pinned.deployment != change.deployment:
+        return ControlStatus.CHANGED
+    if record.stage is Stage.PAUSED:
+        return ControlStatus.ALREADY
+    if Stage.PAUSED not in STAGES[record.stage].successors:
+        return ControlStatus.NOT_RUNNING
+    for event in paused_as_stranded(record, change.reason, machine.now_ms):
+        machine.put(write_event(invocation, record.events, event))
+        record = record.with_(events=record.events + 1)
+    if (wait := command.last_wait) is not None and record.stage is Stage.INVOKED:
+        record = record.with_(awaiting=wait.awaiting, entries_read=wait.entries_read)
+    report = AttemptProgressWithHook(invocation, record.run, (), None, Paused(), hook=command.hook)
+    announce(machine, report, record)
+    stop(machine, invocation, record, Stage.PAUSED)
+    note_operation(machine, invocation, Control.PAUSE, KEEPER)
+    return ControlStatus.DONE
+
+
+COMMANDS: Final[Commands] = {Repin: repin, Strand: strand}

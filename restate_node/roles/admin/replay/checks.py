@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -36,6 +36,7 @@ from restate_node.protocol.invocation.check_scope import (
     successors,
 )
 from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.roles.admin.replay.replayer import HandlerNotes, Replayer
 from restate_node.roles.admin.replay.stored import (
@@ -65,8 +66,15 @@ from restate_node.types.execution.replay_documents import (
     SkippedHandler,
     Subject,
 )
-from restate_node.types.execution.replays import Journal, Misfit, MisfitCause, Skipped, Verdict
-from restate_node.types.execution.schema import Deployment, Schema
+from restate_node.types.execution.replays import (
+    EXPLICIT_RECOVERY,
+    Journal,
+    Misfit,
+    MisfitCause,
+    Skipped,
+    Verdict,
+)
+from restate_node.types.execution.schema import CONNECTED, Deployment, Schema
 from restate_node.types.messages.invocations import Controlled, ControlStatus
 from restate_node.types.messages.journals import MoveInvocation
 from restate_node.types.textual_ids import IdKind, parse_id
@@ -90,6 +98,16 @@ _ENDED: Final = Skipped("it has ended")
 Act: TypeAlias = Callable[[Journal, Verdict], Awaitable[Verdict]]
 """Gets each open invocation whose journal was read, and returns its final verdict."""
 Cursor = TypeVar("Cursor")
+
+
+class Follower(Protocol):
+    """Chooses the invocations of a move, and acts on their verdicts."""
+
+    def wants(self, one: Listed) -> bool: ...
+
+    async def judged(self, one: Listed, verdict: Verdict) -> None:
+        """None: it has moved. Raises Unanswered."""
+        ...
 
 
 class CheckRefused(Exception):
@@ -147,9 +165,11 @@ class Checks:
         """All pages of a check as one. It holds the id of each invocation that does not fit."""
         return await _all_pages(lambda at: self.check(address, replace(wanted, after=at), act))
 
-    async def move_all(self, source: str, wanted: MoveInvocations) -> CheckPage:
+    async def move_all(
+        self, source: str, wanted: MoveInvocations, follower: Follower | None = None
+    ) -> CheckPage:
         """All pages of a move as one."""
-        return await _all_pages(lambda at: self.move(source, replace(wanted, after=at)))
+        return await _all_pages(lambda at: self.move(source, replace(wanted, after=at), follower))
 
     async def check(
         self, address: DeploymentAddress, wanted: CheckDeployment, act: Act | None = None
@@ -157,7 +177,7 @@ class Checks:
         """A page of the check against the code at the address."""
         self._require_format()
         source = None if wanted.source is None else self.deployment(wanted.source).id
-        position, code = _position(wanted.after, Position), await discover(self.transport, address)
+        position, code = _position(wanted.after, Position), await self._code_at(address)
         scope = scope_of_check(self.schema.value, code, source, wanted.skip)
         page = _Page(self, scope, position, act)
         if wanted.after is None:
@@ -165,9 +185,12 @@ class Checks:
             await page.check_schedules()
         return await page.fill(wanted.completed)
 
-    async def move(self, source: str, wanted: MoveInvocations) -> CheckPage:
+    async def move(
+        self, source: str, wanted: MoveInvocations, follower: Follower | None = None
+    ) -> CheckPage:
         """A page of the move. The source may have been removed already."""
         self._require_format()
+        source = self.deployment(source).id if source.startswith(CONNECTED) else source
         schema, position = self.schema.value, _position(wanted.after, _MovePosition)
         to = None if wanted.to is None else self.deployment(wanted.to)
         code = successors(schema, _checked_id(source), to)
@@ -184,7 +207,7 @@ class Checks:
             await self._require_names(wanted.skip, [])
         scope = scope_of_move(schema, source, code, wanted.skip)
         pin = partial(self._pin, scope, wanted.accept_unproven)
-        return await _Page(self, scope, position.listing, pin).move(position.batch)
+        return await _Page(self, scope, position.listing, pin, follower).move(position.batch)
 
     async def export(self, text: str) -> bytes:
         """The line of a journal file for the invocation with this id."""
@@ -200,11 +223,18 @@ class Checks:
         raise CheckRefused(HTTPStatus.NOT_FOUND, missing)
 
     def deployment(self, text: str) -> Deployment:
-        """The registered deployment with this id."""
-        found = self.schema.value.deployment(_checked_id(text))
+        """The registered deployment with this id, or at this address of workers."""
+        schema, is_address = self.schema.value, text.startswith(CONNECTED)
+        found = deployment_at(schema, text) if is_address else schema.deployment(_checked_id(text))
         if found is None:
             raise _unknown(text)
         return found
+
+    async def _code_at(self, address: DeploymentAddress) -> Deployment:
+        """Workers of a version may serve different services, so only the registry has all."""
+        if address.uri.startswith(CONNECTED):
+            return self.deployment(address.uri)
+        return await discover(self.transport, address)
 
     async def _require_names(self, skip: Iterable[str], code: Iterable[Deployment]) -> None:
         """Invocations and schedules may need a handler that no deployment has."""
@@ -222,6 +252,8 @@ class Checks:
         self, scope: CheckScope, accepts_doubt: bool, journal: Journal, verdict: Verdict
     ) -> Verdict:
         is_accepted = accepts_doubt and isinstance(verdict, Misfit) and verdict.doubt is not None
+        if verdict == EXPLICIT_RECOVERY:
+            is_accepted = scope.stays_session(journal.target.service, journal.deployment)
         if verdict is not None and not is_accepted:
             return verdict
         to = scope.code[journal.target.service].id
@@ -245,13 +277,19 @@ class _Page:
     """A page in the making."""
 
     def __init__(
-        self, checks: Checks, scope: CheckScope, position: Position, act: Act | None
+        self,
+        checks: Checks,
+        scope: CheckScope,
+        position: Position,
+        act: Act | None,
+        follower: Follower | None = None,
     ) -> None:
         self._stored = checks.stored
         self._schedules = checks.schedules
         self._scope = scope
         self._position = position
         self._act = act
+        self._follower = follower
         self._replayer = Replayer(checks.transport, position.notes)
         self._report = CheckReport()
 
@@ -312,11 +350,14 @@ class _Page:
         return listed
 
     async def _check_all(self, listed: Sequence[Listed]) -> None:
-        waiting = iter(listed)
+        follower = self._follower
+        waiting = (one for one in listed if follower is None or follower.wants(one))
 
         async def work() -> None:
             for one in waiting:
-                self._add(one, await self._final_verdict(one))
+                self._add(one, verdict := await self._final_verdict(one))
+                if follower is not None and verdict is not _ENDED:
+                    await follower.judged(one, verdict)
 
         try:
             async with task_group() as group:

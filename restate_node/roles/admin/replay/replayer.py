@@ -25,7 +25,14 @@ from msgspec.structs import replace
 
 from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
 from restate_node.protocol.invocation.check_scope import obstacle_to_replay, version_of
-from restate_node.protocol.invocation.endings import Ending, Goes, by_record, compared
+from restate_node.protocol.invocation.endings import (
+    Ending,
+    Goes,
+    Raises,
+    at_last_wait,
+    by_record,
+    compared,
+)
 from restate_node.protocol.invocation.replay import Answer, Replay, has_progress
 from restate_node.protocol.invocation.session import (
     AttemptFailed,
@@ -107,7 +114,13 @@ class Replayer:
         if verdict is None or own is None or (new is Goes.OUT and verdict.cause.is_certain):
             return verdict
         old = await self._ending(journal, own, f" on {own.id}")
-        return compared(old, new) if isinstance(old, Ending) else verdict
+        if isinstance(old, Ending):
+            return compared(old, new)
+        earlier = at_last_wait(journal)
+        if earlier is None or journal.awaiting is not None or isinstance(new, Raises):
+            return verdict
+        then = await self.proof(earlier, code, None)
+        return then if then is None or (isinstance(then, Misfit) and then.may_pass) else verdict
 
     async def verdict(self, journal: Journal, code: Deployment) -> Verdict:
         """The same for an exported journal in a test, which passes unless it is known not to fit.

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.protocol.partition.operations import NOTED
 from restate_node.protocol.partition.stages import STAGES, Stage
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
@@ -19,8 +20,15 @@ from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.large_values import LargeValue, reference_in
 from restate_node.types.execution.replays import JOURNAL_BYTES_MAX, Journal
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import SYS_INVOCATION_STATUS
-from restate_node.types.messages.invocations import PieceRead, Reading, ReadPiece, ReadRows, Rows
+from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS
+from restate_node.types.messages.invocations import (
+    Control,
+    PieceRead,
+    Reading,
+    ReadPiece,
+    ReadRows,
+    Rows,
+)
 from restate_node.types.messages.journals import JournalPart, ReadJournal
 from restate_node.types.partitions import PartitionTable
 from restate_node.wire.service_pieces import with_values
@@ -32,9 +40,11 @@ ENTRY_BYTES: Final = 128
 """The memory of an entry besides its payload."""
 COMPLETED: Final = STAGES[Stage.COMPLETED].text
 _OPEN: Final = tuple(sorted({facts.text for facts in STAGES.values()} - {COMPLETED}))
-_AT_WORK: Final = tuple(text for text in _OPEN if text != STAGES[Stage.PAUSED].text)
+PAUSED: Final = STAGES[Stage.PAUSED].text
+_AT_WORK: Final = tuple(text for text in _OPEN if text != PAUSED)
 _COUNTED: Final = ("status", "target_service_name", "pinned_deployment_id", "target_handler_name")
 _LISTED: Final = (*_COUNTED, "target_service_ty", "id", "created_at")
+_OF_PAUSE: Final = ("id", "status", "pinned_deployment_id", "last_operation", "last_operation_by")
 
 
 class JournalTooLarge(Exception):
@@ -88,20 +98,41 @@ class StoredInvocations:
                 found += map(Listed._make, page.rows)
         return sorted(found, key=lambda one: -one.created_at_ms)[:ROWS_MAX]
 
-    async def count_open(self) -> Counter[tuple[str, str, str | None]]:
+    async def count_open(
+        self, statuses: tuple[str, ...] = _OPEN
+    ) -> Counter[tuple[str, str, str | None]]:
         """The number of open invocations for each service, handler and pinned deployment."""
         counts = Counter[tuple[str, str, str | None]]()
         for partition in self.partitions:
-            first = replace(_listing(partition, _OPEN), columns=_COUNTED, reading=Reading.COUNTED)
+            first = replace(
+                _listing(partition, statuses), columns=_COUNTED, reading=Reading.COUNTED
+            )
             request: ReadRows | None = first
             while request is not None:
                 page = await self._rows(request)
                 for status, service, pinned, handler, *number in page.rows:
-                    if status != COMPLETED:
+                    if status in statuses:
                         counts[service, handler, pinned] += number[0] if number else 1
                 following = replace(first, reading=Reading.BY_KEY, after=page.after)
                 request = None if page.after is None else following
         return counts
+
+    async def paused_by(self, operator: str, deployment: str) -> AsyncGenerator[list[str]]:
+        """Pages with the ids of the deployment's invocations that this operator has paused."""
+        wanted = [PAUSED, deployment, NOTED[Control.PAUSE], operator]
+        for partition in self.partitions:
+            request: ReadRows | None = ReadRows(
+                partition,
+                SYS_INVOCATION.name,
+                rows_max=ROWS_MAX,
+                columns=_OF_PAUSE,
+                reading=Reading.NEWEST_FIRST,
+                statuses=(PAUSED,),
+            )
+            while request is not None:
+                page = await self._rows(request)
+                yield [invocation for invocation, *pause in page.rows if pause == wanted]
+                request = None if page.after is None else replace(request, after=page.after)
 
     async def has_work(self, services: tuple[str, ...] | None) -> bool:
         """Whether an invocation of these services, or of any, is neither completed nor paused."""

@@ -8,6 +8,7 @@
     /invocations …                                   rest.invocations, rest.invocation_pages
     /internal/batches …                              rest.batch_routes
     /schedules …                                     rest.schedules
+    /workers …                                       rest.workers
     /limits/rules /vqueues …                         rest.limits
     /internal/services/…/serdes …                    rest.previews
     /query                                           the handler in `AdminSources`
@@ -62,6 +63,7 @@ from restate_node.roles.admin.rest.replays import ReplayRoutes
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
 from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
 from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.rest.workers import WorkerRoutes
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
 from restate_node.runtime.asgi import Receive, Scope, Send
@@ -95,6 +97,7 @@ class AdminSources:
     replays: ReplayRoutes | None = None
     listed: InvocationList | None = None
     batches: BatchRoutes | None = None
+    workers: WorkerRoutes | None = None
     no_room: Callable[[], str | None] = lambda: None
     """Why this node takes no new work; None while it does."""
 
@@ -166,6 +169,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         *invocations.paths(),
         *(sources.batches.paths() if sources.batches else ()),
         *(paths_of(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
+        *(paths_of(sources.workers) if sources.workers else ()),
         *paths_of(LimitHandlers(sources.flow)),
         *Previews(sources.registry.watch, sources.services).paths(),
         AdminPath(

@@ -41,6 +41,7 @@ from restate_node.types.execution.replay_documents import (
     DeploymentUses,
     MoveInvocations,
 )
+from restate_node.types.execution.schema import CONNECTED
 
 
 class PausedMisfits(msgspec.Struct):
@@ -124,6 +125,8 @@ def address_of_code(checks: Checks, wanted: CheckDeployment) -> DeploymentAddres
         raise CheckRefused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
     if wanted.deployment is not None:
         return address_of_deployment(checks.deployment(wanted.deployment))
+    if wanted.uri is not None and wanted.uri.startswith(CONNECTED):
+        return address_of_deployment(checks.deployment(wanted.uri))
     role, headers, old_http = wanted.assume_role_arn, wanted.additional_headers, wanted.use_http_11
     try:
         address = checked_address(

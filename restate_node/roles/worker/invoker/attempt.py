@@ -168,6 +168,15 @@ class Attempt:
         return point is not None and session is not None and session.open_step(point) is None
 
     @property
+    def uri(self) -> str:
+        return self._destination.deployment.uri
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether it is for a version of a connected application."""
+        return self._destination.deployment.is_connected
+
+    @property
     def is_open(self) -> bool:
         """False while it waits for a connection, or for the slot of a worker."""
         return self._exchange is not None

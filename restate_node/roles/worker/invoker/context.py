@@ -36,6 +36,7 @@ from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.partitions import KeyRange, PartitionTable
 from restate_node.types.wal import AttemptProgress, SendingRun
+from restate_node.workers.pool import WorkerPool
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,8 @@ class Services:
     tracer: Tracer | None = field(default=None, kw_only=True)
     failing: FailureTally = field(default_factory=FailureTally, kw_only=True)
     incidents: IncidentLog = field(default_factory=IncidentLog, kw_only=True)
+    pool: WorkerPool | None = field(default=None, kw_only=True)
+    """The part of `transport` that reaches workers."""
     distance: Callable[[int], Distance] = field(default=lambda _: Distance.REMOTE, kw_only=True)
     """How far away the leader for a partition key is."""
     cluster_format: ClusterFormat = ALL_FEATURES

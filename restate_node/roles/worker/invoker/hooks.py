@@ -6,11 +6,13 @@ Drives `protocol.invocation.hooks`.
 
 from __future__ import annotations
 
+from random import Random
+
 from msgspec.structs import asdict
 
 from restate_node.protocol.invocation.hooks import UnusableHook, find_hook, hook_name
 from restate_node.protocol.sticky_keys import available_key
-from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.context import RunContext, Services
 from restate_node.types.execution.invocations import Success, raw_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import Output
@@ -20,21 +22,29 @@ from restate_node.types.wal import AttemptProgress, AttemptProgressWithHook, Hoo
 
 def with_hook(report: AttemptProgress, target: Target, context: RunContext) -> AttemptProgress:
     """The report that pauses or ends an invocation, with its hook if it may need one."""
-    services, rng = context.services, context.rng
-    schema, defaults = services.schema.value, services.defaults.value
-    name = hook_name(schema, defaults, target)
+    services = context.services
+    name = hook_name(services.schema.value, services.defaults.value, target)
     if not name or _shows_success(report, context):
         return report
+    hook = hook_of(target, services, context.rng)
+    return report if hook is None else AttemptProgressWithHook(**asdict(report), hook=hook)
+
+
+def hook_of(target: Target, services: Services, rng: Random) -> Hook | None:
+    """The call that would announce an incident of this handler."""
+    schema, defaults = services.schema.value, services.defaults.value
+    if not (name := hook_name(schema, defaults, target)):
+        return None
     try:
         hook, retention = find_hook(schema, defaults, services.cluster_format, name, target.service)
     except UnusableHook:
-        return report  # The invocation must not wait for that. A finding names the hook.
+        return None  # The invocation must not wait for that. A finding names the hook.
     if hook.kind.is_keyed:
         key = hook.partition_key(None, 0)
     else:
         key = available_key(hook.service, services.distance, rng)
     event = raw_id(key, rng.getrandbits(128) or 1)
-    return AttemptProgressWithHook(**asdict(report), hook=Hook(event, hook, retention))
+    return Hook(event, hook, retention)
 
 
 def _shows_success(report: AttemptProgress, context: RunContext) -> bool:

@@ -19,7 +19,7 @@ from collections.abc import Awaitable
 from typing import Final
 
 import structlog
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.interruptions import (
@@ -61,6 +61,7 @@ from restate_node.types.execution.large_values import Piece
 from restate_node.types.execution.targets import Target
 from restate_node.types.wal import (
     AttemptProgress,
+    AttemptProgressWithHook,
     BackingOff,
     Completed,
     Failed,
@@ -68,6 +69,7 @@ from restate_node.types.wal import (
     Paused,
     RunEnd,
     SendingRun,
+    Suspended,
 )
 
 logger = structlog.get_logger(__name__)
@@ -116,11 +118,26 @@ class InvocationRun:
         self.next_retry_ms: int | None = None
         self.deployment: str | None = None
         self.server: str | None = None
+        self.last_wait: Suspended | None = None
+        """What a broken attempt has waited for, unless a later one has added an entry."""
 
     @property
     def retry_count(self) -> int:
         """All failed attempts, also those that the handler has recovered from."""
         return 0 if self._failures is None else self._failures.total
+
+    @property
+    def waits_for_worker(self) -> bool:
+        """Whether its attempt waits in the pool of workers, and so has not begun."""
+        attempt, pool = self.attempt, self._context.services.pool
+        if attempt is None or attempt.is_open or pool is None:
+            return False
+        return pool.serves(attempt.uri)
+
+    @property
+    def is_in_flight(self) -> bool:
+        """Whether an attempt has begun, and has not ended."""
+        return self.attempt is not None and not self.waits_for_worker
 
     @property
     def failures_in_step(self) -> int:
@@ -187,8 +204,13 @@ class InvocationRun:
         if type(progress.end) in _MAY_FAIL:
             assert self._target is not None, "an attempt precedes each report"
             progress = with_hook(progress, self._target, self._context)
+        elif type(progress.end) is Suspended and self.attempt and self.attempt.is_connected:
+            # This form raises the partition to `Feature.LAST_WAITS`, which its move will need.
+            progress = AttemptProgressWithHook(**asdict(progress))
         self._context.log.report(progress, self._written)
         self._end = progress.end
+        if progress.entries:
+            self.last_wait = None
         self._reports.append(len(progress.entries))
         self._unwritten += 1
 
@@ -257,6 +279,8 @@ class InvocationRun:
                 self.memory.clear()
             self.attempt = None
             self.server = attempt.server or self.server
+            if attempt.awaiting is not None:
+                self.last_wait = Suspended(attempt.awaiting, attempt.entries_read)
             self._observer.attempt_ended(began_s, self._end)
         if self._context.logs_attempts():
             outcome = type(result).__name__.lower()

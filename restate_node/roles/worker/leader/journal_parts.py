@@ -4,24 +4,29 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.invocation.awaiting import is_runnable, still_awaited
+from restate_node.protocol.invocation.awaiting import (
+    Arrival,
+    is_runnable,
+    notifications,
+    still_awaited,
+)
 from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
 from restate_node.protocol.partition.journal_events import (
     failure_of_pause,
     last_transient_error,
     present_failure,
 )
-from restate_node.protocol.partition.journal_table import read_entry
+from restate_node.protocol.partition.journal_table import read_entry, read_notification
 from restate_node.protocol.partition.lifecycle import arrivals
-from restate_node.protocol.partition.operations import operations_of
+from restate_node.protocol.partition.operations import paused_by
 from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import TableReader
 from restate_node.protocol.partition.value_table import large_value_in
 from restate_node.roles.worker.invoker.attempt import Attempt
+from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.types.execution.invocations import Failure, RawInvocationId
 from restate_node.types.execution.journal import AwaitPoint, Entry
-from restate_node.types.execution.replays import Journal
-from restate_node.types.messages.invocations import Control
+from restate_node.types.execution.replays import Journal, LastWait
 from restate_node.types.messages.journals import JournalPart, ReadJournal
 from restate_node.wire import journal_codec
 
@@ -30,8 +35,8 @@ PART_BYTES: Final = 256 * 1024
 """A part ends with the entry that exceeds this size."""
 
 
-def read_part(tables: TableReader, request: ReadJournal, attempt: Attempt | None) -> JournalPart:
-    """The entries from `request.start` on. `attempt` is the running one. Raises CorruptTable."""
+def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | None) -> JournalPart:
+    """The entries from `request.start` on. Raises CorruptTable."""
     invocation = request.invocation
     record = find_invocation(tables, invocation)
     if record is None or not record.entries:
@@ -56,8 +61,9 @@ def read_part(tables: TableReader, request: ReadJournal, attempt: Attempt | None
         record.idempotency_key,
         record.limit_key,
         _is_failing(tables, invocation, record),
-        _paused_by(record),
-        _awaited(tables, invocation, record, attempt),
+        paused_by(record),
+        _awaited(tables, invocation, record, run and run.attempt),
+        _last_wait(tables, invocation, record, run),
     )
     large = (large_value_in(tables, entry.payload) for entry in entries)
     return JournalPart(journal, record.entries, tuple(filter(None, large)))
@@ -69,11 +75,29 @@ def _awaited(
     record: InvocationRecord,
     attempt: Attempt | None,
 ) -> AwaitPoint | None:
-    point, entries_read = record.awaiting, record.entries_read
+    point = record.awaiting if record.stage is Stage.SUSPENDED else None
+    entries_read = record.entries_read
     if attempt is not None and attempt.is_idle:
         point, entries_read = attempt.awaiting, attempt.entries_read
     known = arrivals(tables, journal_codec, invocation, entries_read)
     return None if point is None or is_runnable(point, known) else still_awaited(point, known)
+
+
+def _last_wait(
+    tables: TableReader,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    run: InvocationRun | None,
+) -> LastWait | None:
+    point, entries_read = record.awaiting, record.entries_read
+    if run is not None and run.last_wait is not None:
+        point, entries_read = run.last_wait.awaiting, run.last_wait.entries_read
+    if point is None:
+        return None
+    known = arrivals(tables, journal_codec, invocation, entries_read)
+    arrived = (one for one in notifications(point) if known(one) is not Arrival.PENDING)
+    indexes = (read_notification(tables, invocation, one) for one in arrived)
+    return LastWait(point, tuple(index for index in indexes if index is not None))
 
 
 def _is_failing(tables: TableReader, invocation: RawInvocationId, record: InvocationRecord) -> bool:
@@ -88,10 +112,3 @@ def _is_failing(tables: TableReader, invocation: RawInvocationId, record: Invoca
             return present_failure(tables, invocation, record) is not None
         case _:
             return False
-
-
-def _paused_by(record: InvocationRecord) -> str | None:
-    operations = operations_of(record)
-    if record.stage is Stage.PAUSED and operations and operations[-1].control is Control.PAUSE:
-        return operations[-1].by
-    return None

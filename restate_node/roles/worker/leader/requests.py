@@ -38,6 +38,7 @@ from restate_node.protocol.partition.stages import Stage
 from restate_node.protocol.partition.tables import StateOwner
 from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
 from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.invoker.hooks import hook_of
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.ingestion import Backlogs
 from restate_node.roles.worker.leader.journal_parts import read_part
@@ -91,7 +92,7 @@ from restate_node.types.messages.invocations import (
     SubmitPiece,
     Submitted,
 )
-from restate_node.types.messages.journals import MoveInvocation, ReadJournal
+from restate_node.types.messages.journals import MoveInvocation, ReadJournal, StrandInvocation
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
@@ -330,8 +331,7 @@ class LeaderRequests:
 
     def read_journal(self, request: ReadJournal, reply: Reply) -> None:
         """Read a part of a journal."""
-        run = self._invoker.find(request.invocation)
-        reply(read_part(self._store, request, None if run is None else run.attempt))
+        reply(read_part(self._store, request, self._invoker.find(request.invocation)))
 
     def move(self, request: MoveInvocation, reply: Reply) -> None:
         """Write a change of the deployment; reply when it is applied. Raises RpcFailure.
@@ -343,12 +343,26 @@ class LeaderRequests:
         key = partition_key_of_id(change.invocation)
         self._admit(key)
         run = self._invoker.find(change.invocation)
-        is_working = run is not None and run.attempt is not None and not run.attempt.is_idle
+        attempt = run.attempt if run is not None and run.is_in_flight else None
+        is_working = attempt is not None and not attempt.is_idle
         if run is not None and is_working and run.deployment != change.deployment:
             reply(Controlled(ControlStatus.PIN_FIXED))
             return
         ticket, committed = self._ticket(reply)
         self._take(key, wal.Repin(ticket, change), committed)
+
+    def strand(self, request: StrandInvocation, reply: Reply) -> None:
+        """Write the pause, with the hook; reply when it is applied. Raises RpcFailure."""
+        invocation, context = request.change.invocation, self._context
+        key = partition_key_of_id(invocation)
+        self._admit(key)
+        run, record = self._invoker.find(invocation), find_invocation(self._store, invocation)
+        if run is not None and run.is_in_flight:
+            reply(Controlled(ControlStatus.PIN_FIXED))
+            return
+        hook = None if record is None else hook_of(record.target, context.services, context.rng)
+        ticket, committed = self._ticket(reply)
+        self._take(key, wal.Strand(ticket, request.change, run and run.last_wait, hook), committed)
 
     def change_schedule(self, request: SubmitScheduleChange, reply: Reply) -> None:
         """Write a change of a schedule; reply when it is applied. Raises RpcFailure."""
@@ -436,6 +450,7 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     ControlInvocationAs: LeaderRequests.control,
     ReadJournal: LeaderRequests.read_journal,
     MoveInvocation: LeaderRequests.move,
+    StrandInvocation: LeaderRequests.strand,
     RestartInvocation: LeaderRequests.control,
     ControlInBatch: LeaderRequests.control,
     PreviewRestart: LeaderRequests.preview_restart,

@@ -7,7 +7,7 @@ and those that it found wanting before.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -21,6 +21,7 @@ from restate_node.protocol.partition.invocation_groups import Group, Order, in_o
 from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.journal_events import failure_of_pause
 from restate_node.protocol.partition.lifecycle import owner_of
+from restate_node.protocol.partition.operations import paused_by
 from restate_node.protocol.partition.queue_table import first_waiting, read_lock
 from restate_node.protocol.partition.schedule_table import read_schedule, schedules_from
 from restate_node.protocol.partition.stages import STAGES, Stage
@@ -28,6 +29,7 @@ from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.diagnosis.facts import Failing, HeldKey, MissedRuns, Undelivered, WorkFacts
+from restate_node.types.execution.incidents import KEEPER
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import queue_id_text
 from restate_node.types.execution.schedules import ScheduleRecord
@@ -87,26 +89,31 @@ class WaitingWork:
             self._keys += filter(None, keys)
 
     def _read_paused(self, store: PartitionStore) -> Iterator[RawInvocationId]:
-        """The oldest of each handler stands for the others."""
+        """The oldest of each handler stands for the others, and the oldest stranded one for those
+        that are stranded. Beyond the first few, all count like the last one that was read.
+        """
         for handler, groups in _groups(store, Stage.PAUSED)[:EXAMPLES_MAX]:
-            for oldest in _oldest(store, groups, 1):
-                if (record := read_invocation(store.summaries, oldest)) is None:
-                    continue
+            firsts: dict[bool, tuple[RawInvocationId, InvocationRecord]] = {}
+            counts, is_stranded = Counter[bool](), False
+            for invocation in _oldest(store, groups):
+                if (record := read_invocation(store.summaries, invocation)) is not None:
+                    is_stranded = paused_by(record) == KEEPER
+                    firsts.setdefault(is_stranded, (invocation, record))
+                    counts[is_stranded] += 1
+            counts[is_stranded] += sum(group.size for group in groups) - counts.total()
+            for is_stranded, (oldest, record) in firsts.items():
                 failure = failure_of_pause(store, oldest, record) or {}
-                code, message = (
-                    failure.get("restate_doc_error_code", ""),
-                    failure.get("error_message", ""),
-                )
-                count, for_ms = sum(group.size for group in groups), self._age_ms(record)
+                code = failure.get("restate_doc_error_code", "")
                 self._paused.append(
                     Failing(
                         blame_of(code),
                         handler,
-                        count,
+                        counts[is_stranded],
                         id_text(oldest),
-                        for_ms,
+                        self._age_ms(record),
                         code,
-                        shortened(code, message),
+                        shortened(code, failure.get("error_message", "")),
+                        is_stranded=is_stranded,
                     )
                 )
                 yield oldest

@@ -44,6 +44,7 @@ from restate_node.protocol.partition.tables import (
     rows_between,
     successor,
 )
+from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.queries.invocation_rows import (
     Values,
     View,
@@ -112,8 +113,22 @@ def _waits_for(view: View, invocation: RawInvocationId, record: InvocationRecord
     if record.stage is Stage.INVOKED and (run := view.invoker.find(invocation)) is not None:
         if view.services.slots.is_held.value:
             return "`restatectl release`: the cluster is on hold"
-        return _IN_THE_INVOKER.get(status_of_run(run))
+        status = status_of_run(run)
+        worker = _awaited_worker(view, record, run) if status == "ready" else None
+        return worker or _IN_THE_INVOKER.get(status)
     return waits_for(view.store, invocation, record)
+
+
+def _awaited_worker(view: View, record: InvocationRecord, run: InvocationRun) -> str | None:
+    """Without a worker, that is also the cause for a run that waits for its turn."""
+    pool, schema, service = view.services.pool, view.services.schema.value, record.target.service
+    pinned = record.pinned
+    home = schema.deployment(pinned.deployment) if pinned else schema.latest_deployment(service)
+    if pool is None or home is None or not pool.serves(home.uri):
+        return None
+    if not pool.has_workers(home.uri, service):
+        return f"a worker of `{home.uri}`: none is connected"
+    return f"a worker of `{home.uri}`: none has room" if run.waits_for_worker else None
 
 
 def _entry_status(view: View, invocation: RawInvocationId, record: InvocationRecord) -> str:

@@ -123,7 +123,7 @@ def state_values(view: View, key: bytes, _: bytes, wanted: Wanted) -> Values | N
         **attempts,
         "partition_key": partition_key_of_id(invocation),
         "id": id_text(invocation),
-        "in_flight": run.attempt is not None,
+        "in_flight": run.is_in_flight,
     }
 
 
@@ -155,7 +155,8 @@ def _of_point(read: Callable[[AwaitPoint], Any]) -> _Column:
     """A column that only suspended invocations have."""
 
     def column(_: RawInvocationId, record: InvocationRecord) -> Any:
-        return None if record.awaiting is None else read(record.awaiting)
+        point = record.awaiting if record.stage is Stage.SUSPENDED else None
+        return None if point is None else read(point)
 
     return column
 
@@ -301,7 +302,7 @@ def status_of_run(run: InvocationRun) -> str:
     """The status of an invocation in the stage invoked."""
     if run.attempt is None and run.next_retry_ms is not None:
         return "backing-off"
-    return "running" if run.last_start_ms is not None else "ready"
+    return "ready" if run.last_start_ms is None or run.waits_for_worker else "running"
 
 
 def _backoff(view: View, invocation: RawInvocationId, record: InvocationRecord) -> dict[str, Any]:
@@ -322,7 +323,7 @@ def _stored_failure(failure: Values | None, counts: FailureCounts | None) -> Val
 
 def _attempts(view: View, run: InvocationRun) -> dict[str, Any]:
     values: dict[str, Any] = {
-        "retry_count": run.retry_count + (run.attempt is not None),
+        "retry_count": run.retry_count + run.is_in_flight,
         "last_start_at": run.last_start_ms,
         "next_retry_at": run.next_retry_ms,
         "last_attempt_deployment_id": run.deployment,

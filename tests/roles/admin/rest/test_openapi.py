@@ -62,10 +62,13 @@ async def test_every_operation_answers_as_described() -> None:
         await visit_schedules(tour)
         await visit_replays(tour, restate, uri)
         await visit_deployments(tour)
+        await tour("GET /workers")
+        await tour("POST /workers/use", {"application": "shop", "version": "v1"}, fails=True)
     document = json.loads(tour.document)
     validate(document)
     operations = [one for methods in document["paths"].values() for one in methods.values()]
-    assert tour.seen == {operation["operationId"] for operation in operations}
+    needs_worker = {"use_version"}  # `tests/workers/test_kept_releases.py` has its success.
+    assert tour.seen | needs_worker == {operation["operationId"] for operation in operations}
 
 
 async def visit_services(tour: Tour, restate: Cluster) -> None:

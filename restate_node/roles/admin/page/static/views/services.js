@@ -1,4 +1,4 @@
-// The registered services and their deployments.
+// The registered services, their deployments, and the workers that dial in.
 
 import { UNFINISHED } from "../actions.js";
 import { to, toService } from "../address.js";
@@ -11,6 +11,7 @@ import {
   badge,
   button,
   card,
+  empty,
   heading,
   input,
   link,
@@ -26,13 +27,15 @@ const ROWS_MAX = 100;
 
 export const kindOf = ({ ty }) => (ty === "VirtualObject" ? "Virtual object" : ty);
 export const addressOf = (deployment) => deployment.uri ?? deployment.arn;
+const hasWorkers = ({ uri }) => /^(connect|embedded):/.test(uri);
 const servedBy = ({ id }) => session.services.filter((service) => service.deployment_id === id);
 
 export function servicesView() {
   const form = { text: "" };
-  let [stuck, pinned] = [[], new Map()];
+  let [stuck, pinned, workers] = [[], new Map(), null];
 
   async function load() {
+    workers = session.deployments.some(hasWorkers) ? await request("GET", "workers") : null;
     stuck = await query(sql`select status, count(*) as amount from sys_invocation
       where status in ('backing-off', 'paused') group by status order by status`);
     const rows = await query(sql`select pinned_deployment_id, count(*) as amount from sys_invocation
@@ -50,9 +53,25 @@ export function servicesView() {
     );
   }
 
+  function workersCard() {
+    const textOf = (one) => [one.endpoint, one.name, one.node, one.connected_at_ms].join(" ");
+    return [
+      workers.workers.length
+        ? listed("Workers", workers.workers, WORKER_COLUMNS, textOf)
+        : card("Workers", null, empty("No worker is connected", "Calls wait until one starts.")),
+      Object.entries(workers.missing).map(([node, reason]) =>
+        notice("warn", `The workers of ${node} are missing: ${reason}`),
+      ),
+    ];
+  }
+
   function render() {
     const { services, deployments } = session;
-    const withOpen = (one) => ({ ...one, open: pinned.get(one.id) ?? 0 });
+    const withOpen = (one) => ({
+      ...one,
+      open: pinned.get(one.id) ?? 0,
+      workers: workers?.versions.find(({ deployment }) => deployment === one.id)?.workers,
+    });
     return [
       heading(
         "Services",
@@ -67,6 +86,7 @@ export function servicesView() {
             listed("Deployments", deployments.map(withOpen).toReversed(), DEPLOYMENT_COLUMNS, (one) =>
               [one.id, addressOf(one), ...one.services.map(({ name }) => name)].join(" "),
             ),
+            workers && workersCard(),
           ]
         : firstSteps(),
     ];
@@ -103,6 +123,16 @@ const SERVICE_COLUMNS = [
   ],
 ];
 
+const WORKER_COLUMNS = [
+  ["Worker", (one) => [h("strong", one.name), one.is_stalled && badge("warn", "Stalled")], "wide"],
+  ["Application", ({ application }) => application ?? "embedded"],
+  ["Version", ({ version }) => version],
+  ["Node", ({ node }) => node],
+  ["Running", ({ running }) => number(running)],
+  ["Slots", ({ slots }) => (slots === null ? "any" : number(slots))],
+  ["Connected", (one) => moment(one.connected_at_ms)],
+];
+
 const DEPLOYMENT_COLUMNS = [
   ["Address", (one) => [h("strong", addressOf(one)), h("code.line", one.id)]],
   [
@@ -112,7 +142,10 @@ const DEPLOYMENT_COLUMNS = [
   ],
   [
     "Status",
-    (one) => (servedBy(one).length ? badge("good", "Newest") : badge("quiet", "Replaced")),
+    (one) => [
+      servedBy(one).length ? badge("good", "Newest") : badge("quiet", "Replaced"),
+      one.workers === 0 && badge("warn", "No worker"),
+    ],
   ],
   ["Open", ({ open }) => number(open)],
   ["Registered", (one) => moment(one.created_at)],

@@ -1,0 +1,102 @@
+"""`restatectl workers list` and `use`: which versions have workers, and which gets new calls."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import typer
+
+from restate_node.ctl.client.admin_api import call_admin_api
+from restate_node.ctl.command import Session, command, part
+from restate_node.ctl.output.columns import Column, Columns, Moment, via
+from restate_node.ctl.output.render import Block, Json, Report
+from restate_node.runtime.terminal import visible
+from restate_node.types.worker_documents import (
+    ListedVersion,
+    ListedWorker,
+    ListedWorkers,
+    UseVersion,
+)
+
+TIMEOUT_MS: Final = 30_000
+
+VERSIONS = Columns[ListedVersion](
+    Column("APPLICATION", "application", "application"),
+    Column("VERSION", "version", "version"),
+    Column("CURRENT", "is_current", "is_current", lambda is_so: "yes" if is_so else "no"),
+    Column("WORKERS", "workers", "workers"),
+    Column("DEPLOYMENT", "deployment", "deployment"),
+)
+WORKERS = Columns[ListedWorker](
+    Column("WORKER", "name", "name"),
+    Column("APPLICATION", "application", "application"),
+    Column("VERSION", "version", "version"),
+    Column("NODE", "node", "node"),
+    Column("RUNNING", "running", "running"),
+    Column("SLOTS", "", lambda one: "any" if one.slots is None else one.slots),
+    Column("", "slots", "slots"),
+    Column("STATE", "", lambda one: "stalled" if one.is_stalled else "ok"),
+    Column("", "is_stalled", "is_stalled"),
+    Column("CONNECTED", "connected_at", via("connected_at_ms", Moment)),
+    Column("KIND", "kind", "kind", extra=True),
+    Column("FROM", "address", "address", extra=True),
+    Column("TOKEN", "token", "token", extra=True),
+    Column("SERVICES", "services", "services", ",".join, extra=True),
+)
+
+app = part()
+
+
+@command(app, "list", VERSIONS, WORKERS)
+async def list_workers(
+    session: Session,
+    extra: Annotated[
+        bool, typer.Option("--extra", help="Also addresses, tokens and services.")
+    ] = False,
+) -> Report:
+    """The versions of each application, and the workers of all nodes.
+
+    New calls go to the CURRENT version. A stalled worker has blocked its loop. `restatectl workers`
+    alone runs this command.
+
+    Examples:
+      restatectl workers
+      restatectl workers --data-dir restate-data
+
+    JSON:
+      {"versions": [{{columns}}], "workers": [{{columns}}], "missing": {node: reason}}
+    """
+    found = await call_admin_api(session.cluster, "GET /workers", None, ListedWorkers, TIMEOUT_MS)
+    blocks: list[Block] = [VERSIONS.table(found.versions), ""] if found.versions else []
+    table = WORKERS.table(found.workers, session.times, extra=extra)
+    blocks.append(table if found.workers else "No worker is connected.")
+    blocks += (visible(f"Those of {n} are missing: {text}") for n, text in found.missing.items())
+    document: Json = {
+        "versions": VERSIONS.documents(found.versions),
+        "workers": WORKERS.documents(found.workers),
+        "missing": dict(found.missing),
+    }
+    return Report(document, tuple(blocks))
+
+
+@command(app, "use")
+async def use(
+    session: Session,
+    application: Annotated[str, typer.Argument(metavar="APPLICATION")],
+    version: Annotated[str, typer.Argument(metavar="VERSION")],
+) -> Report:
+    """Send the new calls of an application to this version, also if newer ones have workers.
+
+    The version then counts as the newest, until the next release. Open invocations stay on their
+    version while it has a worker.
+
+    Example:
+      restatectl workers use shop 4f2a
+
+    JSON:
+      {"application", "version"}
+    """
+    wanted = UseVersion(application, version)
+    await call_admin_api(session.cluster, "POST /workers/use", wanted, UseVersion, TIMEOUT_MS)
+    line = visible(f"New calls of {application} go to the version {version}.")
+    return Report({"application": application, "version": version}, (line,))

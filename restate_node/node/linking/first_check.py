@@ -1,0 +1,82 @@
+"""Checks the open invocations of an embedded application against the workers that continue it.
+
+Their code may have changed, and there is no old version to stay on. So misfits are paused, as the
+embedded node does it. The registry notes the services that still need this, so a check that breaks
+off is repeated.
+
+Invariant: a worker gets no attempt of such a service before the check has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.node.linking.discovering import DirectTransport
+from restate_node.node.node import Node
+from restate_node.node.replays import pause_misfits
+from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.workers.releases import checked, unchecked_services
+from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
+from restate_node.roles.admin.replay.checks import CheckRefused
+from restate_node.runtime.tasks import TaskKind
+from restate_node.wire.storage_codec import CodecError
+from restate_node.workers.worker import Worker
+
+logger = structlog.get_logger(__name__)
+
+RETRY_S: Final = 2.0
+
+
+class FirstChecks:
+    """The way into the pool for the workers of one node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._waiting: dict[Worker, asyncio.Task[None]] = {}
+        self._one_at_a_time = asyncio.Lock()
+
+    def add(self, worker: Worker) -> None:
+        """Add it to the pool, at once or after the check."""
+        if self._unchecked(worker):
+            work = self._add_when_checked(worker)
+            self._waiting[worker] = self._node.tasks.spawn(TaskKind.BACKGROUND, "check", work)
+        else:
+            self._node.workers.local.add(worker)
+
+    def cancel(self, worker: Worker) -> None:
+        """The worker leaves. Idempotent."""
+        if (task := self._waiting.pop(worker, None)) is not None:
+            task.cancel()
+
+    def _unchecked(self, worker: Worker) -> set[str]:
+        known = deployment_at(self._node.cache.schema.value, worker.uri)
+        return set() if known is None else unchecked_services(known) & worker.services
+
+    async def _add_when_checked(self, worker: Worker) -> None:
+        while self._unchecked(worker):
+            try:
+                async with self._one_at_a_time:
+                    await self._check(worker)
+            except (CheckRefused, RegistryRefused, MetadataError, CodecError) as error:
+                logger.warning(
+                    "open invocations not checked yet", uri=worker.uri, reason=str(error)
+                )
+                await asyncio.sleep(RETRY_S)
+        del self._waiting[worker]
+        self._node.workers.local.add(worker)
+
+    async def _check(self, worker: Worker) -> None:
+        node, services = self._node, self._unchecked(worker)
+        known = deployment_at(node.cache.schema.value, worker.uri)
+        if known is None or not services:
+            return
+        direct, skip = DirectTransport(worker.connection), sorted(known.services.keys() - services)
+        for line in await pause_misfits(node, known.id, direct, skip=skip):
+            logger.warning("the code has changed", result=line)
+        rng = node.ports.stream()
+        registry = SchemaRegistry(node.cache, node.client, node.workers, node.clock, rng)
+        await registry.change(lambda schema: checked(schema, known, services))

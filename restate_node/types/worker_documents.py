@@ -1,0 +1,52 @@
+"""Workers and their versions as JSON: bodies and answers of the admin API, and of `restatectl`."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class ListedWorker(msgspec.Struct, frozen=True):
+    """One connection. `slots` is null without a limit. The processes of an embedded node have no
+    `application` and no `version`. A worker that `is_stalled` has blocked its loop.
+    """
+
+    node: str
+    application: str | None
+    version: str | None
+    endpoint: str
+    kind: str
+    name: str
+    address: str | None
+    token: str | None
+    connected_at_ms: int
+    slots: int | None
+    running: int
+    is_stalled: bool
+    services: list[str]
+
+
+class ListedVersion(msgspec.Struct, frozen=True):
+    """A registered version of an application. New calls go to the one that `is_current`."""
+
+    application: str
+    version: str
+    deployment: str
+    is_current: bool
+    workers: int
+
+
+class ListedWorkers(msgspec.Struct, frozen=True):
+    """The versions of each application, oldest first, and the workers of all nodes. `missing` has
+    the reason for each node that did not answer.
+    """
+
+    versions: list[ListedVersion]
+    workers: list[ListedWorker]
+    missing: dict[str, str]
+
+
+class UseVersion(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The version that gets the new calls, and counts as the newest from now on."""
+
+    application: str
+    version: str

@@ -1,0 +1,73 @@
+"""Which version is current as workers come and go, and what happens to those of the others."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.protocol.workers.attendance import Attendance
+from restate_node.protocol.workers.draining import Draining, Fate
+from restate_node.protocol.workers.releases import application_named, uri_of
+from restate_node.types.execution.replays import (
+    EXPLICIT_RECOVERY,
+    Doubt,
+    Misfit,
+    MisfitCause,
+    Verdict,
+    not_proven,
+)
+from tests.protocol.test_schema_registration import EMPTY
+from tests.protocol.workers.test_releases import after
+
+SHOP = application_named(after(EMPTY, "v1", "v2", "v3"), "shop")
+
+
+@pytest.mark.parametrize(
+    ("notes", "current", "abandoned"),
+    [
+        ({0: "v1 v3", 99: "v1 v3"}, "v3", "v2"),
+        ({0: "v1 v2", 14: "v1 v2"}, "v3", ""),
+        ({0: "v1 v2", 15: "v1 v2"}, "v2", ""),
+        ({0: "v1 v2", 10: "v1", 20: "v1"}, "v3", ""),
+        ({0: "v1", 10: "v1 v3", 11: "v1", 25: "v1"}, "v3", ""),
+        ({0: "", 99: ""}, "v3", ""),
+        ({0: "", 99: "v1", 100: "v1"}, "v3", ""),
+        ({0: "", 99: "v1", 102: "v1"}, "v1", ""),
+        ({0: "", 99: "v3", 100: "v3"}, "v3", ""),
+        ({0: "", 99: "v3", 100: "v2 v3", 102: "v2 v3"}, "v3", "v1"),
+        ({0: "v3", 29: "v3"}, "v3", ""),
+    ],
+)
+def test_attendance(notes: dict[int, str], current: str, abandoned: str) -> None:
+    """Goal: no restart and no outage counts as a release. Method: who has workers at each time."""
+    attendance = Attendance()
+    for now_s, present in notes.items():
+        counts = {uri_of("shop", version): 1 for version in present.split()}
+        attendance.note(SHOP.versions.values(), counts, now_s)
+    gone = [name for name, one in SHOP.versions.items() if attendance.is_abandoned(SHOP, one, 30)]
+    assert (attendance.current(SHOP), gone) == (current, abandoned.split())
+
+
+@pytest.mark.parametrize(
+    ("verdict", "fates", "paused_replays"),
+    [
+        (None, [Fate.MOVED] * 2, 1),
+        (Misfit(MisfitCause.DIFFERS, ""), [Fate.STRAND] * 2, 1),
+        (Misfit(MisfitCause.TOO_LARGE, ""), [Fate.STRAND] * 2, 1),
+        (not_proven(Doubt.WAIT, ""), [Fate.STRAND] * 2, 1),
+        (EXPLICIT_RECOVERY, [Fate.LEAVE, Fate.STRAND], 2),
+        (Misfit(MisfitCause.UNANSWERED, ""), [Fate.LEAVE] * 2, 5),
+        (Misfit(MisfitCause.BUSY, ""), [Fate.LEAVE] * 2, 5),
+    ],
+)
+def test_fates(verdict: Verdict, fates: list[Fate], paused_replays: int) -> None:
+    """Goal: only a final verdict pauses, and ends the replays. Method: the same in each pass."""
+    running, paused = Draining(SHOP.versions["v3"]), Draining(SHOP.versions["v3"])
+    found, replays = [], 0
+    for now_s in range(5):
+        found.append(running.fate("S/h", verdict, is_paused=False))
+        if paused.wants("S/h", is_paused=True):
+            replays += 1
+            assert paused.fate("S/h", verdict, is_paused=True) is not Fate.STRAND
+        running.end_pass(now_s)
+        paused.end_pass(now_s)
+    assert (found[:2], replays) == (fates, paused_replays)
