@@ -6,6 +6,7 @@ What a program sees:
     node             what the block gets; `invocations` and `schedules` have its documents
     blocking_node    the same for programs without asyncio, with `blocking_client` and `node_thread`
     client           the SDK's client over the link
+    worker_program   `restate-node worker`, for an application without a program
 
 The link:
 

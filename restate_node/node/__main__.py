@@ -25,10 +25,14 @@ EXIT_USAGE = 2
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """The console script; returns the exit code."""
+    argv = list(sys.argv[1:] if arguments is None else arguments)
+    if argv[:1] == ["worker"]:
+        from restate_node.application import worker_program
+
+        return worker_program.main(argv[1:])
     if sys.platform == "win32":
         return _fail("a node does not run on Windows: use WSL or the container image")
-    argv = list(sys.argv[1:] if arguments is None else arguments)
-    if argv[:1] != ["worker"] and (reason := Extra.NODE.why_missing("a node")):
+    if reason := Extra.NODE.why_missing("a node"):
         return _fail(reason)
     if argv[:1] == ["dev"]:
         from restate_node.dev import command

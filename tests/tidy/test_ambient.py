@@ -69,6 +69,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/application/loop_hooks.py": "the SDK runs plain steps in threads",
     "restate_node/application/node_thread.py": "an application without a loop gets one",
     "restate_node/application/program_end.py": "only the main thread can handle signals",
+    "restate_node/application/worker_program.py": "a step in a thread must not hold up its end",
     "restate_node/application/socket_pipe.py": "pings go on while a handler blocks the loop",
 }
 

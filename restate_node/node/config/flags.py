@@ -66,7 +66,8 @@ _EPILOGUE = (
     "Every key of the file can also be set by a variable: bifrost.default-provider is "
     "RESTATE_BIFROST__DEFAULT_PROVIDER. Flags win over variables, variables over the file. "
     "Without any of them a single node with all roles starts and founds a cluster. "
-    "While you write a service, use `restate-node dev`: see restate-node dev --help."
+    "While you write a service, use `restate-node dev`: see restate-node dev --help. "
+    "`restate-node worker` runs an application as a worker of a cluster."
 )
 
 
