@@ -171,9 +171,21 @@ BIFROST_READ_STREAMS = _table(
 
 WORKERS = _table(
     "workers",
+    "The workers that have dialed each node, and the processes of an embedded node.",
     """
-    plain_node_id gen_node_id application version endpoint kind name address token
-    connected_at:time slots:u32 running:u32 is_stalled:bool services:texts
+    plain_node_id gen_node_id
+    application  The name of its application. Null for an embedded node.
+    version  The version that it runs. Null for an embedded node.
+    endpoint  The address of its deployment.
+    kind  `link` or `tunnel`.
+    name  What it calls itself, such as its host and process id.
+    address  Where it has connected from.
+    token  The name of its token.
+    connected_at:time  When it began to serve.
+    slots:u32  How many attempts it takes at once. Null without a limit.
+    running:u32  How many attempts it has.
+    is_stalled:bool  Whether it has blocked its loop, and gets no further attempts.
+    services:texts  The services that it serves.
     """,
 )
 
