@@ -20,8 +20,11 @@ from tests.embedding import tally_app as handlers
 from tests.embedding.embedded_nodes import end_node, node_has_ended, output_of
 from tests.embedding.tally_app import new_app
 from tests.ports import free_ports
+from tests.waiting import until
 
 pytestmark = pytest.mark.process
+
+awakeables: list[str] = []
 
 
 def release(name: str) -> Any:
@@ -35,12 +38,20 @@ def release(name: str) -> Any:
     async def traced(ctx: restate.Context) -> int:
         return trace.get_current_span().get_span_context().trace_id
 
+    @prices.handler()
+    async def awaited(ctx: restate.Context) -> str:
+        awakeable, answer = ctx.awakeable()
+        awakeables.append(awakeable)
+        await answer
+        return name
+
     return restate.app([prices])
 
 
 async def test_versions_and_callers(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Goal: only the newest version runs, and an older one only alone. Method: a caller stays,
-    while two versions come and go. It also reads metrics, and passes its trace on.
+    while two versions come and go, the second during an attempt. It also reads metrics, and passes
+    its trace on.
     """
 
     def open_(version: str) -> Any:
@@ -51,8 +62,13 @@ async def test_versions_and_callers(directory: Path, caplog: pytest.LogCaptureFi
         async def quotes() -> set[str]:
             return {await caller.request("POST", "/Prices/quote") for _ in range(4)}
 
+        awakeables.clear()
+        running = asyncio.create_task(caller.request("POST", "/Prices/awaited"))
+        await until(lambda: awakeables)
         async with open_("green"), open_("blue"):
             assert await quotes() == {"green"}
+            await caller.request("POST", f"/restate/awakeables/{awakeables[0]}/resolve", 1)
+            assert await running == "green"
         assert "a process with older code gets no attempts" in caplog.text
         with pytest.raises(TimeoutError):  # The first process was replaced.
             await asyncio.wait_for(quotes(), 0.3)

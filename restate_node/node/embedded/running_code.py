@@ -38,7 +38,7 @@ from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.embedding import APPLICATION_URI
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.link import REFUSED, Accepted, Offer
-from restate_node.workers.worker import Worker, WorkerConnection, WorkerOrigin
+from restate_node.workers.worker import GiveWay, Worker, WorkerConnection, WorkerOrigin
 
 logger = structlog.get_logger(__name__)
 
@@ -197,12 +197,15 @@ class RunningCode:
         return is_current and offered <= self._registered
 
     def _use_current(self) -> None:
-        current = {} if self.is_checking else self._offers_of(self._history.current)
+        """Attempts on other code suspend after their running steps, and go on in the current."""
+        current = self._offers_of(self._history.current)
         for worker in self._offers:
-            if worker in current and worker.services <= self._registered:
+            if worker in current and not self.is_checking and worker.services <= self._registered:
                 self._node.workers.local.add(worker)
             else:
                 self._node.workers.local.remove(worker)
+            if worker not in current:
+                worker.ask_all(GiveWay.NOW)
 
     def _hold_attempts(self) -> None:
         if self._check is not None:
