@@ -88,6 +88,25 @@ async def test_a_signal_lets_the_application_end_first(directory: Path) -> None:
 
 
 @pytest.mark.slow
+async def test_a_stopping_node_waits_for_a_leaving_process(directory: Path) -> None:
+    """Goal: its step gets all of `stop_timeout_s`. Method: while the block ends, a second signal
+    ends the node's wait for the application. The step lasts another second.
+    """
+    threads.clear()
+    may_end.clear()
+    loop = asyncio.get_running_loop()
+    async with restate_node.embedded(restate.app([jobs]), directory, stop_timeout_s=60) as node:
+        os.kill(node.pid, signal.SIGTERM)
+        await node.client.service_send(export, None, idempotency_key="k")
+        await until(lambda: threads)
+        loop.call_later(0.3, os.kill, node.pid, signal.SIGTERM)
+        loop.call_later(1.3, may_end.set)
+    async with restate_node.embedded(restate.app([jobs]), directory) as node:
+        assert await node.client.service_call(export, None, idempotency_key="k") == "done"
+    assert len(threads) == 1
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("program", ["ending", "carried_on"])
 async def test_the_end_of_the_main_thread(directory: Path, program: str) -> None:
     """Goal: no step meets a closed pool of threads. Method: programs that use `start()`."""

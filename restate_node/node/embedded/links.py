@@ -66,10 +66,13 @@ class _Employer:
             name=f"{joining.host}:{joining.pid}", since_ms=self._node.clock.unix_ms()
         )
         self.stop_timeout_s = 0.0
+        self.worker: Worker | None = None
+        """Also after it was withdrawn: its last steps may still run."""
 
     async def hire(self, process: LinkedProcess, offer: Offer) -> tuple[Worker, Accepted]:
         self.stop_timeout_s = offer.stop_timeout_s
-        return await self._code.add(process, offer, self._origin)
+        self.worker, accepted = await self._code.add(process, offer, self._origin)
+        return self.worker, accepted
 
     def withdraw(self, worker: Worker) -> None:
         self._code.remove(worker)
@@ -122,10 +125,12 @@ class Links:
 
     async def drain(self) -> None:
         """Begin no further attempt, and give the running steps their time to end."""
-        leaving = [(one.withdraw(), employer) for one, employer in self._sessions.values()]
-        time_s = max((employer.stop_timeout_s for _, employer in leaving), default=0)
-
-        await wait_at_most(time_s, asyncio.gather(*(one.drain() for one, _ in leaving if one)))
+        for session, _ in self._sessions.values():
+            session.withdraw()
+        employers = [employer for _, employer in self._sessions.values()]
+        time_s = max((employer.stop_timeout_s for employer in employers), default=0)
+        drains = (employer.worker.drain() for employer in employers if employer.worker)
+        await wait_at_most(time_s, asyncio.gather(*drains))
 
     async def close(self) -> None:
         """End all links. Their processes repeat open calls at the next node."""
