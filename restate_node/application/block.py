@@ -25,6 +25,12 @@ from restate_node.application.node_log import logger
 from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
 from restate_node.application.sources import Sources
+from restate_node.application.web_servers import (
+    UwsgiNode,
+    check_server,
+    is_uwsgi_master,
+    outlast_uvicorn,
+)
 from restate_node.installation import Extra
 from restate_node.runtime.asgi_calls import why_no_application
 from restate_node.types.embedding import EmbeddedOptions
@@ -201,12 +207,19 @@ class Embedding:
         """Enter the blocking form until the program ends, or until `close` of the result. Its
         handlers replace those of an earlier start, as when the cell of a notebook runs again.
         """
-        node, destination = StartedNode(self._opening), self._opening.destination
+        check_server()
+        outlast_uvicorn()
+        node = (UwsgiNode if is_uwsgi_master() else StartedNode)(self._opening)
+        destination = self._opening.destination
         if self._opening.handlers is not None:
             if destination in _started:
                 _started[destination].retire()
             _started[destination] = node
-        atexit.register(_opened(node).close)
+        if isinstance(node, UwsgiNode):
+            node.link_workers()
+            atexit.register(node.close)
+        else:
+            atexit.register(_opened(node).close)
         before_pools_close(node.wind_down)
         return node
 
