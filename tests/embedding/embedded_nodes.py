@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import json
 import os
 import signal
 import sys
 from asyncio.subprocess import PIPE, STDOUT, Process
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from http.client import HTTPException
 from pathlib import Path
 from typing import IO, Any
+from urllib.request import Request, urlopen
 
 from restate_node.types.embedding import NODE_NAME, START_LOCK
+from tests.ports import HOST
 from tests.waiting import until
 
 END_S_MAX = 90.0
+ANSWER_S_MAX = 180.0
 ROOT = Path(__file__).parents[2]
 
 
@@ -50,11 +55,13 @@ async def output_of(*command: str | Path, **options: Any) -> tuple[int, str]:
 
 
 @asynccontextmanager
-async def running(*command: str | Path, **options: Any) -> AsyncIterator[Process]:
+async def running(
+    *command: str | Path, program: str | Path = sys.executable, **options: Any
+) -> AsyncIterator[Process]:
     """Python in a process group of its own, which is killed after the block."""
     options = {"stdout": PIPE, "stderr": STDOUT, "cwd": ROOT, **options}
     process = await asyncio.create_subprocess_exec(
-        sys.executable, *command, start_new_session=True, **options
+        program, *command, start_new_session=True, **options
     )
     try:
         yield process
@@ -69,3 +76,17 @@ async def restatectl(*arguments: str | Path) -> str:
     code, printed = await output_of("-m", "restate_node.ctl", *arguments)
     assert code == 0, printed
     return printed
+
+
+def _fetch(port: int, method: str, path: str, document: object) -> Any:
+    body = None if document is None else json.dumps(document).encode()
+    headers = dict.fromkeys(("content-type", "accept") if body else (), "application/json")
+    request = Request(f"http://{HOST}:{port}{path}", body, headers, method=method)
+    with suppress(OSError, HTTPException), urlopen(request, timeout=ANSWER_S_MAX) as response:
+        return json.loads(response.read() or b"true")
+    return None
+
+
+async def fetch(port: int, method: str, path: str, document: object = None) -> Any:
+    """The answer, True for an empty one, and None after a failure."""
+    return await asyncio.to_thread(_fetch, port, method, path, document)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import random
 import re
@@ -11,18 +10,15 @@ import shutil
 import signal
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from http.client import HTTPException
 from pathlib import Path
-from typing import Any
-from urllib.request import Request, urlopen
 
 import psutil
 import pytest
 
-from tests.embedding.embedded_nodes import ROOT, end_node, node_has_ended, running
-from tests.ports import HOST, free_ports
+from tests.embedding.embedded_nodes import ROOT, end_node, fetch, node_has_ended, running
+from tests.ports import free_ports
 from tests.promises.pages import pastes, perform, section, terminal, with_ports
 from tests.waiting import until
 
@@ -32,20 +28,6 @@ WORKERS, KILLS, CLIENTS = 4, 20, 8
 ORDERS_OF_AN_ITEM, IN_STOCK = 5, 10
 WITHIN_S = 180.0
 STARTED = "Application startup complete"
-
-
-def _fetch(port: int, method: str, path: str, document: object) -> Any:
-    body = None if document is None else json.dumps(document).encode()
-    headers = dict.fromkeys(("content-type", "accept") if body else (), "application/json")
-    request = Request(f"http://{HOST}:{port}{path}", body, headers, method=method)
-    with suppress(OSError, HTTPException), urlopen(request, timeout=WITHIN_S) as response:
-        return json.loads(response.read() or b"true")
-    return None
-
-
-async def fetch(port: int, method: str, path: str, document: object = None) -> Any:
-    """The answer, True for an empty one, and None after a failure."""
-    return await asyncio.to_thread(_fetch, port, method, path, document)
 
 
 @dataclass(frozen=True, slots=True)
