@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from restate_node.protocol.invocation.check_scope import scope_of_move
 from restate_node.protocol.workers.attendance import Attendance
 from restate_node.protocol.workers.draining import Draining, Fate
 from restate_node.protocol.workers.releases import application_named, uri_of
@@ -15,8 +18,10 @@ from restate_node.types.execution.replays import (
     Verdict,
     not_proven,
 )
-from tests.protocol.test_schema_registration import EMPTY
-from tests.protocol.workers.test_releases import after
+from restate_node.types.execution.schema import HIDDEN_NAMES_KEY
+from restate_node.types.execution.targets import ServiceType
+from tests.protocol.test_schema_registration import EMPTY, service
+from tests.protocol.workers.test_releases import after, offered
 
 SHOP = application_named(after(EMPTY, "v1", "v2", "v3"), "shop")
 
@@ -71,3 +76,16 @@ def test_fates(verdict: Verdict, fates: list[Fate], paused_replays: int) -> None
         running.end_pass(now_s)
         paused.end_pass(now_s)
     assert (found[:2], replays) == (fates, paused_replays)
+
+
+@pytest.mark.parametrize(("was", "will_be"), [(True, True), (True, False), (False, True)])
+def test_only_a_session_moves_without_a_proof(was: bool, will_be: bool) -> None:
+    """Goal: code that ignores a journal never repeats the steps of ordinary code. Method: an object
+    is a session before the release, after it, or both.
+    """
+    plain, schema = replace(service("S", "h"), type=ServiceType.VIRTUAL_OBJECT), EMPTY
+    session = replace(plain, metadata={HIDDEN_NAMES_KEY: "sync"})
+    for version, is_session in (("v1", was), ("v2", will_be)):
+        schema = offered(schema, version, session if is_session else plain).schema
+    old, new = application_named(schema, "shop").versions.values()
+    assert scope_of_move(schema, old.id, {"S": new}).stays_session("S", old.id) == (was and will_be)

@@ -124,7 +124,7 @@ const SERVICE_COLUMNS = [
 ];
 
 const WORKER_COLUMNS = [
-  ["Worker", (one) => [h("strong", one.name), one.is_stalled && badge("warn", "Stalled")], "wide"],
+  ["Worker", (one) => [h("strong", one.name), one.is_stalled && [" ", badge("warn", "Stalled")]]],
   ["Application", ({ application }) => application ?? "embedded"],
   ["Version", ({ version }) => version],
   ["Node", ({ node }) => node],
@@ -144,7 +144,7 @@ const DEPLOYMENT_COLUMNS = [
     "Status",
     (one) => [
       servedBy(one).length ? badge("good", "Newest") : badge("quiet", "Replaced"),
-      one.workers === 0 && badge("warn", "No worker"),
+      one.workers === 0 && [" ", badge("warn", "No worker")],
     ],
   ],
   ["Open", ({ open }) => number(open)],
