@@ -32,6 +32,11 @@ _ALPHABET: Final = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 class RequestSigner(Protocol):
     """Makes the identity headers of a request."""
 
+    @property
+    def public_key(self) -> str | None:
+        """As SDKs are given it. None if requests are not signed."""
+        ...
+
     def headers(self, path: str, key: str = "") -> Headers:
         """Sign a request. `path` lacks the prefix of the deployment's address. `key` is the key of
         the called object, if any.
@@ -41,6 +46,8 @@ class RequestSigner(Protocol):
 
 class Unsigned:
     """Marks requests as unsigned, so that a service that requires a key can report the reason."""
+
+    public_key = None
 
     def headers(self, path: str, key: str = "") -> Headers:
         return UNSIGNED

@@ -7,6 +7,7 @@
     first_check  checks what an embedded node has left open, before a worker continues it
     port         the connections of that port: joins, silence, and the stop
     link_guest   one link on that port
+    tunnel_guest one tunnel of an SDK on that port
 
 `node.embedded` uses the first three. `application` is the other side, and `types.link` has what
 both agree on. Nothing here opens a socket, so the simulator runs it.

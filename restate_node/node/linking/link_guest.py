@@ -11,7 +11,7 @@ import structlog
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.node.linking.admission import Candidate
-from restate_node.node.linking.port import WorkersPort
+from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
 from restate_node.node.linking.session import Credentials, LinkSession, NotAdmitted
 from restate_node.protocol.workers.releases import application_named, uri_of
 from restate_node.roles.admin.replay.stored import StoredInvocations
@@ -30,8 +30,6 @@ logger = structlog.get_logger(__name__)
 
 JOIN_BYTES_MAX: Final = 32 * 1024
 """For the head with the token, and again for the body."""
-UNSENT_BYTES_MAX: Final = 256 * 1024 * 1024
-NAME_CHARACTERS_MAX: Final = 128
 IDLE_POLL_S: Final = 0.1
 
 

@@ -34,6 +34,8 @@ TICK_S: Final = 1.0
 STRANGERS_MAX: Final = 256
 STRANGER_TICKS_MAX: Final = 5
 GUESTS_MAX: Final = 10_000
+UNSENT_BYTES_MAX: Final = 256 * 1024 * 1024
+NAME_CHARACTERS_MAX: Final = 128
 MOVE_S_MAX: Final = 60.0
 """How long steps may go on at a node that is cut off."""
 

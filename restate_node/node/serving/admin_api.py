@@ -54,7 +54,12 @@ def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
     listed = InvocationList(node.parts.calls, node.cache.partition_table)
     return AdminApplication(
         AdminSources(
-            about=About(RESTATE_VERSION, __version__, str(ingress) if ingress else None),
+            about=About(
+                RESTATE_VERSION,
+                __version__,
+                str(ingress) if ingress else None,
+                node.ports.signer.public_key,
+            ),
             defaults=node.live.handler_defaults,
             gate=gate or node.live.gates.admin,
             nodes=node.cache.nodes,

@@ -66,8 +66,13 @@ class PortSecurity:
         mode, certificates = self._modes[name], self.certificates
         if certificates is None or mode is TlsMode.OFF:
             return None
+        is_for_workers = name == "workers"
         return TlsPort(
-            lambda: certificates.newest.for_clients,
+            lambda: (
+                certificates.newest.for_workers
+                if is_for_workers
+                else certificates.newest.for_clients
+            ),
             mode is TlsMode.REQUIRE,
             plaintext_answer=PLAINTEXT_ANSWER,
         )

@@ -1,4 +1,9 @@
-"""The sockets of the port at which workers connect. `node.linking` does the rest."""
+"""The sockets of the port at which workers connect. `node.linking` does the rest.
+
+first bytes ─┬─ `MAGIC`               ─▶ a link
+             ├─ SETTINGS of HTTP/2    ─▶ a tunnel: the worker is the server, and speaks first
+             └─ anything else         ─▶ one line that names the right port
+"""
 
 from __future__ import annotations
 
@@ -8,8 +13,11 @@ from typing import Final
 
 from restate_node.node.linking.link_guest import LinkGuest
 from restate_node.node.linking.port import GUESTS_MAX, STRANGERS_MAX, WorkersPort
+from restate_node.node.linking.tunnel_guest import TunnelGuest, Tunnels
 from restate_node.node.node import Node
 from restate_node.runtime.real.host.open_files import open_files_max
+from restate_node.runtime.real.http.http2_codes import ErrorCode, FrameType
+from restate_node.runtime.real.services.http2_client import PREFACE
 from restate_node.runtime.real.sockets.front import Front, FrontOptions
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsPort
@@ -18,17 +26,15 @@ from restate_node.types.link import MAGIC
 
 FILES_PART: Final = 3
 """Workers may use a third of the open files."""
-WRONG_PORT: Final = (
-    b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n"
-    b"this is the port for workers: send calls to the ingress port\n"
-)
+WRONG_PORT: Final = b"this is the port for workers: send calls to the ingress port\n"
 
 
 async def serve_workers(node: Node, address: ListenAddress, tls: TlsPort | None) -> None:
     """Open the port of a node that is ready. Returns when it listens."""
     port = WorkersPort(node, min(GUESTS_MAX, open_files_max() // FILES_PART))
     options = FrontOptions(unidentified_max=STRANGERS_MAX)
-    front = Front(address, partial(_accept_link, port), _refuse, options, MAGIC, tls=tls)
+    accept_other = partial(_accept_other, Tunnels(port))
+    front = Front(address, partial(_accept_link, port), accept_other, options, MAGIC, tls=tls)
     node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
     node.tasks.spawn(TaskKind.INGRESS, "workers port", front.run())
     await front.started.wait()
@@ -41,7 +47,24 @@ def _accept_link(port: WorkersPort, transport: asyncio.Transport, head: bytes) -
     return link
 
 
-def _refuse(transport: asyncio.Transport, _: bytes) -> asyncio.Protocol:
-    transport.write(WRONG_PORT)
-    transport.close()
-    return asyncio.Protocol()
+def _accept_other(tunnels: Tunnels, transport: asyncio.Transport, head: bytes) -> asyncio.Protocol:
+    if head[0] != 0 or head[3] != FrameType.SETTINGS:
+        transport.write(_wrong_port(head))
+        transport.close()
+        return asyncio.Protocol()
+    tunnel = TunnelGuest(tunnels, transport.get_extra_info("peername")[0]).tunnel
+    tunnel.connection_made(transport)
+    tunnel.data_received(head)
+    return tunnel
+
+
+def _wrong_port(head: bytes) -> bytes:
+    if not head.startswith(PREFACE[: len(MAGIC)]):
+        fields = b"connection: close\r\ncontent-type: text/plain\r\n"
+        return b"HTTP/1.1 400 Bad Request\r\n" + fields + b"\r\n" + WRONG_PORT
+    goaway = bytes(4) + ErrorCode.REFUSED_STREAM.to_bytes(4) + WRONG_PORT
+    return _frame(FrameType.SETTINGS, b"") + _frame(FrameType.GOAWAY, goaway)
+
+
+def _frame(kind: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind]) + bytes(5) + payload

@@ -234,6 +234,9 @@ def _stored(
 def _why_not_its_own(
     schema: Schema, found: Deployment, known: Deployment | None, applicant: Applicant
 ) -> RegistrationRefusal | None:
+    if known is not None and known.uri != found.uri:  # A link and a tunnel have chosen one name.
+        text = f"the version {applicant.version} is {known.uri}: choose another name"
+        return RegistrationRefusal(RefusalKind.CONFLICT, text)
     for other in schema.deployments.values():
         owner = other.metadata.get(APPLICATION_KEY, applicant.application)
         if other.uri == found.uri and owner != applicant.application:

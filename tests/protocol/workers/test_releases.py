@@ -74,6 +74,13 @@ def test_no_worker_takes_over_a_service() -> None:
     assert "belongs to the application shop" in refused(other, RefusalKind.CONFLICT)
 
 
+def test_one_version_has_one_address() -> None:
+    """Goal: a tunnel does not move the deployment of links. Method: both choose one version."""
+    found = deployment(1, uri="connect://v1")
+    outcome = admit(after(EMPTY, "v1"), found, Applicant("shop", "v1"), has_workers=False)
+    assert "choose another name" in refused(outcome, RefusalKind.CONFLICT)
+
+
 def test_registering_by_hand_changes_nothing() -> None:
     """Goal: the SDKs tell people to do it. Method: with force, for an old version."""
     schema = after(EMPTY, "v1", "v2")

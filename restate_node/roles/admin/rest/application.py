@@ -1,6 +1,6 @@
 """The admin API over HTTP, an ASGI application: it routes each path to its handlers.
 
-    /health /version /cluster-health                 rest.cluster
+    /health /version /signing-key /cluster-health    rest.cluster
     /openapi                                         rest.paths
     /deployments …                                   rest.deployments
     /deployments/check …                             rest.replays

@@ -37,6 +37,13 @@ class About:
     version: str
     node_version: str
     ingress_endpoint: str | None
+    signing_key: str | None = None
+
+
+class SigningKey(msgspec.Struct):
+    """The public key with which SDKs check the requests of this node. Null if it signs none."""
+
+    public_key: str | None
 
 
 class Versions(msgspec.Struct):
@@ -96,6 +103,11 @@ class ClusterPages:
             restate_node_version=self._about.node_version,
         )
         return json_response(200, versions)
+
+    @serves("GET /signing-key", {200: SigningKey}, role=AccessRole.READ)
+    async def signing_key(self, _: Request) -> Response:
+        """Get the public key of signed requests."""
+        return json_response(200, SigningKey(self._about.signing_key))
 
     @serves("GET /cluster-health", {200: ClusterHealth}, role=None)
     async def cluster_health(self, _: Request) -> Response:

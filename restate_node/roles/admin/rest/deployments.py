@@ -21,6 +21,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import (
     DeploymentChange,
@@ -46,7 +47,7 @@ from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.access import AccessRole
 from restate_node.types.execution.function_arns import is_arn, parse_function_arn, parse_role_arn
-from restate_node.types.execution.schema import Deployment, HandlerDefaults, HttpVersion
+from restate_node.types.execution.schema import CONNECTED, Deployment, HandlerDefaults, HttpVersion
 from restate_node.types.options.settings import HIDDEN
 from restate_node.types.steps import mapped
 from restate_node.types.textual_ids import IdKind, parse_id
@@ -141,12 +142,13 @@ class Deployments:
     async def create_deployment(self, request: Request) -> Response:
         """Discover and register a deployment."""
         wanted = await read(request, RegisterDeployment)
-        if (named := _address(wanted)) is not None:
+        of_workers = self._address_of_workers(wanted.uri or "")
+        if (named := of_workers.uri if of_workers else _address(wanted)) is not None:
             audit(request, without_credentials(named), force=wanted.force, dry_run=wanted.dry_run)
         registered = await changing(
             self._registry.register(
                 Registration(
-                    address=checked_address(wanted),
+                    address=of_workers or checked_address(wanted),
                     metadata=wanted.metadata or {},
                     force=bool(wanted.force),
                     breaking=wanted.breaking,
@@ -163,6 +165,14 @@ class Deployments:
             msgspec.structs.replace(view, message=registered.notice, differences=differing),
             {"location": f"deployments/{deployment.id}"},
         )
+
+    def _address_of_workers(self, uri: str) -> DeploymentAddress | None:
+        """The SDKs tell users to register a tunnel. That succeeds, and changes nothing."""
+        if not uri.startswith(CONNECTED):
+            return None
+        if deployment_at(self._registry.schema, uri) is None:
+            raise RequestRefused(400, f"start a worker of {uri[:256]!r}: it registers itself")
+        return DeploymentAddress(uri, use_http_11=False, additional_headers={})
 
     @serves("GET /deployments", {200: DeploymentList}, role=AccessRole.READ)
     async def list_deployments(self, request: Request) -> Response:

@@ -82,10 +82,11 @@ class Http2Stream(ServiceStream):
         "window",
     )
 
-    def __init__(self, connection: Http2Connection, number: int) -> None:
+    def __init__(self, connection: Http2Connection) -> None:
         super().__init__(connection.loop)
         self._connection = connection
-        self.number = number
+        self.number = 0
+        """0 until the request begins."""
         self.out = Outgoing()
         self.finished = False
         """Nothing follows what is in `out`."""
@@ -196,22 +197,25 @@ class Http2Connection(asyncio.Protocol):
 
     def open_stream(self, head: RequestHead) -> Http2Stream:
         assert self.room > 0
-        fields = [(":method", head.method), *self._origin, (":path", head.path), *head.headers]
+        stream = Http2Stream(self)
         # Hypercorn loses its connection when a body ends, even an empty one, after the answer.
-        has_no_body = head.method == "GET"
-        number = self._client.open_stream(fields, has_no_body)
-        stream = self._streams[number] = Http2Stream(self, number)
-        stream.finished = has_no_body
+        self._begin(stream, head, has_no_body=head.method == "GET")
+        return stream
+
+    def close(self, reason: str) -> None:
+        self._lost(self.peer.broken(FailureCause.CLOSED, reason))
+
+    def _begin(self, stream: Http2Stream, head: RequestHead, *, has_no_body: bool) -> None:
+        fields = [(":method", head.method), *self._origin, (":path", head.path), *head.headers]
+        stream.number = self._client.open_stream(fields, has_no_body)
+        stream.finished |= has_no_body
+        self._streams[stream.number] = stream
         self._opened_count += 1
         if self._opened_count >= self.options.exchanges_per_connection_max:
             self._leaving = True
         if not self._flush_is_due:
             self._ping_after_silence()  # an idle connection may have died unnoticed
             self._flush_soon()
-        return stream
-
-    def close(self, reason: str) -> None:
-        self._lost(self.peer.broken(FailureCause.CLOSED, reason))
 
     # ------------------------------------------------------------ for streams
 

@@ -6,7 +6,7 @@ no I/O. `jh2` decodes the headers, in Rust.
 
 The libraries keep a machine for each stream, an object for each frame and flag, and undo much of it
 in the next step: 70 µs of an exchange, which is a tenth of a call; this takes 18. It is short,
-because there is one user of it: no server's side, no push, no priorities, no trailers to send.
+because there is one user of it: no server's side, no push, no priorities.
 
 A violation by the peer ends the connection, with a GOAWAY that carries the error code: a service
 that violates the protocol in one exchange is not trusted with the others. A GOAWAY of the peer is
@@ -206,6 +206,17 @@ class Http2Client:
         self._frame(FrameType.DATA, Flag.END_STREAM if last else 0, number, data)
         stream.finished = last
         if last and stream.ended:
+            del self._streams[number]
+
+    def send_trailers(self, number: int, fields: Iterable[tuple[str, str]]) -> None:
+        """End a request with fields that fit one frame."""
+        stream = self._streams.get(number)
+        if stream is None:
+            return
+        block, self._table_update = self._table_update + encode_block(fields), b""
+        self._frame(FrameType.HEADERS, Flag.END_HEADERS | Flag.END_STREAM, number, block)
+        stream.finished = True
+        if stream.ended:
             del self._streams[number]
 
     def reset(self, number: int, code: ErrorCode) -> None:

@@ -1,7 +1,8 @@
 """The node's own certificate and the authorities that it trusts, from files that may change.
 
     cert-file, key-file, ca-files ─┬─▶ for_clients   on ports for all clients
-      read again by `refresh`      ├─▶ for_nodes     on the fabric port: may ask for a certificate
+      read again by `refresh`      ├─▶ for_workers   on the workers' port
+                                   ├─▶ for_nodes     on the fabric port: may ask for a certificate
                                    └─▶ calling       for connections to other nodes
 
 Connections that are open keep what they began with; new ones get the newest contexts. Files that
@@ -41,6 +42,7 @@ class Contexts:
     """The TLS contexts for one version of the files."""
 
     for_clients: ssl.SSLContext
+    for_workers: ssl.SSLContext
     for_nodes: ssl.SSLContext
     calling: ssl.SSLContext
 
@@ -132,11 +134,12 @@ class Certificates:
         else:
             calling.load_default_certs()
         for_clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        for_workers = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         for_nodes = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         if options.require_client_auth:
             for_nodes.verify_mode = ssl.CERT_REQUIRED
             self._trust(for_nodes)
-        for context in (for_clients, for_nodes, calling):
+        for context in (for_clients, for_workers, for_nodes, calling):
             context.minimum_version = ssl.TLSVersion.TLSv1_2
             with_usual_trust(context)
             self._identify(context)
@@ -144,7 +147,9 @@ class Certificates:
             self._check_usage()
         for_clients.set_alpn_protocols(ALPN)
         for_nodes.set_alpn_protocols(ALPN)
-        return Contexts(for_clients, for_nodes, calling)
+        # Tunnels offer only h2. Other clients are at the wrong port, and can read why in HTTP/1.1.
+        for_workers.set_alpn_protocols(ALPN[::-1])
+        return Contexts(for_clients, for_workers, for_nodes, calling)
 
     def _check_usage(self) -> None:
         """Other nodes would only reset the connection, and not say why."""

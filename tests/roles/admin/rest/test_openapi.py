@@ -53,7 +53,7 @@ async def test_every_operation_answers_as_described() -> None:
     services = app(greeter(), counter(Seen()), signup(print))
     async with behind_a_socket(services) as uri, cluster() as restate:
         tour = await asyncio.to_thread(Tour, restate.admin_url)
-        for path in ("health", "version", "cluster-health"):
+        for path in ("health", "version", "signing-key", "cluster-health"):
             await tour(f"GET /{path}")
         await tour("POST /deployments", {"uri": uri})
         await visit_services(tour, restate)

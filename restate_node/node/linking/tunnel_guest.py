@@ -1,0 +1,177 @@
+"""One tunnel of an SDK on the workers' port. See `node.linking.port` and `types.tunnel`.
+
+    introduction ─▶ token, names ─▶ verdict ─▶ discovery, registration ─▶ worker
+                          ▲                            │ refused: the connection is closed
+                          └── the worker dials again ──┘
+
+An SDK answers a discovery only after the verdict. So a refusal that depends on its services becomes
+the verdict of its next handshake.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+import structlog
+
+from restate_node.node.linking.admission import Candidate
+from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
+from restate_node.node.linking.session import Credentials, NotAdmitted
+from restate_node.protocol.access.principals import Denial
+from restate_node.runtime.real.services.transport import transport_options
+from restate_node.runtime.real.services.tunnel import HAS_LEFT, Tunnel, tunnel_options
+from restate_node.runtime.services import FailureCause, ResponseHead, ServiceError
+from restate_node.runtime.tasks import TaskKind
+from restate_node.types.execution.schema import CONNECTED
+from restate_node.types.link import NOT_NOW, SILENT_S_MAX
+from restate_node.types.tunnel import (
+    BAD_NAME,
+    ENVIRONMENT_PREFIX,
+    NO_SIGNING_KEY,
+    UNAUTHORIZED,
+    why_no_application,
+    why_no_tunnel_name,
+)
+from restate_node.workers.worker import GiveWay, Worker, WorkerOrigin
+
+logger = structlog.get_logger(__name__)
+
+LATE_REFUSALS_MAX: Final = 1024
+VERDICT_CHARACTERS_MAX: Final = 512
+_FINAL_VERDICTS: Final = {400: BAD_NAME, 401: UNAUTHORIZED, 403: UNAUTHORIZED}
+"""An operator can remove the cause of any other refusal while the worker runs."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Caller:
+    """A worker that has shown its token. It is the same in its next handshake."""
+
+    token: str
+    application: str
+    name: str
+    worker_id: str
+
+
+class Tunnels:
+    """What the tunnels of a port share."""
+
+    def __init__(self, port: WorkersPort) -> None:
+        self.port = port
+        options = tunnel_options(transport_options(port.node.options))
+        self.options = replace(options, memory=port.node.memory)
+        self.late_refusals: dict[_Caller, tuple[int, str]] = {}
+        """Status and reason of the refusals that came after the verdict, oldest first."""
+
+
+class TunnelGuest:
+    """The `Guest` of a tunnel."""
+
+    def __init__(self, tunnels: Tunnels, address: str) -> None:
+        """The caller gives the connection to `tunnel`."""
+        self._port = tunnels.port
+        self._node = node = tunnels.port.node
+        self._late_refusals = tunnels.late_refusals
+        self._credentials = Credentials(address, None)
+        self._application = ""
+        self._unanswered: object | None = None
+        self.worker: Worker | None = None
+        self.tunnel = Tunnel(tunnels.options, node.ports.signer, self._follow_tunnel)
+        self._port.receive(self)
+        node.tasks.spawn(TaskKind.CONNECTION, "tunnel", self._join())
+
+    def tick(self) -> None:
+        """See `Guest`."""
+        tunnel, worker = self.tunnel, self.worker
+        services = worker.services if worker else frozenset[str]()
+        try:
+            self._port.admission.authorize(self._credentials, self._application, services)
+        except NotAdmitted:
+            self.close()
+            return
+        if tunnel.count_silence() >= SILENT_S_MAX or tunnel.unsent_bytes > UNSENT_BYTES_MAX:
+            logger.warning("worker is silent, and disconnected", address=self._credentials.address)
+            tunnel.end(FailureCause.TIMEOUT, f"the worker has not answered for {SILENT_S_MAX} s")
+        elif worker is not None:
+            before, self._unanswered = self._unanswered, tunnel.oldest_unanswered
+            worker.is_stalled = before is not None and before is self._unanswered
+            self._node.workers.local.offer(worker)
+
+    async def move(self) -> None:
+        """See `Guest`."""
+        if self.worker is not None:
+            self._port.dismiss(self.worker)
+            self.tunnel.ask_to_move()
+            await self.worker.drain()
+
+    def close(self) -> None:
+        """See `Guest`."""
+        self.tunnel.end(FailureCause.LEFT, HAS_LEFT)
+
+    def _follow_tunnel(self) -> None:
+        tunnel, worker = self.tunnel, self.worker
+        if not tunnel.is_open:
+            self._port.forget(self)
+        if worker is not None and tunnel.is_leaving:
+            self._port.dismiss(worker)
+            worker.ask_all(GiveWay.NOW)
+        elif worker is not None:
+            worker.slots = tunnel.capacity
+            self._node.workers.local.offer(worker)
+
+    async def _join(self) -> None:
+        try:
+            caller = self._check(await self.tunnel.introduction())
+            if not self.tunnel.is_open:
+                return
+            self._port.welcome(self)
+        except ServiceError:
+            self.close()
+            return
+        except NotAdmitted as refusal:
+            self.tunnel.refuse(_verdict(refusal))
+            return
+        try:
+            await self._serve(caller)
+        except NotAdmitted as refusal:
+            if not self.tunnel.is_leaving:
+                self._late_refusals[caller] = refusal.status, str(refusal)
+            if len(self._late_refusals) > LATE_REFUSALS_MAX:
+                del self._late_refusals[next(iter(self._late_refusals))]
+            self.close()
+
+    def _check(self, head: ResponseHead) -> _Caller:
+        """Raise NotAdmitted unless this introduction may go on to the discovery."""
+        admission, credentials = self._port.admission, self._credentials
+        credentials.authorization = head.header("authorization")
+        self._application = (head.header("environment-id") or "").removeprefix(ENVIRONMENT_PREFIX)
+        token, name = admission.identify(credentials).name, head.header("tunnel-name") or ""
+        if reason := why_no_application(self._application) or why_no_tunnel_name(name):
+            raise admission.refused(token, credentials, Denial(400, reason))
+        admission.authorize(credentials, self._application)
+        if self._node.ports.signer.public_key is None:
+            raise admission.refused(token, credentials, Denial(NOT_NOW, NO_SIGNING_KEY))
+        worker_id = (head.header("tunnel-worker-id") or "")[:NAME_CHARACTERS_MAX]
+        caller = _Caller(token, self._application, name, worker_id)
+        if (refusal := self._late_refusals.pop(caller, None)) is not None:
+            raise NotAdmitted(*refusal)
+        return caller
+
+    async def _serve(self, caller: _Caller) -> None:
+        """Raises NotAdmitted."""
+        tunnel, credentials, uri = self.tunnel, self._credentials, CONNECTED + caller.name
+        tunnel.accept(uri, caller.name)
+        now_ms = self._node.clock.unix_ms()
+        origin = WorkerOrigin("tunnel", caller.worker_id, credentials.address, caller.token, now_ms)
+        worker = await self._port.admission.admit(
+            Candidate(tunnel, credentials, caller.application, caller.name, uri, 0, origin)
+        )
+        self._port.employ(self, worker)
+        self.worker = worker
+        self._follow_tunnel()
+
+
+def _verdict(refusal: NotAdmitted) -> str:
+    """A final verdict, or the reason in the characters that a header can have."""
+    line = "".join(character if " " <= character <= "~" else "?" for character in str(refusal))
+    return _FINAL_VERDICTS.get(refusal.status, line[:VERDICT_CHARACTERS_MAX].strip())

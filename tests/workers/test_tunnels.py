@@ -1,0 +1,204 @@
+"""Tunnels in virtual time. `test_real_tunnels` has the real SDKs."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.settings import SettingCodes, Settings
+
+from restate_node.node.linking.tunnel_guest import TunnelGuest, Tunnels
+from restate_node.node.reloading.live_settings import Settings as NodeSettings
+from restate_node.runtime.real.services.identity import Ed25519Signer
+from restate_node.runtime.services import EndpointAddress, FailureCause, RequestHead, ServiceError
+from restate_node.types.options.auth import AuthOptions
+from restate_node.types.options.workers import WorkersOptions
+from tests.access.guarded_node import entry, token
+from tests.waiting import until
+from tests.workers.shop_app import Steps
+from tests.workers.worker_world import WorkerWorld, run
+
+MANIFEST = b"""{"protocolMode": "BIDI_STREAM", "minProtocolVersion": 5, "maxProtocolVersion": 5,
+"services": [{"name": "Shop", "ty": "SERVICE", "handlers": [{"name": "work"}]}]}"""
+MANIFEST_TYPE = ("content-type", "application/vnd.restate.endpointmanifest.v1+json")
+ADDRESS, ATTEMPT = EndpointAddress("connect://shop-v1"), RequestHead("POST", "/invoke/Shop/work")
+ENTRIES = (entry("shop", "serve"), entry("mail", "serve", services=("Mail",)))
+
+
+class ScriptedWorker:
+    """The transport of a tunnel. It answers handshake and discovery, and a test does the rest."""
+
+    def __init__(self, tunnels: Tunnels, streams_max: int = 100, **said: str) -> None:
+        usual = {"authorization": f"Bearer {token('shop')}", "environment-id": "env_shop"}
+        self._said = usual | {"tunnel-name": "shop-v1"} | said
+        self.server = H2Connection(H2Configuration(client_side=False, header_encoding="utf-8"))
+        self.server.local_settings = Settings(
+            False, {SettingCodes.MAX_CONCURRENT_STREAMS: streams_max}
+        )
+        self.verdict: str | None = None
+        self.attempts: list[int] = []
+        self.is_silent = False
+        self.tunnel = TunnelGuest(tunnels, "10.0.0.1").tunnel
+        self.tunnel.connection_made(self)
+        self.server.initiate_connection()
+        self.flush()
+
+    def write(self, data: bytes) -> None:
+        for event in () if self.is_silent else self.server.receive_data(data):
+            if isinstance(event, events.TrailersReceived):
+                self.verdict = dict(event.headers)["tunnel-status"]
+            elif isinstance(event, events.RequestReceived):
+                self._answer(event.stream_id, dict(event.headers)[":path"])
+        self.flush()
+
+    def flush(self) -> None:
+        if data := self.server.data_to_send():
+            asyncio.get_running_loop().call_soon(self.tunnel.data_received, data)
+
+    def respond(
+        self, stream: int, status: int, *headers: tuple[str, str], body: bytes = b""
+    ) -> None:
+        self.server.send_headers(stream, [(":status", str(status)), *headers])
+        self.server.send_data(stream, body, end_stream=True)
+        self.flush()
+
+    def _answer(self, stream: int, path: str) -> None:
+        if path == "/_/start-tunnel":
+            self.respond(stream, 200, *self._said.items())
+        elif path == "/http/in-process/9080/discover":
+            self.respond(stream, 200, MANIFEST_TYPE, body=MANIFEST)
+        else:
+            self.attempts.append(stream)
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def abort(self, *_: object) -> None:
+        pass
+
+    close = set_write_buffer_limits = abort
+
+
+def with_tunnels(story: Any) -> None:
+    """Tell the story inside a node with tokens and a signing key."""
+
+    async def outside(world: WorkerWorld) -> None:
+        await world.cluster()
+        node: Any = world.nodes["node-1"]
+        guarded = {"workers": WorkersOptions(bind_port=1), "auth": AuthOptions(tokens_file="t")}
+        node.live.apply(NodeSettings(replace(node.options, **guarded), ENTRIES))
+        signer = Ed25519Signer(Ed25519PrivateKey.from_private_bytes(bytes(32)), node.clock)
+        node.ports = replace(node.ports, signer=signer)
+        steps = story(world, Tunnels(world.ports["node-1"]))
+        await world.run("node-1", asyncio.wait_for(steps, 60))
+
+    run(outside)
+
+
+async def cause_of(exchange: Any) -> FailureCause:
+    with pytest.raises(ServiceError) as caught:
+        await exchange.receive()
+    exchange.abort()
+    return caught.value.cause
+
+
+def test_verdicts() -> None:
+    """Goal: only a final refusal ends a worker's retries, and one that follows the discovery is
+    sent, too. Method: a table of introductions, each for two handshakes.
+    """
+
+    async def story(world: WorkerWorld, tunnels: Tunnels) -> None:
+        await world.connect(Steps().app("link"), token=token("shop"))
+        for said, *expected in (
+            ({}, "ok", "ok"),
+            ({"authorization": "Bearer wrong"}, "unauthorized", "unauthorized"),
+            ({"tunnel-name": "shop/v1"}, "bad-tunnel-name", "bad-tunnel-name"),
+            ({"environment-id": "env_"}, "bad-tunnel-name", "bad-tunnel-name"),
+            ({"authorization": f"Bearer {token('mail')}"}, "ok", "unauthorized"),
+            ({"environment-id": "env_other"}, "ok", "connect://shop-v1 belongs to the application"),
+        ):
+            for verdict in expected:
+                worker = ScriptedWorker(tunnels, **said)
+                await asyncio.sleep(1)
+                assert worker.verdict.startswith(verdict), said
+        await asyncio.sleep(7)
+        assert not worker.tunnel.is_open
+        assert tunnels.port.node.workers.worker_counts()[ADDRESS.uri] == 2
+
+    with_tunnels(story)
+
+
+def test_the_limit_of_streams_is_the_capacity() -> None:
+    """Goal: it holds while a released stream is still open, and follows new settings. A request
+    that the worker has not begun uses no retry. Method: one stream, which h2 enforces.
+    """
+
+    async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
+        worker, pool = ScriptedWorker(tunnels, streams_max=1), tunnels.port.node.workers
+        await until(pool.worker_counts)
+        first = await pool.open(ADDRESS, ATTEMPT)
+        second = asyncio.ensure_future(pool.open(ADDRESS, ATTEMPT))
+        await asyncio.sleep(0.1)
+        assert not second.done()
+        third = asyncio.ensure_future(pool.open(ADDRESS, ATTEMPT))
+        first.release()
+        (await second).send(b"waits for a stream")
+        await asyncio.sleep(0.1)
+        assert len(worker.attempts) == 1
+        worker.respond(worker.attempts[0], 200)
+        await until(lambda: len(worker.attempts) == 2, 0.1)
+        worker.server.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: 2})
+        worker.flush()
+        await until(lambda: len(worker.attempts) == 3, 0.1)
+
+        worker.respond(worker.attempts[1], 503, ("x-restate-tunnel-draining", "true"))
+        worker.server.close_connection(last_stream_id=worker.attempts[1])
+        worker.is_silent = True
+        worker.flush()
+        assert {await cause_of(await one) for one in (second, third)} == {FailureCause.LEFT}
+        assert not pool.worker_counts()
+        await until(lambda: not worker.tunnel.is_open, 0.1)
+
+    with_tunnels(story)
+
+
+def test_silence() -> None:
+    """Goal: an idle worker stays, and a silent one is noticed within 15 s. Until then it gets no
+    further attempts. Method: it stops reading.
+    """
+
+    async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
+        worker, pool = ScriptedWorker(tunnels), tunnels.port.node.workers
+        await asyncio.sleep(20)
+        worker.is_silent = True
+        async with asyncio.timeout(15):
+            exchange = await pool.open(ADDRESS, ATTEMPT)
+            await asyncio.sleep(2.5)
+            assert [one.has_room for one in pool.local] == [False]
+            assert await cause_of(exchange) is FailureCause.TIMEOUT
+        assert not pool.worker_counts()
+
+    with_tunnels(story)
+
+
+def test_strangers_are_closed() -> None:
+    """Goal: without a token, a tunnel gets little time and memory. Method: one never answers, and
+    one sends pings without end.
+    """
+
+    async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
+        silent, talking = ScriptedWorker(tunnels), ScriptedWorker(tunnels)
+        silent.is_silent = talking.is_silent = True
+        for _ in range(4000):
+            talking.server.ping(bytes(8))
+        talking.flush()
+        await until(lambda: not talking.tunnel.is_open, 0.1)
+        await until(lambda: not silent.tunnel.is_open, 7)
+
+    with_tunnels(story)
