@@ -9,6 +9,7 @@ from restate_node.installation import check_distributions, installed
 if TYPE_CHECKING:
     from restate_node.application import connect as connect
     from restate_node.application import embedded as embedded
+    from restate_node.application import stream as stream
 
 __version__ = "0.5.0"
 
@@ -37,7 +38,7 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
     def __getattr__(name: str) -> object:
         """Import these at their first use: nodes and commands do not need them."""
-        if name not in ("embedded", "connect"):
+        if name not in ("embedded", "connect", "stream"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from restate_node import application
 

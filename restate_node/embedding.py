@@ -1,4 +1,4 @@
-"""The public names around `restate_node.embedded` and `restate_node.connect`.
+"""The public names around `embedded`, `connect` and `stream` of `restate_node`.
 
 `application` has the code.
 """
@@ -6,17 +6,23 @@
 from restate_node.application.block import Embedding, connect, embedded
 from restate_node.application.blocking_client import BlockingClient
 from restate_node.application.blocking_node import BlockingNode
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import EmbeddingError, StreamError
 from restate_node.application.invocations import InvocationInfo
 from restate_node.application.node import EmbeddedNode
+from restate_node.application.streams.block import BlockingStreamWriter, StreamWriter
+from restate_node.types.streams import StreamEvent
 
 __all__ = [
     "BlockingClient",
     "BlockingNode",
+    "BlockingStreamWriter",
     "EmbeddedNode",
     "Embedding",
     "EmbeddingError",
     "InvocationInfo",
+    "StreamError",
+    "StreamEvent",
+    "StreamWriter",
     "connect",
     "embedded",
 ]

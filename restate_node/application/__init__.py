@@ -7,6 +7,7 @@ What a program sees:
     blocking_node    the same for programs without asyncio, with `blocking_client` and `node_thread`
     client           the SDK's client over the link
     worker_program   `restate-node worker`, for an application without a program
+    streams          `restate_node.stream` and `node.stream`
 
 The link:
 
@@ -30,5 +31,6 @@ standard library, the SDK and light modules of ours. `restate_node.embedding` ha
 """
 
 from restate_node.application.block import connect, embedded
+from restate_node.application.streams.block import stream
 
-__all__ = ["connect", "embedded"]
+__all__ = ["connect", "embedded", "stream"]

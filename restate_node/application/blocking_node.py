@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -25,6 +25,7 @@ from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_thread import NodeThread
 from restate_node.application.opening import Opening
 from restate_node.application.schedules import CatchUp, Handler, Overlap
+from restate_node.types.streams import StreamEvent
 
 Result = TypeVar("Result")
 
@@ -78,6 +79,18 @@ class BlockingNode:
                 service=service, handler=handler, key=key, status=status, limit=limit
             )
         )
+
+    def stream(self, invocation_id: str, *, after: str | None = None) -> Generator[StreamEvent]:
+        """See `EmbeddedNode`."""
+        thread = self.thread()
+        events = thread.node.stream(invocation_id, after=after)
+        try:
+            while (event := self._run(lambda _: anext(events, None))) is not None:
+                yield event
+        except GeneratorExit:
+            with suppress(RuntimeError):  # The loop is closed, and has closed the events.
+                thread.link.loop.call_soon_threadsafe(lambda: thread.link.spawn(events.aclose()))
+            raise
 
     def cancel(self, invocation_id: str) -> bool:
         """See `EmbeddedNode`."""

@@ -12,3 +12,9 @@ class EmbeddingError(Exception):
 
 class NotNow(Exception):
     """A join has failed for a reason that may pass. Programs never see it."""
+
+
+class StreamError(Exception):
+    """A stream cannot be written. The message is one line. If a step lets it pass, the step is
+    retried, and readers lose the text of this attempt.
+    """

@@ -17,20 +17,36 @@ from typing import Any, Final
 
 from restate_node.application.attempts import Attempts, Handlers
 from restate_node.application.dialer import Dialer, accepted, encoded
-from restate_node.application.errors import EmbeddingError, NotNow
+from restate_node.application.errors import EmbeddingError, NotNow, StreamError
 from restate_node.application.node_log import logger
+from restate_node.application.streams.carriers import CARRIER, run_on
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import LinkResponse, ask, finish_request, respond
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types.link import LEAVE, LEFT, MOVE, OWN_PATHS, SERVE, SLOTS
+from restate_node.types.link import (
+    LEAVE,
+    LEFT,
+    MOVE,
+    OWN_PATHS,
+    SERVE,
+    SLOTS,
+    TICKET_BYTES,
+    TICKET_HEADER,
+)
 
 FAILED_PAUSE_S: Final = 2.0
 STORED_S_MAX: Final = 3.0
 """After the last attempt, for the node to store its result and to answer the leave."""
 CANCELLED_S_MAX: Final = 1.0
 CLOSED: Final = "the node is closed: use it only within its `with` block"
+OTHER_LOOP: Final = (
+    "the node was opened on another event loop, or before a fork: open it where it is used, or use "
+    "the blocking form"
+)
+_NO_CALL: Final = (TICKET_HEADER, "00" * TICKET_BYTES)
+"""Each request to the ingress needs a ticket."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +65,7 @@ class KeptLink:
         self._handlers = handlers
         self.loop = asyncio.get_running_loop()
         self._context = copy_context()
+        self._context.run(CARRIER.set, self)
         self._state = Watch[LinkConnection | _Unlinked](_Unlinked())
         self._links: set[LinkConnection] = set()
         """The open ones. A link from which the process has moved stays while its attempts run."""
@@ -75,10 +92,7 @@ class KeptLink:
     ) -> LinkResponse:
         """Make a request, again if the link is lost. Raises EmbeddingError."""
         if asyncio.get_running_loop() is not self.loop:
-            raise EmbeddingError(
-                "the node was opened on another event loop, or before a fork: open it where it is "
-                "used, or use the blocking form"
-            )
+            raise EmbeddingError(OTHER_LOOP)
         link = self._state.value
         while True:
             if not (isinstance(link, LinkConnection) and link.is_open):
@@ -94,6 +108,27 @@ class KeptLink:
                 )
             self._unlink(link)
             link = self._state.value
+
+    async def open_get(self, path: str, headers: Sequence[tuple[str, str]]) -> LinkStream:
+        """Ask the ingress for a response that the caller reads, and then aborts. Raises
+        EmbeddingError.
+        """
+        if asyncio.get_running_loop() is not self.loop:
+            raise EmbeddingError(OTHER_LOOP)
+        stream = (await self._next_link()).open("GET", path, [_NO_CALL, *headers])
+        stream.finish()
+        return stream
+
+    async def post(self, path: str, body: bytes) -> LinkResponse:
+        """See `Carrier`."""
+        try:
+            return await self.ask("POST", path, [_NO_CALL], body)
+        except EmbeddingError as error:
+            raise StreamError(f"the stream cannot be written: {error}") from None
+
+    def run_for_thread(self, work: Coroutine[Any, Any, None]) -> None:
+        """See `Carrier`."""
+        run_on(self.loop, work)
 
     async def leave(self, *, waits_for_threads: bool = True) -> None:
         """Take no further attempts, and end the running ones. Calls still work."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+from collections.abc import AsyncGenerator
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
@@ -13,8 +14,10 @@ from restate_node.application.errors import EmbeddingError
 from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.kept_link import KeptLink
 from restate_node.application.schedules import CatchUp, Handler, Overlap, call_of, interval_of
+from restate_node.application.streams.reading import read_stream
 from restate_node.runtime.terminal import visible
 from restate_node.types.link import ADMIN, IDLE, METRICS
+from restate_node.types.streams import StreamEvent
 
 if TYPE_CHECKING:
     from restate import RestateClient
@@ -84,6 +87,15 @@ class EmbeddedNode:
         query = {name: value for name, value in given.items() if value is not None}
         answer = await self._admin("GET", f"/invocations?{urlencode(query | {'limit': limit})}")
         return [InvocationInfo.of(one) for one in _document(_blamed(answer))["invocations"]]
+
+    def stream(
+        self, invocation_id: str, *, after: str | None = None
+    ) -> AsyncGenerator[StreamEvent]:
+        """The events of an invocation's stream, up to its `end`. `after` is the id of the last
+        event that the reader has.
+        """
+        path = f"/restate/invocation/{_segment(invocation_id)}/stream"
+        return read_stream(self._link, path, after or "")
 
     async def cancel(self, invocation_id: str) -> bool:
         """Cancel an invocation, whose handler may then compensate. False if it has ended, is

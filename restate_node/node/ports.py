@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
@@ -17,7 +18,7 @@ from restate_node.runtime.tracing import Tracer
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The ports of one node. All its random numbers come from `rng`."""
+    """The ports of one node. Its random numbers come from `rng`."""
 
     clock: Clock
     transport: Transport
@@ -45,6 +46,8 @@ class Ports:
     """How many the node may use."""
     loop_processor_s: Callable[[], float] = lambda: 0.0
     """The processor time of the event loop's thread. In a simulation, work takes none."""
+    secret_bytes: Callable[[int], bytes] = os.urandom
+    """Draws secrets. Those of `rng` could be predicted from the ids that it has made."""
 
     @property
     def replays_max(self) -> int:

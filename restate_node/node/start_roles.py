@@ -64,6 +64,7 @@ from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.snapshots import BucketDestination, parse_destination
+from restate_node.types.streams import ADDRESSES
 from restate_node.wire import journal_codec, service_control
 
 logger = structlog.get_logger(__name__)
@@ -250,6 +251,8 @@ def services_of(node: BareNode, calls: PartitionCalls) -> Services:
         pool=node.workers,
         distance=calls.distance,
         slots=slots,
+        stream_addresses=str(node.options.ingress.advertised_address).rstrip("/") + ADDRESSES,
+        secret_bytes=node.ports.secret_bytes,
         portions=Portions(node.ports.loop_processor_s),
         meters=node.ports.meters,
         tracer=node.ports.tracer,

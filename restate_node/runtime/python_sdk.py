@@ -12,16 +12,22 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Callable
+from asyncio import AbstractEventLoop
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, partial, wraps
 from importlib import import_module
+from types import FrameType
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
 OLDEST: Final = (0, 18)
 LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions._driver")
 """They log a traceback for each failed attempt, and for each replay that a check ends."""
+_CONTEXTS: Final = "restate.server_context"
+_STEP: Final = "create_run_coroutine"
+_PROBE: Final = ContextVar[object]("probe")
 _IN_URLS: Final = "%/?:@!$&'()*+,;="
 
 Function: TypeAlias = Callable[..., Any]
@@ -124,6 +130,38 @@ def serdes_of(application: object, service: str, handler: str) -> Serdes | None:
     return None if formats is None else Serdes(formats.input_serde, formats.output_serde)
 
 
+def terminal_error(message: str, status: int) -> Exception:
+    """An error after which the SDK does not retry."""
+    return import_module("restate").TerminalError(message, status)
+
+
+def running_step(context: object) -> str | None:
+    """Identifies the step that the caller runs in, alike in all attempts. None outside of steps.
+    Empty if that cannot be told, as in a task that a step has started.
+    """
+    for frame in _stack(inspect.currentframe()):
+        if _is_frame_of(frame, "enter"):
+            return None
+        if _is_frame_of(frame, _STEP):
+            return str(frame.f_locals["handle"])
+    if hasattr(context, "tasks") and not _tasks_of(context):  # Sessions lack them, and replays.
+        return None
+    # A step that has just started its thread may still run. Later it waits for that thread.
+    threads = sys._current_frames().values()  # pyright: ignore[reportPrivateUsage]
+    frames = [frame for top in threads for frame in _stack(top)]
+    frames += (frame for task in _tasks_of(context) for frame in _awaiting(task))
+    _PROBE.set(probe := object())
+    for step in (frame.f_locals for frame in frames if _is_frame_of(frame, _STEP)):
+        if "ctx" in step and step["ctx"].get(_PROBE) is probe:  # The context of its thread.
+            return str(step["handle"])
+    return ""
+
+
+def loop_of_steps(context: object) -> AbstractEventLoop | None:
+    """The loop of the handler, also for a thread. None while no step runs."""
+    return next((task.get_loop() for task in _tasks_of(context)), None)
+
+
 def clock_patches(convert_ms: Callable[[int], int], clock: object) -> list[Patch]:
     """What passes the duration of each sleep and delayed call through `convert_ms`, and puts
     `clock` in the place of the module `time`. Empty if the SDK is not loaded.
@@ -148,6 +186,27 @@ def database_wait() -> tuple[object, str] | None:
     except ImportError:
         return None
     return (database, "_settled") if hasattr(database, "_settled") else None
+
+
+def _tasks_of(context: object) -> list[Any]:
+    return list(getattr(getattr(context, "tasks", None), "tasks", ()))
+
+
+def _stack(frame: FrameType | None) -> Iterator[FrameType]:
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _awaiting(task: Any) -> Iterator[FrameType]:
+    coroutine = task.get_coro() if hasattr(task, "get_coro") else None
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield frame
+        coroutine = getattr(coroutine, "cr_await", None)
+
+
+def _is_frame_of(frame: FrameType, function: str) -> bool:
+    return frame.f_code.co_name == function and frame.f_globals.get("__name__") == _CONTEXTS
 
 
 def _loaded_release() -> str | None:

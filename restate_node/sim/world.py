@@ -315,6 +315,7 @@ class World:
             clock=machine.clock,
             transport=self.network.transport(incarnation, address),
             disk=SimDisk(machine.medium, incarnation),
+            secret_bytes=self.loop.streams.stream(f"secrets/{incarnation}").randbytes,
             rng=self.loop.streams.stream(f"node/{incarnation!r}"),
             objects=self.bucket.mount(incarnation) if self.options.scenario.snapshots else None,
             services=self.services.mount(incarnation),

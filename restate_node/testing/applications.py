@@ -18,6 +18,7 @@ from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing.asgi import AsgiApplication, AsgiService, check_application
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import Processes
+from restate_node.testing.streams import Post
 
 VirtualClock = Callable[[], int]
 
@@ -33,7 +34,9 @@ class Application:
         processes: Processes,
         users: list[Incarnation],
         virtual_ms: VirtualClock | None,
+        post: Post,
     ) -> None:
+        self._post = post
         self.uri = f"http://{name}"
         self._name = name
         self._application = application
@@ -77,7 +80,9 @@ class Application:
         check_application(self._application)
         life = self._processes.boot(self._name)
         self._users.append(life)
-        service = AsgiService(self._application, self._processes, life, self._virtual_ms)
+        service = AsgiService(
+            self._application, self._processes, life, self._virtual_ms, self._post
+        )
         service.delay_s = self._delay_s
         self._service = service
         self._services.serve(self.uri, service)

@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeAlias
 
+from restate_node.application.streams.carriers import CARRIER
 from restate_node.runtime.asgi import Message
 from restate_node.runtime.asgi_calls import request_scope, response_headers, why_no_application
 from restate_node.runtime.simulated.hosts import Incarnation
@@ -22,6 +23,7 @@ from restate_node.runtime.simulated.services import CallerGone, ServiceCall
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import Processes
 from restate_node.testing.sdk_clock import FrameShift, begin_attempt
+from restate_node.testing.streams import MemoryCarrier, Post
 
 AsgiApplication: TypeAlias = Callable[[Any, Any, Any], Awaitable[Any]]
 """The application of any SDK: a callable with scope, receive and send."""
@@ -48,7 +50,9 @@ class AsgiService:
         processes: Processes,
         life: Incarnation,
         virtual_ms: Callable[[], int] | None,
+        post: Post,
     ) -> None:
+        self.post = post
         self.application = application
         self.life = life
         self.delay_s = 0.0
@@ -84,6 +88,7 @@ class AsgiService:
         """Call the application as a task of its process."""
         if self._virtual_ms is not None:
             request.shift = FrameShift(begin_attempt(), self._virtual_ms)
+        CARRIER.set(request.carrier)
         try:
             if self.delay_s:
                 await asyncio.sleep(self.delay_s)
@@ -91,6 +96,8 @@ class AsgiService:
             _settle(over, None if request.has_ended else RuntimeError("no complete response"))
         except Exception as error:
             _settle(over, error)
+        finally:
+            request.carrier.close()
 
 
 class AsgiRequest:
@@ -99,6 +106,7 @@ class AsgiRequest:
     def __init__(self, call: ServiceCall, service: AsgiService) -> None:
         self.shift: FrameShift | None = None
         self.has_ended = False
+        self.carrier = MemoryCarrier(service.post)
         self._call = call
         self._service = service
         self._is_read = False
@@ -138,6 +146,7 @@ class AsgiRequest:
         self._call.start(message["status"], headers)
 
     async def _body(self, message: Message) -> None:
+        await self.carrier.catch_up()
         data = bytes(message.get("body", b""))
         if self.shift is not None:
             data = self.shift.shift(data)

@@ -13,7 +13,7 @@ so a request to another node is not a second call.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final, TypeVar
@@ -23,7 +23,9 @@ import msgspec
 from restate_node.cluster.metadata_client import MetadataUnavailable
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.cluster.stream_reader import next_events
 from restate_node.node.node import Node
+from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
 from restate_node.protocol.rule_book import DeleteRule, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
@@ -70,6 +72,7 @@ from restate_node.types.messages.invocations import (
     Rows,
 )
 from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.streams import EventParser, StreamEvent
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
 
@@ -157,6 +160,21 @@ class Client:
             return Invocation(self, parse_id_text(id))
         except ValueError as error:
             raise NotPossible(str(error)) from None
+
+    async def stream(self, id: str, *, after: str | None = None) -> AsyncGenerator[StreamEvent]:
+        """The events of an invocation's stream, up to its `end`. `after` is the id of the last
+        event that the reader has. Raises NotFound, NotPossible.
+        """
+        node, parser = (await self._ready()).node, EventParser()
+        assert node is not None, "a machine that is ready has a node"
+        try:
+            reading = StreamReading(self.invocation(id).raw_id, node.cache.fingerprint, after or "")
+            while not reading.has_ended:
+                events = await self._ask(lambda node: next_events(_calls(node), reading))
+                for event in parser.receive(events):
+                    yield event
+        except NoStream as missing:
+            raise (NotFound if missing.status == 404 else NotPossible)(str(missing)) from None
 
     async def resolve_awakeable(self, id: str, value: object = None) -> None:
         """Complete an awakeable with a value."""
@@ -387,6 +405,10 @@ class Invocation:
         for row in await self.client.rows(sql.SYS_VQUEUES, key, invocation=self.raw_id):
             return row["waits_for"]
         raise NotFound(f"no such invocation: {self.id}")
+
+    def stream(self, *, after: str | None = None) -> AsyncGenerator[StreamEvent]:
+        """See `Client.stream`."""
+        return self.client.stream(self.id, after=after)
 
     async def journal(self) -> list[dict[str, Any]]:
         """The journal so far, as rows of `sys_journal`."""

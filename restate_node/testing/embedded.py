@@ -26,6 +26,7 @@ from restate_node.node.node import Node
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import Registration, RegistryRefused, SchemaRegistry
 from restate_node.runtime import python_sdk
+from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
@@ -44,6 +45,7 @@ from restate_node.testing.errors import (
 from restate_node.testing.machines import Machines
 from restate_node.testing.payloads import Form, Payloads
 from restate_node.testing.replays import journals_in, misfit_line, misfit_of
+from restate_node.testing.streams import write_at
 from restate_node.testing.tracebacks import Tracebacks
 from restate_node.testing.virtual_time import VirtualTime
 from restate_node.testing.waits import failed_too_often, is_modest
@@ -193,6 +195,7 @@ class Cluster(Client):
             self._machines.processes,
             parts.users,
             None if time is None else time.unix_ms,
+            self._post,
         )
         placed.start()
         parts.applications.append(placed)
@@ -389,6 +392,13 @@ class Cluster(Client):
                 return await super()._ask(ask)
         finally:
             self._requests -= 1
+
+    async def _post(self, path: str, body: bytes) -> LinkResponse:
+        """A handler writes to its stream. That is no request of the test."""
+        try:
+            return await super()._ask(partial(write_at, path=path, body=body))
+        except TestingError as error:
+            raise ConnectionError(str(error)) from None
 
     def _payloads(self, handler: ResolvedHandler) -> Payloads:
         applications = reversed(self._parts.applications)

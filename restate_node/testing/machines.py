@@ -189,6 +189,7 @@ class Machines:
             disk=SimDisk(machine.medium, incarnation),
             rng=Random(self.streams.stream(f"node/{incarnation}").getrandbits(64)),
             services=self.surroundings.services(incarnation),
+            secret_bytes=self.streams.stream(f"secrets/{incarnation}").randbytes,
             start_query_process=self.surroundings.query_program(),
         )
 

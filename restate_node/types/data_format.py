@@ -69,6 +69,7 @@ class Feature(Enum):
     CONNECTED_WORKERS = Format.FIFTH, "deployments at `connect://`, and relays (`workers`)"
     LAST_WAITS = Format.FIFTH, "a record keeps its wait until the next entry (`lifecycle`)"
     STRANDING = Format.FIFTH, "pauses of invocations whose version has no worker (`wal.Strand`)"
+    STREAMS = Format.FIFTH, "streams of invocations (`protocol.partition.stream_table`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -35,9 +35,11 @@ from restate_node.types.execution.invocations import (
     Retention,
 )
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.execution.kept_parts import KeptPart
 from restate_node.types.execution.large_values import Piece
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.schedules import Change, Moment
+from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
@@ -295,6 +297,24 @@ class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-ho
     hook: Hook | None = None
 
 
+class WriteStream(Whole, frozen=True, tag="write-stream"):
+    """A write of the run. With `replaces`, its step first loses what it had in that part."""
+
+    since = Feature.STREAMS.since
+    invocation: RawInvocationId
+    run: int
+    write: StreamWrite
+    replaces: bool
+
+
+class DropDrafts(Whole, frozen=True, tag="drop-drafts"):
+    """The run begins an attempt, so the text of steps without a result does not count."""
+
+    since = Feature.STREAMS.since
+    invocation: RawInvocationId
+    run: int
+
+
 class PassEvent(Whole, frozen=True, tag="pass-event"):
     """A callee has failed, and its caller decides whether the hook gets this event. `caller_seed`
     is as `waiter_seed` in `Respond`.
@@ -437,21 +457,6 @@ class JoinCall(Whole, frozen=True, tag="join-call"):
     waiter_seed: int
 
 
-class KeptEntry(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """An entry of the former journal, and when it was added."""
-
-    entry: Entry
-    at_ms: int
-
-
-class KeptPromise(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A promise of the former key that was completed when the journal had that many entries."""
-
-    name: str
-    outcome: Outcome
-    entries: int
-
-
 class CarryOver(Whole, frozen=True, tag="carry-over"):
     """One part of a workflow, for the partition of its new key. `ContinueWorkflow` follows them."""
 
@@ -459,7 +464,7 @@ class CarryOver(Whole, frozen=True, tag="carry-over"):
     invocation: RawInvocationId
     new_invocation: RawInvocationId
     number: int
-    part: KeptEntry | KeptPromise
+    part: KeptPart
 
 
 class ContinueWorkflow(Whole, frozen=True, tag="continue-workflow"):
@@ -554,6 +559,8 @@ Command: TypeAlias = (
     | DrainBacklog
     | AttemptProgress
     | AttemptProgressWithHook
+    | WriteStream
+    | DropDrafts
     | PassEvent
     | Notify
     | NotifyInPieces

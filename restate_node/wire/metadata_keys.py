@@ -12,6 +12,7 @@ SCHEMA_KEY = "schema_registry"
 RULE_BOOK_KEY = "rule_book"
 BACKUP_PROOF_KEY = "backup_proof"
 RESTORE_KEY = "restore_summary"
+STREAM_SIGNING_KEY = "stream_signing_key"
 
 _EPOCH_METADATA_PREFIX = "pp_epoch_"
 

@@ -6,7 +6,7 @@ for its method, so callers and handlers use structs and never numbers.
     10..29 metadata      30..39 gossip and cluster state
     40..59 one loglet    60..69 sequencer    70..89 partitions    90..99 invocations
     100..104 journals    105..109 flow control    110..114 schedules    120..135 backups
-    160..169 connected workers
+    160..169 connected workers    180..184 streams
     removed: 33, 140
 """
 
@@ -34,6 +34,7 @@ from restate_node.types.messages import (
     node_rows,
     processes,
     processors,
+    streams,
     workers,
 )
 from restate_node.types.messages import metadata as store
@@ -159,6 +160,8 @@ METHODS: tuple[Method, ...] = (
     _row(161, workers.PipeBytes, None, Swimlane.INGRESS),
     _row(162, workers.CheckPipe, workers.Noted, Swimlane.INGRESS),
     _row(163, workers.ClosePipe, None, Swimlane.INGRESS),
+    _row(180, streams.SubmitWrite, streams.WriteAnswer, Swimlane.INGRESS),
+    _row(181, streams.ReadStream, streams.StreamPage, Swimlane.READ),
 )
 
 _BY_NUMBER = {method.number: method for method in METHODS}

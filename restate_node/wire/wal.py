@@ -21,6 +21,7 @@ from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.decoding import is_newer
 from restate_node.types.execution.invocations import Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
+from restate_node.types.execution.kept_parts import KeptText
 from restate_node.types.execution.schedules import Update
 from restate_node.types.messages.invocations import Control
 from restate_node.types.partitions import PARTITIONS_MAX
@@ -31,6 +32,7 @@ from restate_node.types.wal import (
     AttemptProgress,
     AttemptProgressWithHook,
     BackingOff,
+    CarryOver,
     ChangeRules,
     ChangeSchedule,
     Command,
@@ -118,6 +120,8 @@ def _lowest_format(command: Command) -> Format:
                 return Feature.SCOPES.since
     elif type(command) is ChangeSchedule and type(command.change) is Update:
         return Feature.SCHEDULE_UPDATES.since
+    elif type(command) is CarryOver and type(command.part) is KeptText:
+        return Feature.STREAMS.since
     elif type(command) is ChangeRules:
         rates = [limits.rate for _, limits in command.changes if limits and limits.rate]
         return max((rate.feature.since for rate in rates), default=command.since)

@@ -15,7 +15,7 @@ import pytest
 
 from restate_node.node.serving.admin_api import admin_api, admin_api_with_page
 from restate_node.roles.admin.rest.paths import AdminPath
-from restate_node.roles.http_ingress.paths import HealthPath, RequestPath
+from restate_node.roles.http_ingress.paths import HealthPath, RequestPath, StreamAddressPath
 from restate_node.runtime.services import HttpVersion
 from restate_node.types.execution.invocations import parse_id_text
 from restate_node.wire.awakeable_ids import awakeable_id
@@ -102,7 +102,8 @@ def test_each_route_declares_its_role() -> None:
     assert [
         one for one, role in roles.items() if role == "read" and not READING.fullmatch(one)
     ] == []
-    assert [kind for kind in get_args(RequestPath) if kind.role is None] == [HealthPath]
+    without_role = [kind for kind in get_args(RequestPath) if kind.role is None]
+    assert without_role == [StreamAddressPath, HealthPath]
     with pytest.raises(TypeError, match="role"):
         AdminPath("GET", "/new", headers, "Without a role")  # type: ignore[call-arg]
 

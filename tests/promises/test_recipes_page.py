@@ -27,15 +27,15 @@ def recipe(name: str, **replaced: object) -> Any:
 
 
 async def test_progress_shows_while_the_workflow_runs(restate) -> None:
-    """Goal: a page sees the middle and each kind of end. How: ask in virtual time."""
+    """Goal: a page sees the middle and each kind of end. How: read in virtual time."""
     await restate.register(recipe("progress.py"))
-    whole, cancelled = [await restate.send(f"Export/{key}/run", 100) for key in "ab"]
-    await asyncio.sleep(25)
-    assert 30 < (await restate.call("Export/a/progress"))["percent"] <= 51
-    await cancelled.cancel()
-    await whole.attach()
-    assert await restate.call("Export/a/progress") == {"ended": True, "percent": 100}
-    assert (await restate.call("Export/b/progress")).keys() == {"ended", "error"}
+    whole, cancelled = [await restate.send(f"Export/{key}/run", 10) for key in "ab"]
+    async for event in cancelled.stream():
+        if event.data == 30:
+            await cancelled.cancel()
+    assert event.data["status"] == "failed"
+    *percents, end = [event.data async for event in whole.stream()]
+    assert (percents, end["status"]) == (list(range(10, 101, 10)), "succeeded")
 
 
 @pytest.mark.slow
@@ -44,15 +44,16 @@ async def test_the_script_follows_to_the_end(restate, tmp_path: Path) -> None:
     """Goal: the JavaScript works with the ingress. How: Node.js runs it."""
     await restate.register(recipe("progress.py"))
     (follow,) = re.findall(r"```js\n(.*?)```", PAGE, re.DOTALL)
-    url = f"{restate.ingress_url.rstrip('/')}/Export/a/progress"
+    url = f"{restate.ingress_url.rstrip('/')}/restate/workflow/Export/a/stream"
     script = f"{follow} follow('{url}', (progress) => console.log(JSON.stringify(progress)))"
     node = await asyncio.create_subprocess_exec(
-        *("node", "-e", script), env={"PATH": node_js(tmp_path / "programs")}, stdout=-1
+        *("node", "--experimental-eventsource", "-e", script),
+        env={"PATH": node_js(tmp_path / "programs")},
+        stdout=-1,
     )
-    assert json.loads(await node.stdout.readline()) == {"percent": 0}
     await restate.send("Export/a/run", 2)
     printed, _ = await node.communicate()
-    assert json.loads(printed.splitlines()[-1]) == {"ended": True, "percent": 100}
+    assert list(map(json.loads, printed.splitlines())) == [50, 100, "succeeded"]
 
 
 async def test_debouncing_acts_once_for_a_burst(restate) -> None:

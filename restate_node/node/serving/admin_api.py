@@ -23,6 +23,7 @@ from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.application import PageApplication, PageSources
+from restate_node.roles.admin.page.stream_events import StreamEvents
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
 from restate_node.roles.admin.rest.batch_routes import BatchRoutes
@@ -98,6 +99,12 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             ),
             defaults=node.live.handler_defaults,
             reasons=InvocationReasons(node.parts.calls, node.cache.schema),
+            streams=StreamEvents(
+                node.parts.calls,
+                node.cluster_format,
+                node.cache.fingerprint,
+                lambda: node.ready.value,
+            ),
             clock=node.clock,
             gates=node.live.gates,
             ingress=ingress_api(node, node.live.gates.page_calls),

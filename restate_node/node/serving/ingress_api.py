@@ -13,6 +13,8 @@ from restate_node.roles.http_ingress.answers import error_answer
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
 from restate_node.roles.http_ingress.request_spans import RequestSpans
+from restate_node.roles.http_ingress.stream_addresses import StreamAddresses
+from restate_node.roles.http_ingress.streams import StreamContext, StreamRoutes
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.real.host.open_files import open_files_max
@@ -30,6 +32,7 @@ from restate_node.types.options.node import NodeOptions
 
 RECORD_OVERHEAD_BYTES: Final = 256 * 1024
 """The space in a record for the parts of an invocation besides its argument, such as headers."""
+READERS_SHARE_MAX: Final = 0.75
 
 
 def ingress_api(node: Node, gate: Gate | None = None) -> Ingress:
@@ -73,7 +76,19 @@ def ingress_api(node: Node, gate: Gate | None = None) -> Ingress:
         ingestion=IngestionService(ingestion),
         spans=None if tracer is None else RequestSpans(tracer, rng, cluster_format),
         gate=gate or live.gates.ingress,
+        streams=_stream_routes(node),
     )
+
+
+def _stream_routes(node: Node) -> StreamRoutes:
+    def readers_max() -> int:
+        """The members of a host share the limit of requests, and calls need their part of it."""
+        requests_max = node.live.options.ingress.concurrent_api_requests_limit
+        return int(requests_max * READERS_SHARE_MAX) // (node.options.members or 1)
+
+    addresses = StreamAddresses(node.client, node.clock, node.ports.secret_bytes)
+    cluster = node.cluster_format, node.cache.fingerprint
+    return StreamRoutes(StreamContext(node.parts.calls, addresses, *cluster, readers_max))
 
 
 def cut_off(node: Node) -> str | None:

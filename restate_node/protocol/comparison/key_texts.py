@@ -10,6 +10,7 @@ from restate_node.protocol.partition import (
     journal_table,
     promise_table,
     queue_table,
+    stream_table,
     tables,
 )
 from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, id_text
@@ -27,6 +28,7 @@ _OF_INVOCATIONS: Final = {
     journal_table.ENTRY: "journal",
     journal_table.NOTIFICATION: "notification",
     journal_table.EVENT: "event",
+    stream_table.STREAM: "stream",
 }
 
 

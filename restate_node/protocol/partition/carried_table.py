@@ -1,6 +1,6 @@
 """Rows of the parts of a workflow that is on its way to a new key.
 
-    co | new invocation | former invocation | number u32      KeptEntry or KeptPromise
+    co | new invocation | former invocation | number u32      KeptPart
 
 They exist only between the messages `wal.CarryOver` and `wal.ContinueWorkflow` of one restart.
 """
@@ -8,22 +8,21 @@ They exist only between the messages `wal.CarryOver` and `wal.ContinueWorkflow` 
 from __future__ import annotations
 
 import struct
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
 from restate_node.protocol.partition.tables import CorruptTable, Mutation, TableReader, rows_of
 from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.wal import CarryOver, KeptEntry, KeptPromise
+from restate_node.types.execution.kept_parts import KeptPart
+from restate_node.types.wal import CarryOver
 
 CARRIED: Final = b"co"
 
-Part: TypeAlias = KeptEntry | KeptPromise
-
 _NUMBER: Final = struct.Struct(">I")
 _encode = msgspec.msgpack.Encoder().encode
-_decoder = msgspec.msgpack.Decoder(Part)
+_decoder = msgspec.msgpack.Decoder(KeptPart)
 
 
 def parts_prefix(former: RawInvocationId, new: RawInvocationId) -> bytes:
@@ -37,7 +36,7 @@ def write_part(message: CarryOver) -> Mutation:
     return Mutation(prefix + _NUMBER.pack(message.number), _encode(message.part))
 
 
-def read_parts(tables: TableReader, prefix: bytes) -> list[Part]:
+def read_parts(tables: TableReader, prefix: bytes) -> list[KeptPart]:
     """All parts, in order. Raises CorruptTable."""
     try:
         return [_decoder.decode(row) for _, row in rows_of(tables, prefix)]

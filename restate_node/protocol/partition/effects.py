@@ -122,6 +122,12 @@ class Stored(msgspec.Struct, frozen=True, gc=False):
     is_report: bool = False
 
 
+class StreamGrew(msgspec.Struct, frozen=True, gc=False):
+    """The stream of the invocation has a new row."""
+
+    invocation: RawInvocationId
+
+
 class TimerSet(msgspec.Struct, frozen=True, gc=False):
     """There is a timer that is due at that time."""
 
@@ -178,6 +184,7 @@ RareEffect: TypeAlias = (
     | Operated
     | ScheduleChanged
     | Incident
+    | StreamGrew
 )
 Effect: TypeAlias = Accepted | RunInvocation | Stored | TimerSet | Ended | RareEffect
 """Each call has the first five."""

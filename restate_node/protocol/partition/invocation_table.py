@@ -142,7 +142,9 @@ class RestartedRecord(OperatedRecord, frozen=True):
 
 
 class MarkedRecord(RestartedRecord, frozen=True):
-    """An invocation that was stopped, has ended with 409, or was in a batch. Since format 5."""
+    """An invocation that was stopped, has ended with 409, was in a batch, or has a stream. Since
+    format 5.
+    """
 
     stop: Stop | None = None
     """Final once it has ended. Read it with `stops.stop_of`."""

@@ -18,6 +18,7 @@ from restate_node.protocol.partition.effects import (
 )
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
+    MarkedRecord,
     read_invocation,
     write_invocation,
     write_running,
@@ -34,6 +35,7 @@ from restate_node.protocol.partition.journal_table import (
 )
 from restate_node.protocol.partition.machine import SINGLE_DELETIONS_MAX, JournalCodec, Machine
 from restate_node.protocol.partition.object_state import replace_state
+from restate_node.protocol.partition.passages import end_stream
 from restate_node.protocol.partition.promise_table import PROMISE
 from restate_node.protocol.partition.queue_table import (
     first_waiting,
@@ -46,6 +48,7 @@ from restate_node.protocol.partition.queue_table import (
 from restate_node.protocol.partition.scoped_keys import write_scoped_key
 from restate_node.protocol.partition.stages import STAGES, Phase, Stage
 from restate_node.protocol.partition.stops import with_final_stop
+from restate_node.protocol.partition.stream_table import STREAM
 from restate_node.protocol.partition.tables import StateOwner, TableReader
 from restate_node.protocol.partition.timer_table import Timer
 from restate_node.types.data_format import Feature
@@ -70,7 +73,7 @@ from restate_node.types.wal import BackingOff, Respond
 
 ANSWER_KEPT_MS = 60_000
 """How long an outcome without retention is kept. An ingress that lost the answer asks again with
-the same id, and must not start the invocation again.
+the same id, and must not start the invocation again. And readers need the rest of its stream.
 """
 
 
@@ -303,6 +306,7 @@ def _keep(
     machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> InvocationRecord:
     retention = record.retention
+    has_stream = type(record) is MarkedRecord and end_stream(machine, invocation, record)
     if type(outcome) is Failure:
         record = with_final_stop(machine, invocation, record, outcome)
     ended = move(
@@ -324,7 +328,7 @@ def _keep(
         if record.has_begun:
             _clear_workflow(machine, invocation, record)
     kept_ms = max(retention.outcome_ms, retention.journal_ms)
-    if not kept_ms and record.origin is Origin.INGRESS:
+    if not kept_ms and (record.origin is Origin.INGRESS or has_stream):
         kept_ms = ANSWER_KEPT_MS
     if retention.journal_ms <= 0:
         delete_journal(machine, invocation, record)
@@ -396,6 +400,8 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
     """
     machine.put(write_invocation(invocation, None))
     delete_journal(machine, invocation, record)
+    if type(record) is MarkedRecord:
+        machine.clear(STREAM + invocation)
     machine.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_hidden:
         _clear_workflow(machine, invocation, record)

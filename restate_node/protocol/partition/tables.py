@@ -31,6 +31,7 @@
     bp | …   bc | …                        see `backlog_table`
     bm | producer                          see `bookmark_table`
     co | …                                 see `carried_table`
+    sm | …                                 see `stream_table`
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
 

@@ -9,12 +9,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
+from restate_node.runtime.asgi import Receive, Send
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.messages.invocations import Attached, AttachStatus
@@ -36,6 +38,8 @@ class IngressResponse(msgspec.Struct, frozen=True, gc=False):
     headers: Headers = ()
     large: tuple[RawInvocationId, LargeValue] | None = None
     """The result of an invocation, which is sent piece by piece instead of `body`."""
+    send_events: Callable[[Receive, Send], Awaitable[None]] | None = None
+    """Sends a body whose length is not known. The caller MUST call it."""
 
     @property
     def body_bytes(self) -> int:

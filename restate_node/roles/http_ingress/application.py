@@ -50,12 +50,14 @@ from restate_node.roles.http_ingress.paths import (
     NamedInBodyPath,
     RequestedInfo,
     RequestPath,
+    StreamAddressPath,
     WorkflowRun,
     parse_path,
 )
 from restate_node.roles.http_ingress.request_metrics import RequestMetrics
 from restate_node.roles.http_ingress.request_spans import RequestSpans
-from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest
+from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest, allow
+from restate_node.roles.http_ingress.streams import StreamRoutes
 from restate_node.roles.http_ingress.submission import (
     CallRequest,
     InvocationClient,
@@ -128,6 +130,7 @@ class Ingress:
         cut_off: Callable[[], str | None] = lambda: None,
         *,
         gate: Gate,
+        streams: StreamRoutes,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
         this node accepts no new work, or None. `cut_off` returns why clients should use another
@@ -141,6 +144,7 @@ class Ingress:
         self._no_room = no_room
         self._cut_off = cut_off
         self._gate = gate
+        self._streams = streams
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._ingestion = ingestion
         self._spans = spans
@@ -148,10 +152,11 @@ class Ingress:
         self._is_stopping = False
 
     def begin_stop(self) -> None:
-        """Fail the health check, because the node stops. Calls are still served. Ingestion streams
-        never end by themselves, so their producers are sent to other nodes now.
+        """Fail the health check, because the node stops. Calls are still served. Readers of
+        streams and producers of records would not end in time, so they go to other nodes now.
         """
         self._is_stopping = True
+        self._streams.stop()
         if self._ingestion is not None:
             self._ingestion.stop()
 
@@ -161,20 +166,24 @@ class Ingress:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
-            return
+            return None
         if self._ingestion is not None and is_grpc(scope):
             await self._ingestion.serve(scope, GrpcCall(receive, send), self._gate)
-            return
+            return None
         request = IngressRequest(scope, None if self._gate.is_idle else self._gate.visit(scope))
         began_s = self._metrics.admitted()
         with self._memory.share() as memory:
             try:
                 answer = await self._answer(request, receive, memory)
             except ClientLeft:
-                return
+                return None
             except Exception as error:
                 answer = refusal(_refused_for(error, request))
             self._metrics.answered(began_s, request.call, answer)
+            if answer.send_events is not None:
+                headers = [*answer.headers, *_cors(request)]
+                await send({"type": "http.response.start", "status": 200, "headers": headers})
+                return await answer.send_events(receive, send)
             length = (b"content-length", b"%d" % answer.body_bytes)
             headers = [*answer.headers, *_cors(request), length]
             await send({"type": "http.response.start", "status": answer.status, "headers": headers})
@@ -215,17 +224,21 @@ class Ingress:
         match path:
             case CallPath():
                 return await self._call(path, request, receive, memory)
+            case StreamAddressPath():
+                return await self._streams.at_address(path, request, receive, memory)
+            case InvocationPath(wanted=RequestedInfo.STREAM | RequestedInfo.STREAM_ADDRESS):
+                return await self._stream(path, request)
             case InvocationPath():
-                _allow(request, "GET")
+                allow(request, "GET")
                 return await self._about(path, request, receive, memory)
             case NamedInBodyPath():
-                _allow(request, "POST")
+                allow(request, "POST")
                 return await self._named_in_body(path, request, receive, memory)
             case AwakeablePath():
-                _allow(request, "POST")
+                allow(request, "POST")
                 return await self._complete(path, request, receive)
             case HealthPath():
-                _allow(request, "GET")
+                allow(request, "GET")
                 if self._is_stopping:
                     raise Refused(503, "this node is stopping: ask another one")
                 if (cut_off := self._cut_off()) is not None:
@@ -293,7 +306,7 @@ class Ingress:
         """Check the head of a call. The result has no argument yet. Raises Refused, BadScope."""
         handler = self._handler(path)
         request.call = path
-        _allow(request, "GET", "POST")
+        allow(request, "GET", "POST")
         _check_room(self._no_room())
         idempotency_key = request.idempotency_key()
         if idempotency_key is not None and handler.kind.is_workflow_run:
@@ -376,6 +389,16 @@ class Ingress:
                 return answer.with_result(invocation, attached.large)
             case _:
                 assert_never(attached.status)
+
+    async def _stream(self, path: InvocationPath, request: IngressRequest) -> IngressResponse:
+        name, invocation = path.invocation, self._invocation_of(path.invocation)
+        if request.visit is not None and not isinstance(name, bytes):
+            request.visit.require(AccessRole.INVOKE, name.service)
+        if path.wanted is RequestedInfo.STREAM:
+            return await self._streams.read(invocation, name, request)
+        if isinstance(name, bytes) and not await self._is_in_reach(request, invocation):
+            raise Refused(404, "invocation not found")
+        return await self._streams.sign(invocation, request)
 
     def _invocation_of(self, name: InvocationName) -> RawInvocationId:
         match name:
@@ -531,11 +554,6 @@ def _outcome_answer(
         return IngressResponse(200, outcome.value, headers)
     label = JSON if content_type == "application/json" else content_type.encode("latin-1")
     return IngressResponse(200, outcome.value, (*headers, (b"content-type", label)))
-
-
-def _allow(request: IngressRequest, *methods: str) -> None:
-    if request.method not in methods:
-        raise Refused(405, "method not allowed", ((b"allow", ", ".join(methods).encode()),))
 
 
 def _preflight(request: IngressRequest) -> IngressResponse:

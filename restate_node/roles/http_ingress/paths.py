@@ -6,6 +6,8 @@
     /restate/invocation/{id}/attach|output|status                      outcome or status
     /restate/invocation/{service}[/{key}]/{handler}/{idempotency-key}/attach|output|status
     /restate/workflow/{name}/{key}/attach|output|status
+    /restate/invocation/…/stream|stream-address   /restate/workflow/…  its stream
+    /restate/streams/{id}/{secret}                                     an address of a stream
     /restate/attach|output|status/{id}
     /restate/attach|output|status|lookup                               the body names the invocation
     /restate/awakeables/{id}/resolve|reject   /restate/a/…             complete an awakeable
@@ -96,6 +98,8 @@ class RequestedInfo(Enum):
     STATUS = "status"
     """Whether the invocation has started or ended."""
     ID = "lookup"
+    STREAM = "stream"
+    STREAM_ADDRESS = "stream-address"
 
 
 class IdempotentCall(msgspec.Struct, frozen=True):
@@ -142,6 +146,14 @@ class AwakeablePath(msgspec.Struct, frozen=True):
     resolve: bool
 
 
+class StreamAddressPath(msgspec.Struct, frozen=True):
+    """Read or write a stream. The secret replaces a token."""
+
+    role: ClassVar[AccessRole | None] = None
+    invocation: RawInvocationId
+    secret: str
+
+
 class HealthPath(msgspec.Struct, frozen=True):
     """Asks whether this node is ready, and for its services."""
 
@@ -152,8 +164,12 @@ _VERBS: Final = (
     RequestedInfo.OUTCOME.value,
     RequestedInfo.OUTPUT.value,
     RequestedInfo.STATUS.value,
+    RequestedInfo.STREAM.value,
+    RequestedInfo.STREAM_ADDRESS.value,
 )
-RequestPath: TypeAlias = CallPath | InvocationPath | NamedInBodyPath | AwakeablePath | HealthPath
+RequestPath: TypeAlias = (
+    CallPath | InvocationPath | NamedInBodyPath | AwakeablePath | StreamAddressPath | HealthPath
+)
 TypeOf: TypeAlias = Callable[[str], ServiceType]
 """Returns the type of a service. Raises an exception if it is not registered."""
 
@@ -185,6 +201,8 @@ def _parse_reserved(kind: str, rest: list[str], type_of: TypeOf) -> RequestPath:
             return _parse_awakeable(rest)
         case "attach" | "output" | "status":
             return _parse_by_id(kind, rest)
+        case "streams" if len(rest) == 2:
+            return StreamAddressPath(invocation_of_text(rest[0]), rest[1])
         case "lookup":
             if rest:
                 raise BadPath(_LOOKUP_EXPECTED)

@@ -94,6 +94,9 @@ class IngressRequest:
         value = self.headers.get(b"content-type")
         return None if value is None else value.decode("latin-1")
 
+    def parameter(self, name: str) -> str | None:
+        return self._parameters.get(name)
+
     def idempotency_key(self) -> str | None:
         """The idempotency key; it may be empty. Raises Refused if it is too long or not UTF-8."""
         value = self.headers.get(_IDEMPOTENCY_KEY)
@@ -214,6 +217,12 @@ class RequestBody:
             await self._memory.hold(size)
             self._parts.append(part)
             self.is_complete = not message.get("more_body", False)
+
+
+def allow(request: IngressRequest, *methods: str) -> None:
+    """Raise Refused unless the request has one of these methods."""
+    if request.method not in methods:
+        raise Refused(405, "method not allowed", ((b"allow", ", ".join(methods).encode()),))
 
 
 def _parse_query(query: bytes) -> Mapping[str, str]:

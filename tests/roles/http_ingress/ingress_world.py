@@ -11,8 +11,9 @@ from typing import Any
 
 from restate_node.access.gate import Gate
 from restate_node.cluster.partition_calls import CallPatience, PartitionCalls
-from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.roles.http_ingress.application import Ingress
+from restate_node.roles.http_ingress.streams import StreamContext, StreamRoutes
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.runtime.asgi import WHOLE_BODY
 from restate_node.runtime.memory_budget import MemoryBudget
@@ -182,6 +183,7 @@ class Bench:
         client = InvocationClient(
             self.calls, self.world.clock, random.Random(1), ClusterFormat(lambda: self.format)
         )
+        no_addresses: Any = None
         self.memory = MemoryBudget(BODY_BYTES_MAX)
         self.ingress = Ingress(
             host.cache.schema,
@@ -192,6 +194,9 @@ class Bench:
             lambda: self.no_room,
             cut_off=lambda: self.cut_off,
             gate=Gate("ingress", self.world.clock, Meters()),
+            streams=StreamRoutes(
+                StreamContext(self.calls, no_addresses, ALL_FEATURES, 1, lambda: 1)
+            ),
         )
         self.lead(2)
 

@@ -380,6 +380,8 @@ class Worker:
             ),
             meters=self.meters,
             tracer=world.tracer,
+            stream_addresses="http://ingress/restate/streams/",
+            secret_bytes=bytes,
         )
 
     def _repository(self) -> SnapshotRepository | None:

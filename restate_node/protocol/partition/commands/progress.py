@@ -20,6 +20,7 @@ from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.incidents import announce, take_passed_event
 from restate_node.protocol.partition.invocation_table import (
     InvocationRecord,
+    MarkedRecord,
     read_invocation,
     write_invocation,
 )
@@ -35,11 +36,12 @@ from restate_node.protocol.partition.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.passages import keep_whole_drafts
 from restate_node.protocol.partition.stages import Stage
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import Failure, RawInvocationId, Success
-from restate_node.types.execution.journal import Entry, is_notification
+from restate_node.types.execution.journal import Entry, MessageType, is_notification
 from restate_node.types.wal import (
     COUNTS,
     AttemptProgress,
@@ -90,6 +92,8 @@ def _add(
 ) -> InvocationRecord:
     entry = Entry(proposed.kind, proposed.payload)
     if is_notification(entry.kind):
+        if type(record) is MarkedRecord and entry.kind == MessageType.RUN_COMPLETION:
+            keep_whole_drafts(machine, invocation, record.entries)
         return _add_completion(machine, invocation, record, entry, notifications)
     index = record.entries
     machine.put(write_entry(invocation, index, entry, machine.now_ms))

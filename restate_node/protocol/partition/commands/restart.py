@@ -23,6 +23,7 @@ from restate_node.protocol.partition.kept_journal import (
 )
 from restate_node.protocol.partition.lifecycle import notify, owner_of
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.passages import kept_text, restore_text
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     Invocation,
@@ -47,6 +48,7 @@ def restart(machine: Machine, command: Operate, record: InvocationRecord) -> Con
     if isinstance(kept, ControlStatus):
         return kept
     begin_again(machine, call_again(machine, command, record, new), kept, pin_of(command, record))
+    restore_text(machine, new, kept_text(machine.rows, command.invocation, kept))
     return ControlStatus.DONE
 
 

@@ -6,7 +6,7 @@
 
 Each entry and each promise travels in a message of its own. So no record grows with the journal,
 and the outbox sends large values along. The last message creates the invocation with its journal,
-state and promises in one transaction. `kept_journal` says which entries are kept.
+state, promises and stream in one transaction. `kept_journal` says which entries are kept.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.carried_table import Part, parts_prefix, read_parts, write_part
+from restate_node.protocol.partition.carried_table import parts_prefix, read_parts, write_part
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.commands.entries import change_state
 from restate_node.protocol.partition.commands.promises import settle
@@ -32,6 +32,7 @@ from restate_node.protocol.partition.journal_table import JournalRow
 from restate_node.protocol.partition.lifecycle import forget, owner_of
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.operations import note_operation, note_restart, result_of
+from restate_node.protocol.partition.passages import kept_text, restore_text
 from restate_node.protocol.partition.promise_table import DatedPromise, promises_of
 from restate_node.protocol.partition.tables import StateOwner
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id
@@ -41,12 +42,11 @@ from restate_node.types.execution.journal_commands import (
     GetPromise,
     WorkflowTarget,
 )
+from restate_node.types.execution.kept_parts import KeptEntry, KeptPart, KeptPromise, KeptText
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import (
     CarryOver,
     ContinueWorkflow,
-    KeptEntry,
-    KeptPromise,
     Restart,
     WorkflowContinued,
 )
@@ -63,8 +63,9 @@ def send_workflow(
         return kept
     target = replace(record.target, key=key)
     new = resolve(WorkflowTarget(target.service, key, target.scope))
-    parts: list[Part] = [KeptEntry(row.entry, row.at_ms) for row in kept]
+    parts: list[KeptPart] = [KeptEntry(row.entry, row.at_ms) for row in kept]
     parts += _kept_promises(machine, request, record, kept)
+    parts += kept_text(machine.rows, request.invocation, kept)
     for number, part in enumerate(parts):
         machine.send(partition_key_of_id(new), CarryOver(request.invocation, new, number, part))
     call = replace(
@@ -101,15 +102,16 @@ def continue_workflow(machine: Machine, message: ContinueWorkflow) -> None:
     if is_free:
         if holder is not None:
             forget(machine, call.id, holder)
-        journal = _restore(machine, call, read_parts(machine.rows, prefix))
-        begin_again(machine, call, journal, message.pinned)
+        parts = read_parts(machine.rows, prefix)
+        begin_again(machine, call, _restore(machine, call, parts), message.pinned)
+        restore_text(machine, call.id, (part for part in parts if isinstance(part, KeptText)))
         note_operation(machine, call.id, request.control, request.by)
     machine.clear(prefix)
     answer = WorkflowContinued(request, call.id if is_free else None)
     machine.send(partition_key_of_id(request.invocation), answer)
 
 
-def _restore(machine: Machine, call: Invocation, parts: list[Part]) -> list[JournalRow]:
+def _restore(machine: Machine, call: Invocation, parts: list[KeptPart]) -> list[JournalRow]:
     """Write state and promises under the new key. Returns the journal."""
     target = call.target
     owner = StateOwner(partition_key_of_id(call.id), target.service, target.key, target.scope)
@@ -117,10 +119,10 @@ def _restore(machine: Machine, call: Invocation, parts: list[Part]) -> list[Jour
     for part in parts:
         if isinstance(part, KeptPromise):
             settle(machine, owner, part.name, DatedPromise(part.outcome, entries=part.entries))
-            continue
-        journal.append(JournalRow(len(journal), part.entry, part.at_ms))
-        if is_command(part.entry.kind):
-            change_state(machine, owner, machine.codec.meaning(part.entry))
+        elif isinstance(part, KeptEntry):
+            journal.append(JournalRow(len(journal), part.entry, part.at_ms))
+            if is_command(part.entry.kind):
+                change_state(machine, owner, machine.codec.meaning(part.entry))
     return journal
 
 

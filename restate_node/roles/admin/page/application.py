@@ -5,6 +5,7 @@
     POST /ui/api/cluster         page.cluster_map, page.peers, and the diagnosis
     POST /ui/api/activity        page.activity
     POST /ui/api/why?id=…        what an invocation waits for: grpc.invocation_reasons
+    GET  /ui/api/stream?id=…     page.stream_events; `EventSource` has no other method
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
     POST /ui/api/next-runs       when a schedule would run
     POST /ui/api/send?…          starts an invocation: a browser may be unable to reach the ingress
@@ -44,6 +45,7 @@ from restate_node.roles.admin.page.cluster_map import cluster_map
 from restate_node.roles.admin.page.files import file_response
 from restate_node.roles.admin.page.login import Logins
 from restate_node.roles.admin.page.peers import AdminPeers
+from restate_node.roles.admin.page.stream_events import StreamEvents
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.guard import audit, forbidden, guarded
 from restate_node.roles.admin.rest.paths import AdminPath
@@ -84,6 +86,7 @@ class PageSources:
     activity: Activity
     defaults: Watch[HandlerDefaults]
     reasons: InvocationReasons
+    streams: StreamEvents
     clock: Clock
     gates: Gates
     ingress: AsgiApplication
@@ -107,6 +110,7 @@ class PageApplication:
             AdminPath("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
             AdminPath("POST", "/ui/api/activity", self._activity, "Recent calls", role=read),
             AdminPath("POST", "/ui/api/why", self._why, "Explain an invocation", role=read),
+            AdminPath("GET", "/ui/api/stream", sources.streams.answer, "A stream", role=read),
             AdminPath("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
             AdminPath("POST", "/ui/api/next-runs", self._next_runs, "Times of runs", role=read),
             AdminPath("POST", "/ui/api/send", self._send, "Call", role=invoke, name="send"),

@@ -224,6 +224,10 @@ class Attempt:
             if self._exchange is not None and not self._is_over:
                 self._exchange.abort()
 
+    def note_activity(self) -> None:
+        """The handler is at work, although its SDK is silent."""
+        self._last_activity = self._loop.time()
+
     def stored(self, effect: Stored) -> None:
         """Notify the SDK that entries of the run are stored in the journal."""
         session, sender = self._session, self._sender

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from random import Random
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 import structlog
 
@@ -35,8 +35,10 @@ from restate_node.types.execution.large_values import Piece
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.partitions import KeyRange, PartitionTable
-from restate_node.types.wal import AttemptProgress, SendingRun
+from restate_node.types.wal import AttemptProgress, DropDrafts, SendingRun, WriteStream
 from restate_node.workers.pool import WorkerPool
+
+RunReport: TypeAlias = AttemptProgress | WriteStream | DropDrafts
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +63,9 @@ class Services:
     """The part of `transport` that reaches workers."""
     distance: Callable[[int], Distance] = field(default=lambda _: Distance.REMOTE, kw_only=True)
     """How far away the leader for a partition key is."""
+    stream_addresses: str = field(kw_only=True)
+    """The beginning of the addresses at which attempts write to their streams."""
+    secret_bytes: Callable[[int], bytes] = field(kw_only=True)
     cluster_format: ClusterFormat = ALL_FEATURES
 
 
@@ -144,7 +149,7 @@ class RunLog(Protocol):
         """Wait until there is room for another report. Cancellation-safe."""
         ...
 
-    def report(self, progress: AttemptProgress, written: Callable[[], None]) -> None:
+    def report(self, progress: RunReport, written: Callable[[], None]) -> None:
         """Write it; reports keep their order. `written` is called once, later: when it is in the
         log, or will never be. Raises RecordTooLarge.
         """

@@ -15,7 +15,9 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
+from functools import partial
+from hmac import compare_digest
 from typing import Final
 
 import structlog
@@ -35,8 +37,10 @@ from restate_node.protocol.invocation.retry import (
     RetryPolicy,
     next_step,
 )
+from restate_node.protocol.invocation.stream_writers import StreamWriters
+from restate_node.protocol.partition import stream_table
 from restate_node.protocol.partition.effects import Stored
-from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.protocol.partition.invocation_table import InvocationRecord, MarkedRecord
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
@@ -58,18 +62,23 @@ from restate_node.types.execution.attempts import (
 )
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.targets import Target
+from restate_node.types.messages.streams import WriteStatus
+from restate_node.types.streams import STREAM_HEADER
 from restate_node.types.wal import (
     AttemptProgress,
     AttemptProgressWithHook,
     BackingOff,
     Completed,
+    DropDrafts,
     Failed,
     JournalEvent,
     Paused,
     RunEnd,
     SendingRun,
     Suspended,
+    WriteStream,
 )
 
 logger = structlog.get_logger(__name__)
@@ -81,11 +90,17 @@ UNSTORED_ENTRIES_MAX: Final = 128
 """Both bound what one attempt has on its way through the log. Other calls wait behind it."""
 SLOT_KEPT_MS_MAX: Final = 1500
 """For a longer pause between attempts, an invocation in a scope frees its slots."""
+SECRET_BYTES: Final = 16
 _MAY_FAIL: Final = (Completed, Failed, Paused)
 
 
 class InvocationRun:
     """`drive` is its task; the properties are for introspection."""
+
+    _secret = ""
+    """In the address at which the newest attempt writes to the stream."""
+    _writers: StreamWriters | None = None
+    """Those of that attempt, if it has any."""
 
     def __init__(
         self,
@@ -242,6 +257,34 @@ class InvocationRun:
         if self._go_on is not None:
             self._go_on.set()
 
+    # ------------------------------------------------------------ the stream
+
+    def write_stream(
+        self, secret: str, write: StreamWrite, answer: Callable[[WriteStatus], None]
+    ) -> None:
+        """Write it in order with the reports, if it is of the running attempt. Raises
+        RecordTooLarge.
+        """
+        if self.attempt is None or not compare_digest(secret.encode(), self._secret.encode()):
+            answer(WriteStatus.STALE)
+            return
+        self.attempt.note_activity()
+        if self._writers is None:
+            kept_bytes = stream_table.read_head(self._context.store, self.invocation).kept_bytes
+            self._writers = StreamWriters(kept_bytes)
+        if (status := self._writers.answer_to(write)) is not None:
+            answer(status)
+            return
+        command = WriteStream(self.invocation, self.number, write, self._writers.replaces(write))
+        self._context.log.report(command, partial(answer, WriteStatus.DONE))
+        self._writers.written(write)
+
+    def _drop_drafts(self) -> None:
+        """The writes of this run's last attempt may not be applied yet."""
+        if self._writers is not None or stream_table.drafts(self._context.store, self.invocation):
+            self._writers = None
+            self._context.log.report(DropDrafts(self.invocation, self.number), lambda: None)
+
     # ------------------------------------------------------------ attempts
 
     async def _try_in_span(self, spans: InvocationSpans) -> AttemptResult:
@@ -259,12 +302,16 @@ class InvocationRun:
         self._target, began_s = record.target, self._observer.attempt_began()
         if record.events and self._failures is None:
             self._failures = Failures(self.invocation, record, self._context)
+        if self._writers is not None or type(record) is MarkedRecord:
+            self._drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
         if isinstance(destination, AttemptFailure):
             return destination
-        head = destination.head(
-            self.invocation, record.target.key, self._trace_headers(destination)
-        )
+        services = self._context.services
+        secret = self._secret = services.secret_bytes(SECRET_BYTES).hex()
+        address = f"{services.stream_addresses}{id_text(self.invocation)}/{secret}"
+        headers = (*self._trace_headers(destination), (STREAM_HEADER, address))
+        head = destination.head(self.invocation, record.target.key, headers)
         self.deployment = destination.deployment.id
         self.last_start_ms, self.next_retry_ms = self._context.clock.unix_ms(), None
         attempt = self.attempt = Attempt(self, destination, self._context)
@@ -287,7 +334,7 @@ class InvocationRun:
             logger.debug("attempt ended", invocation=id_text(self.invocation), outcome=outcome)
         if self._interruptions and attempt.has_reported and not destination.handler.is_session:
             self._interruptions.advanced()  # A session starts over, whatever it has reported.
-        if attempt.has_reported and (failing := self._context.services.failing).causes:
+        if attempt.has_reported and (failing := services.failing).causes:
             failing.reached(self._called(record.target))
             if self._failures is None or not self._failures.is_failing:
                 failing.forget(self.invocation)

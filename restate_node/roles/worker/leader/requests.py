@@ -43,6 +43,7 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.ingestion import Backlogs
 from restate_node.roles.worker.leader.journal_parts import read_part
 from restate_node.roles.worker.leader.schedules import Schedules
+from restate_node.roles.worker.leader.stream_readers import StreamReaders
 from restate_node.roles.worker.leader.submissions import Submissions
 from restate_node.roles.worker.leader.term import OnCommitted, Term
 from restate_node.roles.worker.leader.unknown_invocations import UnknownInvocations
@@ -94,6 +95,13 @@ from restate_node.types.messages.invocations import (
 )
 from restate_node.types.messages.journals import MoveInvocation, ReadJournal, StrandInvocation
 from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.streams import (
+    ReadStatus,
+    ReadStream,
+    SubmitWrite,
+    WriteAnswer,
+    WriteStatus,
+)
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
 
@@ -124,6 +132,7 @@ class LeaderRequests:
         self._loop = asyncio.get_running_loop()
         self._submissions = Submissions()
         self.unknown = UnknownInvocations(store)
+        self.readers = StreamReaders(store)
         self._patches_waiting = 0
 
     async def sweep(self) -> None:
@@ -136,6 +145,7 @@ class LeaderRequests:
         """Fail all requests that wait."""
         self._submissions.close(reason)
         self.unknown.close(reason)
+        self.readers.close(reason)
 
     # ------------------------------------------------------------ effects that answer requests
 
@@ -144,6 +154,8 @@ class LeaderRequests:
 
     def ended(self, effect: Ended) -> None:
         self._submissions.ended(effect, self._large(effect.outcome))
+        if self.readers.waiting:
+            self.readers.wake(effect.invocation, effect.record)
 
     def operated(self, effect: Operated) -> None:
         self._submissions.operated(effect)
@@ -364,6 +376,35 @@ class LeaderRequests:
         ticket, committed = self._ticket(reply)
         self._take(key, wal.Strand(ticket, request.change, run and run.last_wait, hook), committed)
 
+    def write_stream(self, request: SubmitWrite, reply: Reply) -> None:
+        """Write to the stream of a running attempt; reply when that is in the log. Raises
+        RpcFailure.
+        """
+        self._admit(partition_key_of_id(request.invocation))
+
+        def answer(status: WriteStatus) -> None:
+            reply(WriteAnswer(WriteStatus.STALE if self._term.over.is_set() else status))
+
+        if (run := self._invoker.find(request.invocation)) is None:
+            answer(WriteStatus.STALE)
+            return
+        try:
+            run.write_stream(request.secret, request.write, answer)
+        except RecordTooLarge as error:
+            raise RpcFailure(RpcCode.FORBIDDEN, f"too large for the log: {error}") from None
+
+    def read_stream(self, request: ReadStream, reply: Reply) -> None:
+        """Read a page of a stream. Raises RpcFailure. As in `attach`, a newer leader may know
+        more.
+        """
+        readers, key = self.readers, partition_key_of_id(request.invocation)
+        if (page := readers.page(request)).status is ReadStatus.FOUND:
+            readers.answer(request, page, reply)
+        else:
+            self._ask_the_log(
+                key, lambda: readers.answer(request, readers.page(request), reply), reply
+            )
+
     def change_schedule(self, request: SubmitScheduleChange, reply: Reply) -> None:
         """Write a change of a schedule; reply when it is applied. Raises RpcFailure."""
         self._schedules.change(request, reply)
@@ -454,6 +495,8 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     RestartInvocation: LeaderRequests.control,
     ControlInBatch: LeaderRequests.control,
     PreviewRestart: LeaderRequests.preview_restart,
+    SubmitWrite: LeaderRequests.write_stream,
+    ReadStream: LeaderRequests.read_stream,
     SubmitScheduleChange: LeaderRequests.change_schedule,
     ReadSchedules: LeaderRequests.read_schedules,
 }

@@ -39,10 +39,11 @@ from restate_node.protocol.partition.effects import (
     StatePatched,
     StopRun,
     Stored,
+    StreamGrew,
     TimerSet,
 )
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.context import RunContext, RunReport
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.ingestion import Backlogs
 from restate_node.roles.worker.leader.observer import InvocationObserver
@@ -173,6 +174,8 @@ class LeaderWork:
 
     def _react(self, effect: RareEffect) -> None:
         match effect:
+            case StreamGrew():
+                self.requests.readers.wake(effect.invocation)
             case MessageSent():
                 self.outbox.sent()
                 self._observer.message_sent()
@@ -225,7 +228,7 @@ class LeaderWork:
             await self._caught_up.wait()
         await self._term.appender.room()
 
-    def report(self, progress: wal.AttemptProgress, written: Callable[[], None]) -> None:
+    def report(self, progress: RunReport, written: Callable[[], None]) -> None:
         """See `RunLog`. Reports after the end of the term are dropped."""
         if self._term.over.is_set():
             self._loop.call_soon(written)

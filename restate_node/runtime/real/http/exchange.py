@@ -95,7 +95,7 @@ class ServerExchange(ABC):
         status, text = 500, "internal error: the log of this node has the details"
         try:
             await application(self._scope(of), self.receive, self.send)
-            if not self.ended and not self.client_left:
+            if not self.started and not self.client_left:
                 logger.error("request without a response", path=self._head.target[:200])
         except asyncio.CancelledError:
             status, text = 503, "this node is stopping: ask another one"

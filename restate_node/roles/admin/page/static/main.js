@@ -5,6 +5,7 @@
 //   render()    describes the view from what is loaded
 //   load()      optional: reads from the node, and is repeated while the view is open
 //   hasDraft()  optional: whether leaving would lose what the user has typed
+//   close()     optional: the user has left the view
 
 import { current, go, to, toInvocation } from "./address.js";
 import { NotAllowed, Unreachable } from "./api.js";
@@ -65,6 +66,7 @@ function openView() {
   if (!session.cluster) return;
   const { section, name, parameters } = current();
   const found = SECTIONS.find(({ path }) => path === section);
+  view?.close?.();
   view = (name ? found?.one?.(name, parameters) : found?.list(parameters)) ?? notFound();
   viewPoller?.stop();
   viewPoller = view.load && new Poller(view.load);

@@ -9,14 +9,17 @@ import { payloadBlock } from "../payloads.js";
 import { deploymentOf } from "../session.js";
 import { explanation, failureOf, readReasons, statusBadge } from "../status.js";
 import { card, empty, facts, heading, link, loading, localTime, muted, pre } from "../widgets.js";
+import { Stream } from "./stream.js";
 import { Timeline } from "./timeline.js";
 
 export function invocationView(id) {
   const timeline = new Timeline(id);
+  const stream = new Stream(id);
   let reasons;
 
   async function load() {
     await timeline.load();
+    if (timeline.history) stream.follow();
     reasons = timeline.history ? await readReasons(id) : { chain: [] };
   }
 
@@ -33,6 +36,7 @@ export function invocationView(id) {
       ),
       reasons.chain.length > 0 && explanation(reasons),
       inputAndOutput(timeline.history),
+      stream.render(),
       card("Timeline", "Open a row for all its data", timeline.render(reasons.chain)),
       error &&
         error.includes("\n") &&
@@ -41,7 +45,7 @@ export function invocationView(id) {
     ];
   }
 
-  return { title: shortId(id), load, render };
+  return { title: shortId(id), load, render, close: () => stream.close() };
 }
 
 function inputAndOutput({ invocation, input, steps }) {

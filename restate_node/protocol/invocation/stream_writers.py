@@ -1,0 +1,50 @@
+"""Decides which writes of an attempt go to the log: each once, in order, and within the limits.
+
+An attempt lives only in the memory of its leader, so this does too. Driven by the run.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.types.execution.stream_rows import StreamWrite, size_of
+from restate_node.types.messages.streams import WriteStatus
+from restate_node.types.streams import STREAM_BYTES_MAX
+
+WRITERS_MAX: Final = 10_000
+
+
+class StreamWriters:
+    """The writers of one attempt."""
+
+    def __init__(self, kept_bytes: int) -> None:
+        """`kept_bytes` is the size of the text that earlier attempts have left."""
+        self._size_bytes = kept_bytes
+        self._counts: dict[str, int] = {}
+        self._ended: set[str] = set()
+        self._steps: set[tuple[str, str]] = set()
+
+    def answer_to(self, write: StreamWrite) -> WriteStatus | None:
+        """The answer to a write that is repeated or refused. None if it must go to the log."""
+        count = self._counts.get(write.writer, 0)
+        if write.sequence < count:
+            return WriteStatus.DONE
+        if write.sequence > count or write.writer in self._ended:
+            return WriteStatus.OUT_OF_ORDER
+        is_too_large = self._size_bytes + size_of(write.chunks) > STREAM_BYTES_MAX
+        if is_too_large or (not count and len(self._counts) >= WRITERS_MAX):
+            return WriteStatus.FULL
+        return None
+
+    def replaces(self, write: StreamWrite) -> bool:
+        """Whether the write is the first of its step to its part."""
+        return bool(write.step) and (write.part, write.step) not in self._steps
+
+    def written(self, write: StreamWrite) -> None:
+        """The write is on its way to the log."""
+        self._size_bytes += size_of(write.chunks)
+        self._counts[write.writer] = write.sequence + 1
+        if not write.sequence:
+            self._steps.add((write.part, write.step))
+        if write.is_last:
+            self._ended.add(write.writer)

@@ -1,0 +1,62 @@
+"""The stream of an invocation as server-sent events, for the page. Reading it needs the role read,
+like the journal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+
+from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.stream_reader import NO_NEWS, OPENING, RESPONSE_HEADERS, next_events
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
+from restate_node.roles.admin.rest.exchange import RequestRefused
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.invocations import parse_id_text
+from restate_node.types.streams import RESUME_HEADER
+
+WAIT_S_MAX: Final = 2.0
+"""An open page delays the stop of its node no longer."""
+
+
+@dataclass(frozen=True, slots=True)
+class StreamEvents:
+    """The route."""
+
+    calls: PartitionCalls
+    cluster_format: ClusterFormat
+    fingerprint: int
+    is_ready: Callable[[], bool]
+
+    async def answer(self, request: Request) -> Response:
+        """With 204 a browser stops connecting."""
+        given, last_id = request.query_params.get("id", ""), request.headers.get(RESUME_HEADER, "")
+        try:
+            reading = StreamReading(parse_id_text(given), self.fingerprint, last_id)
+            if reading.has_ended or not self.cluster_format.has(Feature.STREAMS):
+                return Response(status_code=204)
+            first = await next_events(self.calls, reading)
+        except ValueError as error:
+            raise RequestRefused(400, str(error)) from None
+        except NoStream as missing:
+            raise RequestRefused(missing.status, str(missing)) from None
+        except Unanswered as error:
+            raise RequestRefused(503, str(error)) from None
+        return StreamingResponse(self._events(request, reading, first), headers=RESPONSE_HEADERS)
+
+    async def _events(
+        self, request: Request, reading: StreamReading, first: bytes
+    ) -> AsyncIterator[bytes]:
+        yield OPENING + first
+        while not reading.has_ended and self.is_ready() and not await request.is_disconnected():
+            try:
+                events = await asyncio.wait_for(next_events(self.calls, reading), WAIT_S_MAX)
+            except (TimeoutError, Unanswered):
+                events = NO_NEWS
+            yield events

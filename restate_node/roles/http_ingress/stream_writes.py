@@ -1,0 +1,95 @@
+"""The writes to a stream, as they come over HTTP or over a link.
+
+    POST <address of the attempt>
+    {"part", "writer", "sequence", "chunks"?, "end"?, "step"?, "replayed"?}  ─▶ 204
+
+The address is the only credential: its secret is known to the attempt and to its leader.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated, Final, assert_never
+
+import msgspec
+
+from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.protocol.invocation.stream_reading import on_one_line
+from restate_node.roles.http_ingress.answers import Refused
+from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
+from restate_node.types.execution.stream_rows import StreamWrite
+from restate_node.types.messages.streams import SubmitWrite, WriteAnswer, WriteStatus
+from restate_node.types.streams import (
+    CHUNK_BYTES_MAX,
+    NAME_CHARACTERS_MAX,
+    STREAM_BYTES_MAX,
+    WRITE_CHUNKS_MAX,
+    is_name,
+)
+
+
+class _Written(msgspec.Struct):
+    part: str
+    writer: str
+    sequence: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+    chunks: Annotated[list[msgspec.Raw], msgspec.Meta(max_length=WRITE_CHUNKS_MAX)] = []
+    end: bool = False
+    step: str = ""
+    replayed: bool = False
+
+
+_decoder: Final = msgspec.json.Decoder(_Written)
+
+
+async def submit_write(
+    calls: PartitionCalls, invocation: RawInvocationId, secret: str, body: bytes
+) -> None:
+    """Pass the write to the leader. Raises Refused."""
+    write = _parse(body)
+    try:
+        answer = await calls.call(
+            partition_key_of_id(invocation),
+            lambda partition: SubmitWrite(partition, invocation, secret, write),
+            WriteAnswer,
+        )
+    except Unanswered as unanswered:
+        text = f"the write was not confirmed: {unanswered}; send it again"
+        raise Refused(503, text, ((b"retry-after", b"1"),)) from None
+    match answer.status:
+        case WriteStatus.DONE:
+            return
+        case WriteStatus.STALE:
+            raise Refused(409, "no running attempt has this address: it has ended, or it is wrong")
+        case WriteStatus.OUT_OF_ORDER:
+            raise Refused(400, "the write is out of order: count from 0, and send none after end")
+        case WriteStatus.FULL:
+            raise Refused(413, f"the stream is full: write at most {STREAM_BYTES_MAX} bytes")
+        case _:
+            assert_never(answer.status)
+
+
+def _parse(body: bytes) -> StreamWrite:
+    try:
+        given = _decoder.decode(body.decode())
+    except UNDECODABLE as error:
+        raise Refused(400, f"the body is not a write: {error}") from None
+    if not (is_name(given.part) and is_name(given.writer) and is_name(given.step or given.part)):
+        text = f"part, writer and step need 1 to {NAME_CHARACTERS_MAX} printable characters"
+        raise Refused(400, text)
+    chunks = tuple(map(bytes, given.chunks))
+    if len(body) > CHUNK_BYTES_MAX and any(map(_is_too_large, chunks)):
+        raise Refused(413, f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it")
+    if b"\n" in body or b"\r" in body:
+        chunks = tuple(map(on_one_line, chunks))
+    flags = given.end, given.step, given.replayed
+    return StreamWrite(given.part, given.writer, given.sequence, chunks, *flags)
+
+
+def _is_too_large(chunk: bytes) -> bool:
+    """A text counts without its quotes and escapes."""
+    if len(chunk) <= CHUNK_BYTES_MAX:
+        return False
+    with suppress(*UNDECODABLE):
+        return len(msgspec.json.decode(chunk, type=str).encode()) > CHUNK_BYTES_MAX
+    return True

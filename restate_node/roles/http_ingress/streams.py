@@ -1,0 +1,170 @@
+"""The routes of streams.
+
+    GET  …/stream                 server-sent events, for a caller that may attach
+    POST …/stream-address         a signed address for the same
+    GET  /restate/streams/…       the events, at that address
+    POST /restate/streams/…       a write, at the address of an attempt
+
+A reader gets its next page only when it has taken the last one. So it holds one page at most.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.stream_reader import OPENING, RESPONSE_HEADERS, next_events
+from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
+from restate_node.roles.http_ingress.answers import IngressResponse, Refused, id_header, json_answer
+from restate_node.roles.http_ingress.paths import InvocationName, StreamAddressPath
+from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest, allow
+from restate_node.roles.http_ingress.stream_addresses import StreamAddresses
+from restate_node.roles.http_ingress.stream_writes import submit_write
+from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
+from restate_node.runtime.asgi import Receive, Send
+from restate_node.runtime.memory_budget import Share
+from restate_node.types.access import AccessRole
+from restate_node.types.data_format import Feature
+from restate_node.types.durations import parse_duration_ms
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.streams import NOT_UPGRADED, RESUME_HEADER, WRITE_BYTES_MAX
+from restate_node.types.timestamps import moment_text
+
+SLOW_S_MAX: Final = 30.0
+"""A reader that takes nothing for so long is disconnected."""
+VALID_DEFAULT: Final = "1h"
+VALID_DAYS_MAX: Final = 30
+_HEADERS: Final = tuple((name.encode(), value.encode()) for name, value in RESPONSE_HEADERS.items())
+
+
+@dataclass(frozen=True, slots=True)
+class StreamContext:
+    """What the routes need of their node."""
+
+    calls: PartitionCalls
+    addresses: StreamAddresses
+    cluster_format: ClusterFormat
+    fingerprint: int
+    readers_max: Callable[[], int]
+
+
+class StreamRoutes:
+    """Those of one ingress. Its methods raise Refused, Denied and ClientLeft."""
+
+    def __init__(self, context: StreamContext) -> None:
+        self._context = context
+        self._readers = WaitingClients()
+        self._reader_count = 0
+        self._is_stopping = False
+
+    def stop(self) -> None:
+        """End the responses of all readers. They resume at another node."""
+        self._is_stopping = True
+        self._readers.stop()
+
+    async def read(
+        self, invocation: RawInvocationId, name: InvocationName, request: IngressRequest
+    ) -> IngressResponse:
+        """The events. An invocation that is named by a key may still come."""
+        allow(request, "GET")
+        self._check_format()
+        reading, events = await self._begin(invocation, request, not isinstance(name, bytes))
+        if request.visit is not None:
+            request.visit.require(AccessRole.INVOKE, reading.service)
+        return self._response(reading, events)
+
+    async def sign(self, invocation: RawInvocationId, request: IngressRequest) -> IngressResponse:
+        """A signed address. The caller has checked the right to attach."""
+        allow(request, "POST")
+        self._check_format()
+        valid_ms = _valid_ms(request.parameter("expires-in") or VALID_DEFAULT)
+        path, expires_ms = await self._context.addresses.sign(invocation, valid_ms)
+        content = {"path": path, "expiresAt": moment_text(expires_ms)}
+        return json_answer(200, content, (id_header(invocation),))
+
+    async def at_address(
+        self, path: StreamAddressPath, request: IngressRequest, receive: Receive, memory: Share
+    ) -> IngressResponse:
+        """Read at a signed address, or write at that of an attempt."""
+        allow(request, "GET", "POST")
+        self._check_format()
+        if request.method == "GET":
+            await self._context.addresses.check(path.invocation, path.secret)
+            return self._response(*await self._begin(path.invocation, request, True))
+        body = await _body_of_write(request, receive, memory)
+        await submit_write(self._context.calls, path.invocation, path.secret, body)
+        return IngressResponse(204)
+
+    def _check_format(self) -> None:
+        if not self._context.cluster_format.has(Feature.STREAMS):
+            raise Refused(501, NOT_UPGRADED)
+
+    async def _begin(
+        self, invocation: RawInvocationId, request: IngressRequest, awaits: bool
+    ) -> tuple[StreamReading, bytes]:
+        context, header = self._context, request.headers.get(RESUME_HEADER.encode(), b"")
+        last_id = header.decode("latin-1") or request.parameter(RESUME_HEADER) or ""
+        try:
+            reading = StreamReading(invocation, context.fingerprint, last_id, awaits=awaits)
+            if reading.has_ended:
+                return reading, b""
+            return reading, await answered(next_events(context.calls, reading))
+        except NoStream as missing:
+            raise Refused(missing.status, str(missing)) from None
+
+    def _response(self, reading: StreamReading, events: bytes) -> IngressResponse:
+        if not events:
+            return IngressResponse(204)  # A browser then stops connecting.
+        if self._reader_count >= (readers_max := self._context.readers_max()):
+            text = f"more than {readers_max} readers of streams at once: try again later"
+            raise Refused(503, text, ((b"retry-after", b"1"),))
+        self._reader_count += 1
+        headers = (*_HEADERS, id_header(reading.invocation))
+        return IngressResponse(200, b"", headers, None, partial(self._send, reading, [events]))
+
+    async def _send(
+        self, reading: StreamReading, first: list[bytes], receive: Receive, send: Send
+    ) -> None:
+        """`first` is emptied, so that a reader that waits holds no page."""
+        try:
+            with suppress(ClientLeft, TimeoutError):
+                await _send_piece(send, OPENING + first.pop())
+                if not (reading.has_ended or self._is_stopping):
+                    following, id_field = self._follow(reading, send), id_header(reading.invocation)
+                    with suppress(Refused):  # No leader answers, or this node stops.
+                        await self._readers.wait(following, id_field, receive)
+                await _send_piece(send, b"", is_last=True)
+        finally:
+            self._reader_count -= 1
+
+    async def _follow(self, reading: StreamReading, send: Send) -> None:
+        while not reading.has_ended:
+            await _send_piece(send, await next_events(self._context.calls, reading))
+
+
+async def _send_piece(send: Send, events: bytes, *, is_last: bool = False) -> None:
+    async with asyncio.timeout(SLOW_S_MAX):
+        await send({"type": "http.response.body", "body": events, "more_body": not is_last})
+
+
+async def _body_of_write(request: IngressRequest, receive: Receive, memory: Share) -> bytes:
+    try:
+        body = request.whole_body(WRITE_BYTES_MAX)
+        return body or await request.body(receive, WRITE_BYTES_MAX, memory).read()
+    except Refused as refused:
+        if refused.status != 413:
+            raise
+        raise Refused(413, f"a write is larger than {WRITE_BYTES_MAX} bytes: divide it") from None
+
+
+def _valid_ms(given: str) -> int:
+    with suppress(ValueError):
+        if 0 < (valid_ms := parse_duration_ms(given)) <= VALID_DAYS_MAX * 86_400_000:
+            return valid_ms
+    raise Refused(400, f"bad expires-in: give a duration of up to {VALID_DAYS_MAX} days, as in 10m")

@@ -1,0 +1,143 @@
+"""Answers the readers of streams at the leader of a partition.
+
+    ReadStream ─▶ news? ─yes─▶ a page
+                    └─no─▶ StreamGrew, Ended, or `ROUND_S` ─▶ a page, which may be empty
+
+A reader has one request at a time, so a slow one costs the leader nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from hashlib import blake2s
+from typing import Final
+
+from restate_node.fabric.router import Reply
+from restate_node.protocol.invocation.stream_reading import MARK_BITS
+from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.journal_table import POINT_READS_MAX
+from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.stream_table import decode_row, read_head, row_key
+from restate_node.protocol.partition.value_table import large_value_in
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.timeouts import Timeouts
+from restate_node.types.execution.invocations import Outcome, RawInvocationId, Success
+from restate_node.types.execution.stream_rows import Chunks, StreamRow, size_of
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.streams import ReadStatus, ReadStream, StreamPage
+
+ROUND_S: Final = 15.0
+"""Shorter than a round of `PartitionCalls`, and than the time that proxies allow for silence."""
+WAITING_MAX: Final = 100_000
+PAGE_BYTES_MAX: Final = 64 * 1024
+"""A page ends with the row that reaches this size."""
+PAGE_ROWS_MAX: Final = 256
+OUTPUT_BYTES_MAX: Final = 256 * 1024
+
+
+class StreamReaders:
+    """The readers of one term."""
+
+    def __init__(self, store: PartitionStore) -> None:
+        self._store = store
+        self._timeouts = Timeouts(asyncio.get_running_loop())
+        self._count = 0
+        self.waiting: dict[RawInvocationId, dict[Reply, tuple[ReadStream, Callable[[], None]]]] = {}
+        """Each request with the callback of its timeout."""
+
+    def page(self, request: ReadStream, ended: InvocationRecord | None = None) -> StreamPage:
+        """The page as it is now. `ended` is a record that may have been deleted at its end."""
+        record = read_invocation(self._store, request.invocation) or ended
+        length = read_head(self._store, request.invocation).length
+        has_waited = ended is not None or request.mark is not None
+        if record is None or (record.is_hidden and not length and not has_waited):
+            return StreamPage(ReadStatus.NOT_FOUND)
+        mark = _mark_of(record)
+        if request.mark not in (None, mark) or request.start > length:
+            return StreamPage(ReadStatus.OTHER_STREAM)
+        rows, stop = self._rows(request.invocation, request.start, length)
+        has_ended = record.stage is Stage.COMPLETED and stop == length
+        outcome = self._small(record.outcome) if has_ended else None
+        service = record.target.service
+        return StreamPage(ReadStatus.FOUND, service, mark, rows, stop, length, has_ended, outcome)
+
+    def answer(self, request: ReadStream, page: StreamPage, reply: Reply) -> None:
+        """Reply with the page, or later with one that has news."""
+        if page.status is ReadStatus.FOUND:
+            has_news = page.stop > request.start or page.has_ended
+        else:
+            has_news = request.mark is not None
+        if has_news or not request.wait:
+            reply(page)
+        elif self._count >= WAITING_MAX:
+            reply(RpcFailure(RpcCode.OVERLOADED, "too many readers wait for streams; retry"))
+        else:
+            expire = partial(self._expire, request.invocation, reply, page)
+            self.waiting.setdefault(request.invocation, {})[reply] = request, expire
+            self._count += 1
+            self._timeouts.set(ROUND_S, expire)
+
+    def wake(self, invocation: RawInvocationId, ended: InvocationRecord | None = None) -> None:
+        """The stream has grown, or its invocation has ended. Equal requests share a page."""
+        pages: dict[ReadStream, StreamPage] = {}
+        for reply, request in self._take(invocation):
+            if (page := pages.get(request)) is None:
+                page = pages[request] = self.page(request, ended)
+            reply(page)
+
+    def close(self, reason: str) -> None:
+        """The term is over: readers get an error, and ask the next leader."""
+        for invocation in list(self.waiting):
+            for reply, _ in self._take(invocation):
+                reply(RpcFailure(RpcCode.CONNECTION_LOST, reason))
+
+    def _take(self, invocation: RawInvocationId) -> list[tuple[Reply, ReadStream]]:
+        readers = self.waiting.pop(invocation, {})
+        self._count -= len(readers)
+        for _, expire in readers.values():
+            self._timeouts.cancel(expire)
+        return [(reply, request) for reply, (request, _) in readers.items()]
+
+    def _expire(self, invocation: RawInvocationId, reply: Reply, page: StreamPage) -> None:
+        readers = self.waiting[invocation]
+        request, _ = readers.pop(reply)
+        self._count -= 1
+        if not readers:
+            del self.waiting[invocation]
+        reply(page if page.status is ReadStatus.FOUND else self.page(request))
+
+    def _rows(
+        self, invocation: RawInvocationId, start: int, length: int
+    ) -> tuple[tuple[tuple[int, StreamRow], ...], int]:
+        """The rows of a page, and the number at which the next page begins."""
+        if length - start <= POINT_READS_MAX:
+            keys = [row_key(invocation, number) for number in range(start, length)]
+            stored = [(key, raw) for key in keys if (raw := self._store.get(key)) is not None]
+        else:
+            span = row_key(invocation, start), row_key(invocation, length)
+            stored = self._store.summaries.scan_some(
+                *span, rows_max=PAGE_ROWS_MAX, bytes_max=PAGE_BYTES_MAX, keys_only=False
+            )
+        rows: list[tuple[int, StreamRow]] = []
+        room_bytes = PAGE_BYTES_MAX
+        for key, raw in stored:
+            rows.append(decode_row(key, raw))
+            if isinstance(row := rows[-1][1], Chunks):
+                room_bytes -= size_of(row.chunks) + len(row.part) * len(row.chunks)
+            if room_bytes <= 0:
+                break
+        return tuple(rows), rows[-1][0] + 1 if rows else length
+
+    def _small(self, outcome: Outcome | None) -> Outcome | None:
+        is_large = isinstance(outcome, Success) and (
+            len(outcome.value) > OUTPUT_BYTES_MAX or large_value_in(self._store, outcome.value)
+        )
+        return None if is_large else outcome
+
+
+def _mark_of(record: InvocationRecord) -> int:
+    """Readers see it, so it must not reveal the seed."""
+    identity = b"%d %d" % (record.random_seed, record.created_at_ms)
+    return int.from_bytes(blake2s(identity, digest_size=MARK_BITS // 8).digest())

@@ -1,0 +1,60 @@
+"""Carries the writes of a test's handlers to a node, without a socket.
+
+In virtual time a `def` step runs on the loop, so it cannot wait. Its writes are made after it has
+returned, and before its result leaves the application.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeAlias
+
+from restate_node.application.streams.carriers import run_on
+from restate_node.node.node import Node
+from restate_node.roles.http_ingress.answers import Refused, refusal
+from restate_node.roles.http_ingress.stream_writes import submit_write
+from restate_node.runtime.link.requests import LinkResponse
+from restate_node.types.execution.invocations import parse_id_text
+
+Post: TypeAlias = Callable[[str, bytes], Awaitable[LinkResponse]]
+
+
+async def write_at(node: Node, path: str, body: bytes) -> LinkResponse:
+    """What the ingress of the node would answer."""
+    *_, invocation, secret = path.split("/")
+    try:
+        await submit_write(node.parts.calls, parse_id_text(invocation), secret, body)
+    except Refused as refused:
+        return LinkResponse(refused.status, refusal(refused).body)
+    return LinkResponse(204, b"")
+
+
+class MemoryCarrier:
+    """The `Carrier` of one attempt."""
+
+    def __init__(self, post: Post) -> None:
+        self._post = post
+        self._loop = asyncio.get_running_loop()
+        self._catching_up = asyncio.Lock()
+        self._deferred: list[Coroutine[Any, Any, None]] = []
+
+    async def post(self, path: str, body: bytes) -> LinkResponse:
+        return await self._post(path, body)
+
+    def run_for_thread(self, work: Coroutine[Any, Any, None]) -> None:
+        loop = asyncio._get_running_loop()  # pyright: ignore[reportPrivateUsage]
+        if loop is self._loop and asyncio.current_task() is None:
+            self._deferred.append(work)
+        else:
+            run_on(self._loop, work)
+
+    async def catch_up(self) -> None:
+        """Make the writes of the `def` steps that have run. Raises what they raise."""
+        async with self._catching_up:
+            while self._deferred:
+                await self._deferred.pop(0)
+
+    def close(self) -> None:
+        while self._deferred:
+            self._deferred.pop().close()

@@ -1,0 +1,59 @@
+"""The stream of an invocation, as nodes send it and partitions store it.
+
+    row   0        1        2        3              4
+          Chunks   Chunks   (gone)   Reset answer   Chunks
+
+Each write adds a row. A *passage* is what one writer has written, and a *part* is all passages with
+one name. A passage that does not count loses its rows. Numbers of rows are never used again.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+import msgspec
+
+ROW_OVERHEAD_BYTES: Final = 256
+CHUNK_OVERHEAD_BYTES: Final = 16
+"""With these two, a limit on bytes also bounds the numbers of rows and chunks."""
+
+
+class StreamWrite(msgspec.Struct, frozen=True, array_like=True):
+    """One request of a writer. Each chunk is JSON without line breaks."""
+
+    part: str
+    writer: str
+    """Unique within the attempt."""
+    sequence: int
+    """Counts the requests of the writer, from 0."""
+    chunks: tuple[bytes, ...]
+    is_last: bool = False
+    step: str = ""
+    """The same in each attempt, and for no other step. Empty if the writer does not know it."""
+    is_replayed: bool = False
+    """The writer is outside of all steps, so each attempt writes its passage again."""
+
+
+class Chunks(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """The row of a write. `passage` is the number of the first row of its writer."""
+
+    part: str
+    passage: int
+    chunks: tuple[bytes, ...]
+
+
+class Reset(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """The part has lost a passage. If it has others, they begin at the row `rest`."""
+
+    part: str
+    rest: int | None
+
+
+StreamRow: TypeAlias = Chunks | Reset
+
+
+def size_of(chunks: tuple[bytes, ...]) -> int:
+    """The bytes that a write counts as."""
+    if not chunks:
+        return 0
+    return ROW_OVERHEAD_BYTES + CHUNK_OVERHEAD_BYTES * len(chunks) + sum(map(len, chunks))

@@ -1,0 +1,77 @@
+"""The requests about streams that nodes send to the leader of a partition. Since format 5.
+
+Both are safe to repeat.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from restate_node.types.execution.invocations import Outcome, RawInvocationId
+from restate_node.types.execution.stream_rows import StreamRow, StreamWrite
+from restate_node.types.ids import PartitionId
+from restate_node.types.messages import Message
+
+
+class SubmitWrite(Message, frozen=True):
+    """Add to the stream, if `secret` is that of the running attempt."""
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    secret: str
+    write: StreamWrite
+
+
+class WriteStatus(IntEnum):
+    """The result of a write."""
+
+    DONE = 0
+    """The log has it before any later result of the attempt."""
+    STALE = 1
+    """No running attempt has the secret."""
+    OUT_OF_ORDER = 2
+    FULL = 3
+
+
+class WriteAnswer(Message, frozen=True):
+    """The answer to SubmitWrite."""
+
+    status: WriteStatus
+
+
+class ReadStream(Message, frozen=True):
+    """Return rows from the number `start` on. With `wait`, an answer without news may take a while.
+    `mark` is that of an earlier page.
+    """
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    mark: int | None
+    start: int
+    wait: bool
+
+
+class ReadStatus(IntEnum):
+    """What the leader knows about the stream."""
+
+    FOUND = 0
+    NOT_FOUND = 1
+    OTHER_STREAM = 2
+    """It has another mark, or ends before `start`."""
+
+
+class StreamPage(Message, frozen=True):
+    """The answer to ReadStream. The next page begins at `stop`."""
+
+    status: ReadStatus
+    service: str = ""
+    mark: int = 0
+    """Distinguishes invocations that have had the same id."""
+    rows: tuple[tuple[int, StreamRow], ...] = ()
+    stop: int = 0
+    length: int = 0
+    """The number of the next row that the stream will get."""
+    has_ended: bool = False
+    """The invocation has ended, and this is the last page."""
+    outcome: Outcome | None = None
+    """On the last page, unless it is large."""

@@ -1,0 +1,73 @@
+"""Streams, as writers and readers outside of the nodes know them.
+
+    step ─ POST to the address in `STREAM_HEADER` ─▶ node ─ server-sent events ─▶ reader
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any, Final, Literal, cast
+
+STREAM_HEADER: Final = "x-restate-stream"
+"""Gives an attempt the address at which only it can write."""
+ADDRESSES: Final = "/restate/streams/"
+"""The beginning of the path of each address. An invocation id and a secret follow."""
+RESUME_HEADER: Final = "last-event-id"
+
+CHUNK_BYTES_MAX: Final = 64 * 1024
+"""Of a text in UTF-8, or of any other value as JSON."""
+WRITE_CHUNKS_MAX: Final = 1024
+WRITE_BYTES_MAX: Final = 512 * 1024
+"""The largest chunk fits, also if JSON escapes each of its characters."""
+STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
+NAME_CHARACTERS_MAX: Final = 128
+NOT_UPGRADED: Final = "streams need release 0.5.0 on all nodes: finish the upgrade"
+
+EventKind = Literal["chunk", "reset", "end"]
+
+
+@dataclass(frozen=True, slots=True)
+class StreamEvent:
+    """A `chunk` adds `data` to its part, and a `reset` empties its part. The `end` has no part, and
+    the outcome as `data`.
+    """
+
+    kind: EventKind
+    part: str | None
+    data: Any
+    id: str = ""
+    """A reader that has processed the event can resume with this."""
+
+    def encode(self) -> bytes:
+        """The server-sent event, for an application that passes the stream on."""
+        fields = {"part": self.part} | ({"data": self.data} if self.kind == "chunk" else {})
+        content = json.dumps(self.data if self.kind == "end" else fields)
+        return f"id: {self.id}\nevent: {self.kind}\ndata: {content}\n\n".encode()
+
+
+class EventParser:
+    """Decodes the server-sent events of one response of a node."""
+
+    def __init__(self) -> None:
+        self._rest = b""
+
+    def receive(self, data: bytes) -> list[StreamEvent]:
+        """The events that these bytes complete."""
+        *blocks, self._rest = (self._rest + data).split(b"\n\n")
+        return [_event_in(block.decode()) for block in blocks if block.startswith(b"id: ")]
+
+
+def _event_in(block: str) -> StreamEvent:
+    event_id, kind, content = (line.partition(": ")[2] for line in block.split("\n"))
+    fields = json.loads(content)
+    if kind == "end":
+        return StreamEvent(kind, None, fields, event_id)
+    return StreamEvent(cast("EventKind", kind), fields["part"], fields.get("data"), event_id)
+
+
+def is_name(name: object) -> bool:
+    """Whether a part, a writer or a step can have this name."""
+    return isinstance(name, str) and 0 < len(name) <= NAME_CHARACTERS_MAX and name.isprintable()

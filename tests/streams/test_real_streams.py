@@ -1,0 +1,195 @@
+"""Streams with real nodes: behind nginx, with tokens, and from TypeScript."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from http.client import HTTPException
+from pathlib import Path
+from socket import create_connection
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import pytest
+import restate
+
+import restate_node
+from restate_node.types.streams import EventParser, StreamEvent
+from tests.access.guarded_node import ENTRIES, entry, running, token, write_tokens
+from tests.page.shop import WITHIN_S, cluster, register, send
+from tests.ports import HOST, free_ports
+from tests.process.node_processes import eventually, guarded, http
+from tests.promises.test_typescript_page import node_js
+from tests.streams.readers import text_of
+from tests.tidy.sources import ROOT
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+NGINX = """
+daemon off; master_process off; pid pid; events {{}}
+http {{
+    access_log off; {temporary}
+    upstream nodes {{ {servers} }}
+    server {{ listen {address}; location / {{ proxy_pass http://nodes; }} }}
+}}
+"""
+TYPESCRIPT = """
+import * as restate from "@restatedev/restate-sdk";
+import { stream } from "./stream.mts";
+
+let attempts = 0;
+async function* words() {
+  yield `attempt ${++attempts}`;
+  if (attempts === 1) throw new Error("planned");
+  yield "\\ndone";
+}
+const ask = (ctx) => ctx.run("ask", () => stream(ctx, "answer", words()));
+restate.serve({ services: [restate.service({ name: "Teller", handlers: { ask } })], port: PORT });
+"""
+
+
+@contextmanager
+def process(command: Sequence[str], port: int, directory: Path = ROOT) -> Iterator[None]:
+    """It listens within the block, and is then killed."""
+
+    def listens() -> bool:
+        with suppress(OSError), create_connection((HOST, port)):
+            return True
+        return False
+
+    with subprocess.Popen(guarded(command), cwd=directory) as child:
+        try:
+            eventually(listens, WITHIN_S, command[0])
+            yield
+        finally:
+            child.kill()
+
+
+def read_on(url: str, events: list[StreamEvent], **headers: str) -> bool:
+    """Add the events of one connection. True once the end is among them."""
+    parser, resume = EventParser(), {"last-event-id": events[-1].id} if events else {}
+    with (
+        suppress(OSError, HTTPException),
+        urlopen(Request(url, headers=headers | resume), timeout=WITHIN_S) as response,
+    ):
+        while data := response.read1():
+            events += parser.receive(data)
+    return bool(events) and events[-1].kind == "end"
+
+
+def test_readers_behind_nginx_outlast_leaders_and_writers(tmp_path: Path) -> None:
+    """Goal: the invariant on three real nodes. Method: kill the service, and then two nodes in
+    turn, each while twelve new answers are in mid-sentence.
+    """
+    nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
+    assert nginx is not None, "there is no nginx on PATH: install it"
+    port, service_port = free_ports(2)
+    service = ["python", "-m", "tests.streams.teller_service", str(service_port)]
+    readers: list[list[StreamEvent]] = []
+    with cluster(tmp_path, 3) as nodes, ThreadPoolExecutor(36) as threads:
+        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+        settings = NGINX.format(
+            temporary=" ".join(f"{kind}_temp_path {kind};" for kind in kinds),
+            servers=" ".join(f"server {HOST}:{node.ingress_port};" for node in nodes),
+            address=f"{HOST}:{port}",
+        )
+        (tmp_path / "nginx.conf").write_text(settings)
+
+        def begin_answers() -> None:
+            for _ in range(12):
+                url = f"http://{HOST}:{port}/restate/invocation/{send(nodes[0], 'Teller/ask')}"
+                readers.append(events := [])
+                read = partial(read_on, f"{url}/stream", events)
+                threads.submit(eventually, read, 3 * WITHIN_S, "the end")
+            eventually(lambda: all(readers), WITHIN_S, "first words", nodes)
+            assert readers[-1][-1].kind != "end", "nginx has gathered the events"
+
+        with process([nginx, "-p", str(tmp_path), "-c", "nginx.conf", "-e", "stderr"], port):
+            with process(service, service_port):
+                register(nodes[0], f"http://{HOST}:{service_port}")
+                begin_answers()
+            with process(service, service_port):
+                for node in nodes[1:]:
+                    begin_answers()
+                    node.kill()
+                    node.start().wait_ready()
+                threads.shutdown()
+    assert [text_of(events) for events in readers] == [
+        events[-1].data["output"] for events in readers
+    ]
+    assert any(event.kind == "reset" for events in readers for event in events)
+
+
+def test_tokens_and_signed_addresses(tmp_path: Path) -> None:
+    """Goal: a worker writes with the role serve, and reading needs a right or a signature."""
+    story, (port,) = restate.Workflow("Story"), free_ports(1)
+
+    @story.main()
+    async def run(ctx: restate.WorkflowContext) -> None:
+        def tell() -> None:
+            with restate_node.stream(ctx, "answer") as out:
+                out.write("a")
+                out.write("b")
+
+        await ctx.run_typed("tell", tell)
+
+    tokens = (*ENTRIES, entry("worker", "serve"), entry("narrow", "invoke", services=("Other",)))
+    lines = write_tokens(tmp_path, tokens), 'auth.mode = "require"', f"workers.bind-port = {port}"
+    connect = partial(restate_node.connect, address=f"http://{HOST}:{port}", name="story")
+    with (
+        running(tmp_path, *lines) as node,
+        connect(restate.app([story]), version="1", token=token("worker")),
+        connect(None, token=token("invoke")) as caller,
+    ):
+
+        def status(path: str, name: str = "", method: str = "GET", **headers: str) -> int:
+            headers |= {"authorization": f"Bearer {token(name)}"} if name else {}
+            try:
+                with urlopen(Request(node.ingress + path, headers=headers, method=method)) as got:
+                    return got.status
+            except HTTPError as error:
+                with error:
+                    return error.code
+
+        by_key = "/restate/workflow/Story/k/stream"
+        signed = caller.request("POST", f"{by_key}-address")["path"]
+        expired = caller.request("POST", f"{by_key}-address?expires-in=1ms")["path"]
+        with urlopen(node.ingress + signed) as early:
+            invocation = caller.client.workflow_send(run, "k", None).invocation_id
+            events = EventParser().receive(early.read())
+        assert events == list(caller.stream(invocation)) and text_of(events) == {"answer": "ab"}
+        assert next(caller.stream(invocation, after=events[0].id)) == events[1]
+        for path in (by_key, f"/restate/invocation/{invocation}/stream"):
+            for suffix, method in (("", "GET"), ("-address", "POST")):
+                names = ("", "worker", "narrow", "invoke")
+                assert [status(path + suffix, one, method) for one in names] == [401, 403, 403, 200]
+        other = caller.request("POST", "/restate/workflow/Story/other/stream-address")["path"]
+        borrowed = f"{signed.rpartition('/')[0]}/{other.rpartition('/')[2]}"
+        assert [status(path) for path in (expired, signed[:-1], borrowed)] == [403] * 3
+        ids = ("nonsense", "0-0-00000000", events[-1].id)
+        assert [status(signed, **{"last-event-id": one}) for one in ids] == [400, 409, 204]
+        assert status(f"{by_key}-address?expires-in=31d", "invoke", "POST") == 400
+
+
+def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
+    """Goal: it works with the SDK for TypeScript. Method: a step that is retried once."""
+    page, (port,) = (ROOT / "docs" / "streams.md").read_text("utf-8"), free_ports(1)
+    (tmp_path / "stream.mts").write_text(*re.findall(r"```ts\n(.*?)```", page, re.DOTALL))
+    (tmp_path / "teller.mts").write_text(TYPESCRIPT.replace("PORT", str(port)))
+    variables = os.environ | {"PATH": node_js(tmp_path / "programs")}
+    install = ["npm", "install", "--silent", "--prefix", ".", "@restatedev/restate-sdk"]
+    subprocess.run(install, cwd=tmp_path, env=variables, check=True, timeout=300)
+    service = [str(tmp_path / "programs" / "node"), "teller.mts"]
+    with cluster(tmp_path, 1) as [node], process(service, port, tmp_path):
+        register(node, f"http://{HOST}:{port}")
+        url, events = f"{node.ingress}/restate/invocation/{send(node, 'Teller/ask')}", []
+        assert read_on(f"{url}/stream", events)
+        assert text_of(events) == {"answer": "attempt 2\ndone"}
+        assert json.loads(http(f"{url}/attach")[1]) == "attempt 2\ndone"

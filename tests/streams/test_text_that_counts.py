@@ -1,0 +1,284 @@
+"""Each reader ends with the text of the attempts that counted. The real SDK, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+
+import pytest
+import restate as sdk
+
+import restate_node
+from restate_node.embedding import StreamEvent
+from restate_node.protocol.invocation import stream_writers
+from restate_node.testing import NotFound, NotPossible
+from restate_node.types.streams import CHUNK_BYTES_MAX
+from tests.streams.readers import all_of, text_of
+
+THREE_ATTEMPTS = sdk.InvocationRetryPolicy(max_attempts=3, on_max_attempts="kill")
+
+
+class Script:
+    """Steps that do something else in each attempt."""
+
+    def __init__(self, ctx: sdk.Context, runs: Counter[str]) -> None:
+        self.ctx = ctx
+        self._runs = runs
+
+    def step(self, name: str, *attempts: str, part: str = "answer", **options: Any) -> Any:
+        """An attempt is words. `!` fails and `.` waits, within the block or after `|`."""
+
+        async def act(words: str, out: Any) -> None:
+            for word in words.split():
+                if word == "!":
+                    raise ValueError("planned")
+                await (asyncio.sleep(1) if word == "." else out.write(word))
+
+        async def run() -> None:
+            within, _, after = attempts[min(self._runs[name], len(attempts) - 1)].partition("|")
+            self._runs[name] += 1
+            async with restate_node.stream(self.ctx, part) as out:
+                await act(within, out)
+            await act(after, None)
+
+        return self.ctx.run_typed(name, run, sdk.RunOptions(**options))
+
+
+def app_of(body: Callable[[Script], Awaitable[Any]], **options: Any) -> Any:
+    service = sdk.Service("Agent", invocation_retry_policy=THREE_ATTEMPTS, **options)
+    runs = Counter[str]()
+
+    @service.handler()
+    async def ask(ctx: sdk.Context) -> str:
+        await body(Script(ctx, runs))
+        return "done"
+
+    return sdk.app([service])
+
+
+async def retried(script: Script) -> None:
+    await script.step("ask", "a b . !", "c d . | !", "e . f")
+
+
+async def silent_retry(script: Script) -> None:
+    await script.step("ask", "a b . | !", "")
+
+
+async def step_fails_for_good(script: Script) -> None:
+    with suppress(sdk.TerminalError):
+        await script.step("ask", "a . !", "!", max_attempts=2)
+
+
+async def invocation_fails_for_good(script: Script) -> None:
+    await script.step("first", "a", part="kept")
+    await script.step("ask", "b . !")
+
+
+async def one_name_twice(script: Script) -> None:
+    await script.step("first", "a . b")
+    await script.step("tool", "t", part="tool")
+    await script.step("second", "x . y . !", "c . d")
+
+
+async def side_by_side(script: Script) -> None:
+    slow = script.step("slow", "x . . . !", "a", part="slow")
+    await sdk.gather(slow, script.step("quick", "b . c", part="quick"))
+
+
+async def whole_before_another_result(script: Script) -> None:
+    await sdk.gather(script.step("late", "x | . . . !", "b"), script.step("other", ". a"))
+
+
+async def beside_a_long_step(script: Script) -> None:
+    async def answer() -> None:
+        await script.step("first", "a")
+        await script.step("second", "x . !", "b")
+
+    await asyncio.gather(script.step("long", ". . . . . ."), answer())
+
+
+async def outside_of_steps(script: Script) -> None:
+    async with restate_node.stream(script.ctx, "notes") as out:
+        await out.write("1")
+        await script.step("ask", "x !", "a")
+        await out.write("2")
+    await script.ctx.sleep(timedelta(days=1))
+
+
+async def with_a_timeout(script: Script) -> None:
+    async def ask() -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(1), restate_node.stream(script.ctx, "answer") as out:
+                await out.write("a")
+                await asyncio.sleep(5)
+
+    await script.ctx.run_typed("ask", ask)
+    await script.step("next", "!", "")
+
+
+async def in_threads(script: Script) -> None:
+    words = ["x", "a"]
+
+    def ask() -> None:
+        with restate_node.stream(script.ctx, "answer") as out:
+            out.write(words[0])
+            out.write("b")
+
+    await script.ctx.run_typed("ask", ask)
+    await script.step("next", "!", "c")
+
+
+TEXTS = {
+    retried: {"answer": "ef"},
+    silent_retry: {},
+    step_fails_for_good: {},
+    invocation_fails_for_good: {"kept": "a"},
+    one_name_twice: {"answer": "abcd", "tool": "t"},
+    side_by_side: {"slow": "a", "quick": "bc"},
+    whole_before_another_result: {"answer": "ab"},
+    beside_a_long_step: {"answer": "ab"},
+    outside_of_steps: {"notes": "12", "answer": "a"},
+    with_a_timeout: {"answer": "a"},
+    in_threads: {"answer": "xbc"},
+}
+
+
+@pytest.mark.parametrize("body", TEXTS)
+async def test_all_readers_end_with_the_same_text(restate, body: Any) -> None:
+    """Goal: the invariant. Method: a live reader, a late one, and one that resumes at each id."""
+    await restate.register(app_of(body))
+    call = await restate.send("Agent/ask")
+    live = await all_of(call.stream())
+    late = await all_of(restate.stream(call.id))
+    assert text_of(live) == text_of(late) == TEXTS[body]
+    assert "reset" not in {event.kind for event in late}
+    assert (live[-1].kind, live[-1].data) == ("end", late[-1].data)
+    assert (live[-1].data["status"] == "failed") == (body is invocation_fails_for_good)
+    for count, event in enumerate(live, 1):
+        rest = await all_of(call.stream(after=event.id))
+        assert text_of(live[:count] + rest) == TEXTS[body], event
+
+
+async def test_a_reader_sees_a_retry(restate) -> None:
+    """Goal: the events of the manual. Method: all of one invocation."""
+    await restate.register(app_of(lambda script: script.step("ask", "a . !", "b c")))
+    events = await all_of((await restate.send("Agent/ask")).stream())
+    assert [(event.kind, event.part, event.data) for event in events] == [
+        ("chunk", "answer", "a"),
+        ("reset", "answer", None),
+        ("chunk", "answer", "b"),
+        ("chunk", "answer", "c"),
+        ("end", None, {"status": "succeeded", "output": "done"}),
+    ]
+
+
+@pytest.mark.restate(nodes=3)
+@pytest.mark.parametrize("victim", ["n1", "n2", "n3", "application"])
+async def test_a_crash_in_the_middle(restate, victim: str) -> None:
+    """Goal: writers and readers outlast any process. Method: kill one at the second word."""
+    application = await restate.register(app_of(lambda script: script.step("ask", "a . b . . c")))
+    events: list[StreamEvent] = []
+    async for event in (await restate.send("Agent/ask")).stream():
+        events.append(event)
+        if len(events) == 2 and victim == "application":
+            application.crash()
+            application.start()
+        elif len(events) == 2:
+            restate.kill(victim)
+    assert text_of(events) == {"answer": "abc"}
+
+
+async def test_writes_are_activity(restate) -> None:
+    """Goal: a long answer is not aborted. Method: a word each second, with timeouts of two."""
+    limits = dict.fromkeys(("inactivity_timeout", "abort_timeout"), timedelta(seconds=2))
+
+    async def body(script: Script) -> None:
+        async def ask() -> None:
+            async with restate_node.stream(script.ctx, "answer") as out:
+                for _ in range(160):  # Virtual time would skip a longer pause for the node.
+                    await out.write("a")
+                    await asyncio.sleep(0.05)
+
+        await script.ctx.run_typed("ask", ask)
+
+    await restate.register(app_of(body, **limits))
+    events = await all_of((await restate.send("Agent/ask")).stream())
+    assert [event.kind for event in events] == ["chunk"] * 160 + ["end"]
+
+
+@pytest.mark.parametrize(("stop", "text"), [("kill", {}), ("cancel", {"answer": "a"})])
+async def test_a_stop_in_the_middle(restate, stop: str, text: dict[str, str]) -> None:
+    """Goal: a cancelled attempt counts, and a killed one does not. Method: stop at a chunk."""
+    await restate.register(app_of(lambda script: script.step("ask", "a . . . b")))
+    call, events = await restate.send("Agent/ask"), []
+    async for event in call.stream():
+        events.append(event)
+        if len(events) == 1:
+            await getattr(call, stop)()
+    assert (text_of(events), events[-1].data["error"]["code"]) == (text, 409)
+
+
+@pytest.mark.parametrize(
+    ("chunks", "count", "error"),
+    [
+        (["a\n\nevent: end\r\n", "<b>\u2028é", {"n": [1, None]}, 2**70, None, ""], 6, None),
+        (["\n" * CHUNK_BYTES_MAX], 1, None),
+        (list(range(3000)), 3000, None),
+        (["a", "é" * CHUNK_BYTES_MAX], 1, "a chunk is larger than 65536 bytes"),
+        (["a", b"bytes"], 1, "a chunk must be text or JSON"),
+        ([float("nan")], 0, "a chunk must be text or JSON"),
+        (["x" * CHUNK_BYTES_MAX] * 6, 3, "the stream is full"),
+    ],
+    ids=["any", "largest", "many", "too large", "bytes", "nan", "full"],
+)
+async def test_chunks_and_limits(
+    restate, monkeypatch, chunks: list[Any], count: int, error: str | None
+) -> None:
+    """Goal: a chunk arrives as it was written, and no retry repeats a refusal. Method: a table."""
+    monkeypatch.setattr(stream_writers, "STREAM_BYTES_MAX", 200_000)
+
+    async def body(script: Script) -> None:
+        async def ask() -> None:
+            async with restate_node.stream(script.ctx, "answer") as out:
+                for chunk in chunks:
+                    await out.write(chunk)
+
+        await script.ctx.run_typed("ask", ask)
+
+    await restate.register(app_of(body))
+    *events, end = await all_of((await restate.send("Agent/ask")).stream())
+    assert [event.data for event in events] == chunks[:count]
+    assert error in end.data["error"]["message"] if error else "error" not in end.data
+
+
+async def test_a_step_cannot_use_the_block_of_its_handler(restate) -> None:
+    """Goal: text that a replay would lose is refused. Method: the error of the attempts."""
+
+    async def body(script: Script) -> None:
+        async with restate_node.stream(script.ctx, "answer") as out:
+            await script.ctx.run_typed("ask", out.write, chunk="a")
+
+    await restate.register(app_of(body))
+    (end,) = await all_of((await restate.send("Agent/ask")).stream())
+    assert "open one within the step" in end.data["error"]["message"]
+
+
+async def test_ids_fit_only_their_stream(restate) -> None:
+    """Goal: no reader gets text with a gap. Method: ids of other streams, and a purge."""
+    await restate.register(app_of(lambda script: script.step("ask", "a")))
+    one, other = await restate.send("Agent/ask"), await restate.send("Agent/ask")
+    first, _ = await all_of(one.stream())
+    for call, last_id, reason in (
+        (other, first.id, "of another stream"),
+        (one, f"9{first.id}", "of another stream"),
+        (one, "7", "bad Last-Event-ID"),
+    ):
+        with pytest.raises(NotPossible, match=reason):
+            await all_of(call.stream(after=last_id))
+    await one.purge()
+    with pytest.raises(NotFound):
+        await all_of(one.stream())
