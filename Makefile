@@ -85,7 +85,7 @@ test-slow: $(VENV)/installed-dev ## tests that take more than a few seconds
 test-long: $(VENV)/installed-dev ## slow tests, seeds, mutants and chaos; resumes: make test-long SEEDS=200 MINUTES=30
 	@exec $(BIN)/python -m tests.long_run --seeds $(SEEDS) --minutes $(MINUTES) $(ARGS)
 
-sim: $(VENV)/installed-dev ## all four simulators, two seeds at a time: make sim SEEDS=200
+sim: $(VENV)/installed-dev ## all simulators, two seeds at a time: make sim SEEDS=200
 	$(BIN)/python -m restate_node.sim all --seeds 1-$(SEEDS) $(ARGS)
 
 chaos: $(VENV)/installed-dev ## three real nodes with faults, under a checked load: make chaos MINUTES=30 SEED=7

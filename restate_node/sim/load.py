@@ -57,6 +57,8 @@ class Load:
     """Operators move the invocations of a service between its versions."""
     has_batches: bool = False
     """Operators cancel and restart chains of calls in batches."""
+    has_streams: bool = False
+    """Steps write to streams, and readers follow them."""
 
     def substitutions(self) -> list[Substitution]:
         """Replace constants of the product during a run."""
@@ -140,6 +142,11 @@ def with_batches(load: Load | None, rng: Random) -> Load | None:
     if load is None or rng.random() >= BATCHES_PROBABILITY:
         return load
     return replace(load, has_batches=True)
+
+
+def with_streams(load: Load | None) -> Load:
+    """For the simulator `streams`, whose runs all have invocations."""
+    return replace(load or Load((Kind.ONCE,), 0.4), has_streams=True)
 
 
 def _services(rng: Random) -> SimServiceOptions:

@@ -8,7 +8,7 @@ A run is a function of its options: same options, same trace hash, in any proces
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -50,6 +50,7 @@ from restate_node.sim.history.events import (
 )
 from restate_node.sim.history.invocations import InvocationAnswered
 from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.history.streams import StreamRead
 from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.load import (
     choose_load,
@@ -58,6 +59,7 @@ from restate_node.sim.load import (
     with_few_slots,
     with_limits,
     with_moves,
+    with_streams,
 )
 from restate_node.sim.members import with_members
 from restate_node.sim.mutant import Mutant
@@ -88,11 +90,12 @@ from restate_node.sim.workloads import (
     invocations,
     moving,
     schedules,
+    streaming,
 )
 from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
-from restate_node.sim.workloads.registration import ADDRESSES
+from restate_node.sim.workloads.registration import ADDRESSES, STORIES
 from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX, NodeLife, World, WorldOptions
 from restate_node.types.messages.gossip import NodeLiveness
@@ -125,6 +128,7 @@ class RunOptions:
     steps_max: int = 20_000_000
     order: int = 0
     """Varies the run, and keeps the scenario and the planned faults of the seed."""
+    has_streams: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +147,7 @@ class Report:
     swapped: int
     answered: int
     """Calls of services whose clients got the outcome."""
+    streams_read: int = 0
 
     @property
     def is_green(self) -> bool:
@@ -162,7 +167,7 @@ class SimulatedRun:
         self._schedules: schedules.ScheduleLoad | None = None
         self._topic = ingestion.Topic("topic")
         self._clients: list[asyncio.Task[None]] = []
-        setting = options.world or _setting(loop.streams)
+        setting = options.world or _setting(loop.streams, options.has_streams)
         self.scenario = setting.scenario
         self.faults = plan_all(loop.streams, setting.hosts, options.budget, setting.scenario)
         self.world = World(loop, setting, self.recorder, self.found, self._serve)
@@ -177,6 +182,8 @@ class SimulatedRun:
         )
         batching.Agency(self.recorder, SimClock(loop).unix_ms).serve(self.world.services)
         failing.Shop(self.recorder, loop.streams.stream("orders")).serve(self.world.services)
+        self._stories = streaming.Stories(loop, self.world, self.recorder, SimClock(loop).unix_ms)
+        self.world.services.serve(STORIES, self._stories.serve)
         rng = loop.streams.stream("operator")
         self.operator = Operator(self.world, rng, self.found, self.scenario.losses)
         self.eyes = Console(self.world, loop.streams.stream("survey"), self.found)
@@ -203,6 +210,8 @@ class SimulatedRun:
                 self._spawn(life, self._schedule_load().run(life, self.stage), "schedules")
         if self.stage.load is not None:
             self._spawn(life, invocations.run(life, self.stage), "caller")
+            if self.stage.load.has_streams:
+                self._spawn(life, self._stories.run(life, self.stage), "stories")
             if self.scenario.has_ingestion:
                 self._spawn(life, ingestion.produce(self._topic, life, self.stage), "producer")
 
@@ -482,8 +491,10 @@ def _scenario(streams: Streams) -> Scenario:
     return replace(scenario, load=with_few_slots(load, streams.stream("slots")))
 
 
-def _setting(streams: Streams) -> WorldOptions:
+def _setting(streams: Streams, has_streams: bool = False) -> WorldOptions:
     scenario = _scenario(streams)
+    if has_streams:
+        scenario = replace(scenario, load=with_streams(scenario.load))
     hosts = tuple(f"n{number}" for number in range(1, scenario.hosts + 1))
     formation = None if scenario.grows else choose_formation(hosts, streams.stream("formation"))
     options = WorldOptions(
@@ -501,9 +512,12 @@ def known_mutants() -> Mapping[str, Mutant]:
     return MUTANTS
 
 
-def run_seed(options: RunOptions, sink: Sink | None = None) -> Report:
-    """A whole run."""
-    bug = () if options.mutant is None else known_mutants()[options.mutant].substitutions
+def run_seed(
+    options: RunOptions, sink: Sink | None = None, bug: Sequence[Substitution] = ()
+) -> Report:
+    """A whole run. `bug` is a mutant of another simulator."""
+    if options.mutant is not None and not bug:
+        bug = known_mutants()[options.mutant].substitutions
     limits = LoopOptions(steps_max=options.steps_max, order=options.order)
     run = run_to_end(lambda loop: SimulatedRun(loop, options, sink), options.seed, bug, limits)
     return _report(options, run)
@@ -523,6 +537,7 @@ def _report(options: RunOptions, run: SimulatedRun) -> Report:
         patched=len({(e.partition, e.command) for e in history.of(CommandApplied)}),
         swapped=sum(1 for used in history.of(RegisterUsed) if _swapped(used)),
         answered=sum(1 for _ in history.of(InvocationAnswered)),
+        streams_read=sum(1 for _ in history.of(StreamRead)),
     )
 
 

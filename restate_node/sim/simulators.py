@@ -1,10 +1,10 @@
-"""The four simulators, in the one form in which `python -m restate_node.sim` runs them."""
+"""The simulators, in the one form in which `python -m restate_node.sim` runs them."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Final
@@ -66,7 +66,18 @@ def _cluster(options: RunOptions, sink: Sink | None) -> SeedResult:
     return SeedResult(report.seed, summary, report.findings, failure_text(report, options.mutant))
 
 
-def failure_text(report: Report, mutant: str | None = None) -> str:
+def _streams(options: RunOptions, sink: Sink | None) -> SeedResult:
+    """The cluster and the faults of the seed, with writers and readers of streams."""
+    report = run_seed(replace(options, has_streams=True), sink, _bug("streams", options))
+    summary = (
+        f"{len(report.faults)} faults, {report.streams_read} streams read, "
+        f"{report.seconds:.1f}s in {report.steps} steps, trace {report.trace_hash[:12]}"
+    )
+    story = failure_text(report, options.mutant, "streams --seed")
+    return SeedResult(report.seed, summary, report.findings, story)
+
+
+def failure_text(report: Report, mutant: str | None = None, arguments: str = "--seed") -> str:
     """The violations, the last events and faults, and the command that repeats the run."""
     planted = "" if mutant is None else f" --mutant {mutant}"
     lines = [
@@ -80,7 +91,7 @@ def failure_text(report: Report, mutant: str | None = None) -> str:
         "faults, by seconds since the trouble began:",
         *(f"  {fault.at:7.3f}  {fault}" for fault in report.faults),
         "",
-        f"replay: python -m restate_node.sim --seed {report.seed}{planted} --verbose",
+        f"replay: python -m restate_node.sim {arguments} {report.seed}{planted} --verbose",
         "",
     ]
     return "\n".join(lines)
@@ -138,6 +149,7 @@ SIMULATORS: Final[Mapping[str, Simulator]] = {
     "cluster": Simulator(_cluster, "catalog"),
     "restoring": Simulator(_restoring, "backups"),
     "hosts": Simulator(_hosts, "hosts"),
+    "streams": Simulator(_streams, "streams"),
     "diagnosis": Simulator(_diagnosis, conclude=_conclude_diagnosis),
 }
 

@@ -54,6 +54,7 @@ from restate_node.sim.checkers import (
     snapshots_only_rise,
     status_honest,
     tail_monotone,
+    text_that_counts,
     timers,
     trim_below_durable,
 )
@@ -102,6 +103,7 @@ TRUTH_CHECKERS: Final[tuple[Checker, ...]] = (
     durable_before_start.CHECKER,
     incidents_once.CHECKER,
     restarts_continue.CHECKER,
+    text_that_counts.CHECKER,
     status_honest.CHECKER,
     moments_once.CHECKER,
     offsets_once.CHECKER,

@@ -42,6 +42,9 @@ ORDERS, ORDERS_DEPLOYMENT = "http://orders:9080", "dp_orders"
 """The services in `failing`."""
 TRIPS: Final = "http://trips:9080"
 """The service in `batching`."""
+STORIES: Final = "http://stories:9080"
+"""The service in `streaming`."""
+STORIES_KEPT_MS: Final = 4_000
 TRIPS_KEPT_MS: Final = 600_000
 """Longer than a run: a batch cannot follow a chain through a caller that is gone."""
 
@@ -92,6 +95,9 @@ def schema(load: Load) -> Schema:
     if load.has_batches:
         kept = replace(_OVERRIDES, journal_retention_ms=TRIPS_KEPT_MS)
         deployments.append(deployment_of("dp_trips", TRIPS, programs, _TRIPS, kept))
+    if load.has_streams:
+        kept, story = replace(_OVERRIDES, idempotency_retention_ms=STORIES_KEPT_MS), {"tell": PLAIN}
+        deployments.append(deployment_of("dp_stories", STORIES, programs, {"Story": story}, kept))
     return Schema(Version(1), {deployment.id: deployment for deployment in deployments})
 
 

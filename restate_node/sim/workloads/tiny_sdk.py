@@ -209,14 +209,14 @@ class Conversation:
 
     # ------------------------------------------------------------ what handlers do
 
-    async def run(self, work: Callable[[], bytes], name: str = "step") -> bytes:
+    async def run(self, work: Callable[[], bytes | Awaitable[bytes]], name: str = "step") -> bytes:
         """Run a side effect and store its result."""
         number = self.next_completion()
         message = pb.RunCommandMessage(result_completion_id=number, name=name)
         self.command(MessageType.RUN_COMMAND, message)
         if CompletionId(number) not in self._known:
             try:
-                value = work()
+                value = made if isinstance(made := work(), bytes) else await made
             except Hangs:
                 raise Suspends(CompletionId(number)) from None
             proposal = pb.ProposeRunCompletionMessage(result_completion_id=number, value=value)

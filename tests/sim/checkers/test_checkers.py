@@ -44,6 +44,7 @@ from tests.sim.checkers import (
     link_histories,
     move_histories,
     schedule_histories,
+    stream_histories,
 )
 
 BY_NAME: dict[str, Checker] = {checker.name: checker for checker in CHECKERS}
@@ -245,8 +246,8 @@ BAD: dict[str, list[list[Event]]] = {
 
 GOOD |= cluster_histories.GOOD | invocation_histories.GOOD | schedule_histories.GOOD
 BAD |= cluster_histories.BAD | invocation_histories.BAD | schedule_histories.BAD
-GOOD |= move_histories.GOOD
-BAD |= move_histories.BAD
+GOOD |= move_histories.GOOD | stream_histories.GOOD
+BAD |= move_histories.BAD | stream_histories.BAD
 GOOD |= batch_histories.GOOD
 BAD |= batch_histories.BAD
 GOOD |= link_histories.GOOD

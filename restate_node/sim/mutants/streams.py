@@ -1,0 +1,33 @@
+"""Deliberate bugs in streams, for the simulator `streams`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from restate_node.protocol.invocation.stream_writers import StreamWriters
+from restate_node.roles.worker.invoker import run
+from restate_node.runtime.simulated.substitution import Original
+from restate_node.sim.mutant import mutant
+
+
+@mutant(run.InvocationRun, "_drop_drafts")
+def new_run_keeps_drafts(inner: Original, running: run.InvocationRun) -> None:
+    """Only a retry within one run takes text back, and not one after a change of leader (P17)."""
+    if "_writers" in vars(running):
+        inner(running)
+
+
+@mutant(run, "compare_digest")
+def stale_attempt_writes(_: Original, *_arguments: object) -> bool:
+    """The leader takes the writes of any attempt while one runs (P17)."""
+    return True
+
+
+@mutant(StreamWriters, "answer_to")
+def repeated_write_counts(_: Original, *_arguments: object) -> None:
+    """A write that is repeated after a lost answer goes to the log again (P17)."""
+
+
+MUTANTS: Final = {
+    bug.name: bug for bug in (new_run_keeps_drafts, stale_attempt_writes, repeated_write_counts)
+}
