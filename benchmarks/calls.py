@@ -3,6 +3,7 @@
 one workload    `calling.comparison`, with several numbers of calls in flight
 --all           the same for each case of the manual's table
     --sdk           `calling.applications`: the real SDK, also beside DBOS
+    --sdk --streams `calling.streaming`
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from rich.table import Table
 from benchmarks.appending.plot import Point, draw
 from benchmarks.appending.report import print_table
 from benchmarks.appending.world import WorldFailed
-from benchmarks.calling import applications
+from benchmarks.calling import applications, streaming
 from benchmarks.calling.cases import COLUMNS, RESTART, Case, all_cases, as_markdown
 from benchmarks.calling.comparison import Comparison
 from benchmarks.calling.local_nodes import PARTITIONS
@@ -74,6 +75,8 @@ def _check(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> No
         parser.error("DBOS is compared with the real SDK: add --sdk")
     if arguments.vs == DBOS and find_spec("dbos") is None:
         parser.error("DBOS is not installed: pip install -c constraints.txt -e '.[dbos]'")
+    if arguments.streams is not None and not (arguments.sdk and arguments.streams > 0):
+        parser.error("--streams needs --sdk, and at least one agent")
     if arguments.postgres and arguments.vs != DBOS:
         parser.error("--postgres is the database of DBOS: add --sdk --vs dbos")
     if arguments.sdk or arguments.all is not None:
@@ -89,11 +92,14 @@ def _compare_applications(arguments: argparse.Namespace) -> None:
         if arguments.vs and not postgres:
             postgres = stack.enter_context(local_postgres())
         rounds, seconds = arguments.rounds, arguments.seconds
-        found = run(applications.measure(rounds, seconds, postgres, keep=arguments.keep))
+        if arguments.streams:
+            found = streaming.measure(arguments.streams, rounds, seconds, postgres, arguments.keep)
+        else:
+            found = run(applications.measure(rounds, seconds, postgres, keep=arguments.keep))
     if arguments.json:
         print(json.dumps({"host": host_facts(), "set_ups": found}))
     else:
-        print(applications.as_markdown(found))
+        print((streaming if arguments.streams else applications).as_markdown(found))
 
 
 def _compare_servers(arguments: argparse.Namespace) -> None:
@@ -136,6 +142,14 @@ def _parser() -> argparse.ArgumentParser:
         help="print the manual's table as Markdown: all its rows, or those of these workloads",
     )
     add("--sdk", action="store_true", help="print the table of applications on the Python SDK")
+    add(
+        "--streams",
+        type=int,
+        nargs="?",
+        const=streaming.AGENTS,
+        metavar="AGENTS",
+        help=f"with --sdk: agents that stream words, in the place of calls ({streaming.AGENTS})",
+    )
     add("--workload", choices=WORKLOADS, default="noop", help="what a call does (noop)")
     add("--nodes", type=int, default=1, help="nodes to start on this machine (1)")
     add("--members", type=int, default=1, help="members of each of our nodes (1)")

@@ -165,3 +165,15 @@ def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
     wanted = {"Run": 2 * STEPS + 9 + 1000 + 1, "SetState": 3, "Call": 2 + FANOUT}
     wanted["Output"] = 9 + wanted["Call"]
     assert {name: counts[f"Command: {name}"] for name in wanted} == wanted
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=HAS_DBOS)])
+def test_streams(other: str) -> None:
+    """Goal: each set-up delivers all words, and has its row. Method: one round of two agents."""
+    command = [sys.executable, "-m", "benchmarks.calls", "--sdk", "--streams", "2", *other.split()]
+    command += ["--rounds", "1", "--seconds", "0.3"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    assert "| embedded node |" in done.stdout and ("| DBOS |" in done.stdout) == bool(other)
