@@ -36,7 +36,7 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.execution.kept_parts import KeptPart
-from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.schedules import Change, Moment
 from restate_node.types.execution.stream_rows import StreamWrite
@@ -149,13 +149,6 @@ class Invoke(Whole, frozen=True, tag="invoke"):
     """Run an invocation, unless one with this id exists."""
 
     invocation: Invocation
-
-
-class SendingRun(msgspec.Struct, frozen=True, array_like=True, tag="run"):
-    """The run whose handler sends a large value."""
-
-    invocation: RawInvocationId
-    run: int
 
 
 class KeepPiece(Whole, frozen=True, tag="piece"):

@@ -165,6 +165,9 @@ _decoder = msgspec.msgpack.Decoder(InvocationRecord)
 _operated_decoder = msgspec.msgpack.Decoder(OperatedRecord)
 _restarted_decoder = msgspec.msgpack.Decoder(RestartedRecord)
 _marked_decoder = msgspec.msgpack.Decoder(MarkedRecord)
+_longer_decoders = _operated_decoder, _restarted_decoder, _marked_decoder
+_MARKED: Final = b"\xdc" + len(MarkedRecord.__struct_fields__).to_bytes(2)
+"""How msgpack begins an array of its length. Each write to a stream reads such a record."""
 _beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
 
 
@@ -191,7 +194,7 @@ def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationReco
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:
-        for decoder in (_operated_decoder, _restarted_decoder, _marked_decoder):
+        for decoder in (_marked_decoder,) if raw.startswith(_MARKED) else _longer_decoders:
             with suppress(*UNDECODABLE):
                 return decoder.decode(raw)
         raise _unreadable(invocation, error) from None

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -107,7 +107,7 @@ class Stories:
         write = {"part": part, "writer": "late", "sequence": 0, "chunks": ["late "], "end": True}
         return await self._post(address, write)
 
-    async def _post(self, address: str, write: dict[str, object]) -> bool:
+    async def _post(self, address: str, write: Mapping[str, object]) -> bool:
         """False if the write is refused, or no node answers."""
         for _ in range(TRIES_MAX):
             if not (lives := self._world.lives):
@@ -163,12 +163,14 @@ class Stories:
         if reader.events and (end := reader.events[-1]).kind == "end":
             del self._readers[number]
             if "output" in end.data:
-                seen = tuple((one.kind, one.part, one.data or "") for one in reader.events[:-1])
-                output = tuple(map(tuple, end.data["output"]))
+                seen = tuple(
+                    (one.kind, one.part or "", one.data or "") for one in reader.events[:-1]
+                )
+                output = tuple((part, text) for part, text in end.data["output"])
                 life.record(StreamRead, id_text(reader.invocation), seen, output)
 
 
-async def _write_at(life: NodeLife, address: str, write: dict[str, object]) -> bool:
+async def _write_at(life: NodeLife, address: str, write: Mapping[str, object]) -> bool:
     *_, invocation, secret = address.split("/")
     body = json.dumps(write).encode()
     try:

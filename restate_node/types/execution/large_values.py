@@ -21,6 +21,10 @@ from hashlib import blake2b
 from random import Random
 from typing import Final, NamedTuple, NewType
 
+import msgspec
+
+from restate_node.types.execution.invocations import RawInvocationId
+
 INLINE_BYTES_MAX: Final = 1024 * 1024
 """A larger value is cut into pieces."""
 PIECE_BYTES: Final = 256 * 1024
@@ -31,6 +35,13 @@ REFERENCE_BYTES: Final = 24
 Reference = NewType("Reference", bytes)
 
 assert len(MARK) < REFERENCE_BYTES < PIECE_BYTES <= INLINE_BYTES_MAX, "a reference saves space"
+
+
+class SendingRun(msgspec.Struct, frozen=True, array_like=True, tag="run"):
+    """The run whose handler sends a large value."""
+
+    invocation: RawInvocationId
+    run: int
 
 
 class LargeValue(NamedTuple):

@@ -26,8 +26,8 @@ from restate_node.protocol.partition.value_table import (
     with_piece,
     without_value,
 )
-from restate_node.types.execution.large_values import Piece, Reference
-from restate_node.types.wal import Dedup, KeepPiece, PartitionProducer, SendingRun
+from restate_node.types.execution.large_values import Piece, Reference, SendingRun
+from restate_node.types.wal import Dedup, KeepPiece, PartitionProducer
 
 
 def keep_piece(machine: Machine, command: KeepPiece) -> None:

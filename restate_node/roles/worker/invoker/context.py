@@ -31,11 +31,11 @@ from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.attempts import SessionBegin
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.partitions import KeyRange, PartitionTable
-from restate_node.types.wal import AttemptProgress, DropDrafts, SendingRun, WriteStream
+from restate_node.types.wal import AttemptProgress, DropDrafts, WriteStream
 from restate_node.workers.pool import WorkerPool
 
 RunReport: TypeAlias = AttemptProgress | WriteStream | DropDrafts

@@ -61,7 +61,7 @@ from restate_node.types.execution.attempts import (
     SessionBegin,
 )
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
-from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.streams import WriteStatus
@@ -76,7 +76,6 @@ from restate_node.types.wal import (
     JournalEvent,
     Paused,
     RunEnd,
-    SendingRun,
     Suspended,
     WriteStream,
 )

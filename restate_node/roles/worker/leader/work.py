@@ -64,7 +64,7 @@ from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
-from restate_node.types.execution.large_values import Piece
+from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.schedules import ScheduleChanged
 from restate_node.types.messages.invocations import (
     ReadRows,
@@ -245,7 +245,7 @@ class LeaderWork:
         """See `RunLog`."""
         return self._context.cluster_format.has(Feature.PIECES)
 
-    async def write_piece(self, piece: Piece, run: wal.SendingRun) -> None:
+    async def write_piece(self, piece: Piece, run: SendingRun) -> None:
         """See `RunLog`."""
         await self.room()
         if not self._term.over.is_set():
