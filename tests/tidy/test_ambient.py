@@ -72,6 +72,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/application/program_end.py": "only the main thread can handle signals",
     "restate_node/application/worker_program.py": "a step in a thread must not hold up its end",
     "restate_node/application/socket_pipe.py": "pings go on while a handler blocks the loop",
+    "restate_node/application/web_servers.py": "only the main thread can handle signals",
 }
 
 OWNERS = {
