@@ -10,11 +10,13 @@ import pytest
 import restate
 
 import restate_node
+from restate_node.cluster.stream_reader import OPENING
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.partition.stream_table import STREAM
 from restate_node.protocol.partition.tables import rows_of
 from restate_node.roles.http_ingress.streams import SLOW_S_MAX
+from restate_node.roles.worker.leader.stream_readers import ROUND_S
 from restate_node.runtime.asgi_calls import request_scope
 from restate_node.types.data_format import Feature
 from restate_node.types.options.ingress import IngressOptions
@@ -182,19 +184,20 @@ def test_nothing_is_stored_before_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
 
 def test_slow_readers_give_way() -> None:
     """Goal: readers are bounded, and one that takes nothing frees its slot. Method: room for three
-    readers, which take only the head.
+    readers, which take only the opening.
     """
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster(ingress=IngressOptions(concurrent_api_requests_limit=4))
         caller = await world.connect(Teller().app)
-        path = f"/restate/invocation/{await send(caller, 'Teller/ask', 'a')}/stream"
+        later = await caller.run(caller.node.request("POST", "/Teller/ask/send?delay=1h", "a"))
+        path = f"/restate/invocation/{later['invocationId']}/stream"
         statuses: list[int] = []
 
         async def take_head(message: Any) -> None:
             if "status" in message:
                 statuses.append(message["status"])
-            elif message.get("more_body"):
+            elif message.get("more_body") and not message["body"].startswith(OPENING):
                 await asyncio.Event().wait()
 
         async def read_slowly() -> None:
@@ -203,7 +206,7 @@ def test_slow_readers_give_way() -> None:
                 scopes = (request_scope("GET", path, ()) for _ in range(4))
                 await asyncio.gather(*(ingress(one, asyncio.Future, take_head) for one in scopes))
 
-        async with asyncio.timeout(2 * SLOW_S_MAX + 1):
+        async with asyncio.timeout(2 * (ROUND_S + SLOW_S_MAX) + 1):
             await world.run("node-1", read_slowly())
         assert sorted(statuses) == [200] * 6 + [503] * 2
 

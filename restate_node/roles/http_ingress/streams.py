@@ -29,6 +29,7 @@ from restate_node.roles.http_ingress.stream_writes import submit_write
 from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
 from restate_node.runtime.asgi import Receive, Send
 from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.timeouts import Timeouts
 from restate_node.types.access import AccessRole
 from restate_node.types.data_format import Feature
 from restate_node.types.durations import parse_duration_ms
@@ -60,6 +61,7 @@ class StreamRoutes:
     def __init__(self, context: StreamContext) -> None:
         self._context = context
         self._readers = WaitingClients()
+        self._timeouts = Timeouts(asyncio.get_running_loop())
         self._reader_count = 0
         self._is_stopping = False
 
@@ -134,23 +136,47 @@ class StreamRoutes:
         """`first` is emptied, so that a reader that waits holds no page."""
         try:
             with suppress(ClientLeft, TimeoutError):
-                await _send_piece(send, OPENING + first.pop())
-                if not (reading.has_ended or self._is_stopping):
-                    following, id_field = self._follow(reading, send), id_header(reading.invocation)
-                    with suppress(Refused):  # No leader answers, or this node stops.
-                        await self._readers.wait(following, id_field, receive)
-                await _send_piece(send, b"", is_last=True)
+                async with asyncio.timeout(None) as deadline:
+                    body = _Body(send, self._timeouts, partial(deadline.reschedule, 0))
+                    await body.add(OPENING + first.pop())
+                    await self._follow(reading, body, receive)
+                    await body.add(b"", is_last=True)
         finally:
             self._reader_count -= 1
 
-    async def _follow(self, reading: StreamReading, send: Send) -> None:
-        while not reading.has_ended:
-            await _send_piece(send, await next_events(self._context.calls, reading))
+    async def _follow(self, reading: StreamReading, body: _Body, receive: Receive) -> None:
+        """Send events up to the end, unless no leader answers or this node stops."""
+
+        async def send_pages() -> None:
+            while not (reading.has_ended or self._is_stopping):
+                await body.add(await next_events(self._context.calls, reading))
+
+        with suppress(Refused):
+            await self._readers.wait(send_pages(), id_header(reading.invocation), receive)
+        if body.is_stuck:
+            raise TimeoutError
 
 
-async def _send_piece(send: Send, events: bytes, *, is_last: bool = False) -> None:
-    async with asyncio.timeout(SLOW_S_MAX):
-        await send({"type": "http.response.body", "body": events, "more_body": not is_last})
+@dataclass(slots=True)
+class _Body:
+    """The body of a response. Each piece has a timeout, which must be cheap."""
+
+    send: Send
+    timeouts: Timeouts
+    on_slow: Callable[[], None]
+    is_stuck: bool = False
+    """The last piece has not left."""
+
+    async def add(self, events: bytes, *, is_last: bool = False) -> None:
+        self.timeouts.set(SLOW_S_MAX, self.on_slow)
+        self.is_stuck = True
+        try:
+            await self.send(
+                {"type": "http.response.body", "body": events, "more_body": not is_last}
+            )
+        finally:
+            self.timeouts.cancel(self.on_slow)
+        self.is_stuck = False
 
 
 async def _body_of_write(request: IngressRequest, receive: Receive, memory: Share) -> bytes:
