@@ -137,7 +137,7 @@ def terminal_error(message: str, status: int) -> Exception:
 
 def running_step(context: object) -> str | None:
     """Identifies the step that the caller runs in, alike in all attempts. None outside of steps.
-    Empty if that cannot be told, as in a task that a step has started.
+    Empty if that is not known, as in a task that a step has started.
     """
     for frame in _stack(inspect.currentframe()):
         if _is_frame_of(frame, "enter"):
