@@ -30,6 +30,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
+from restate_node.types.execution.handler_durations import Durations, first_durations
 from restate_node.types.execution.schema import Deployment, ProtocolMode, Schema, Service
 from restate_node.types.execution.targets import ServiceType
 from restate_node.types.ids import Version
@@ -72,15 +73,10 @@ class Registered:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServiceChange:
+class ServiceChange(Durations[int | None]):
     """New options of a service. None leaves an option unchanged."""
 
     public: bool | None = None
-    idempotency_retention_ms: int | None = None
-    workflow_completion_retention_ms: int | None = None
-    journal_retention_ms: int | None = None
-    inactivity_timeout_ms: int | None = None
-    abort_timeout_ms: int | None = None
 
 
 def deployment_at(schema: Schema, uri: str) -> Deployment | None:
@@ -214,11 +210,7 @@ def _overwritten(
 
 
 def _modified(service: Service, change: ServiceChange) -> Service:
-    given = {
-        name: value
-        for name in change.__dataclass_fields__
-        if name != "public" and (value := getattr(change, name)) is not None
-    }
+    given = first_durations(change, service.overrides)
     public = service.public if change.public is None else change.public
     return replace(service, public=public, overrides=replace(service.overrides, **given))
 

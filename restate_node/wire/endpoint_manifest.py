@@ -25,6 +25,11 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 
+from restate_node.types.execution.handler_durations import (
+    COMMON_NAMES,
+    read_durations,
+    with_durations,
+)
 from restate_node.types.execution.schema import (
     Body,
     Compression,
@@ -97,15 +102,12 @@ class _Output(msgspec.Struct, rename="camel"):
     json_schema: Any = None
 
 
+@with_durations(_Count, COMMON_NAMES)
 class _Tuned(msgspec.Struct, rename="camel", kw_only=True):
     """Common to services and handlers."""
 
     documentation: str | None = None
     metadata: _Words | None = None
-    inactivity_timeout: _Count | None = None
-    abort_timeout: _Count | None = None
-    journal_retention: _Count | None = None
-    idempotency_retention: _Count | None = None
     enable_lazy_state: bool | None = None
     eager_state_keys_whitelist: list[str] | None = None
     ingress_private: bool | None = None
@@ -228,7 +230,7 @@ def _parse_service(numbered: tuple[int, msgspec.Raw]) -> Service:
         handlers=handlers,
         documentation=shape.documentation,
         metadata=shape.metadata or {},
-        overrides=_overrides(shape, None),
+        overrides=_overrides(shape),
     )
 
 
@@ -241,13 +243,16 @@ def _build_handler(
             f"handler {service_name}/{shape.name} is {shape.ty}, which a {service.label} cannot "
             "have"
         )
-    retention = shape.workflow_completion_retention
-    if retention is not None and kind is not TargetKind.WORKFLOW_RUN:
+    overrides = _overrides(shape)
+    if (
+        overrides.workflow_completion_retention_ms is not None
+        and kind is not TargetKind.WORKFLOW_RUN
+    ):
         text = (
             f"{shape.name} sets the workflow_completion_retention, but it's not a WORKFLOW handler"
         )
         raise BadManifest(text)
-    if shape.idempotency_retention is not None and kind is TargetKind.WORKFLOW_RUN:
+    if overrides.idempotency_retention_ms is not None and kind is TargetKind.WORKFLOW_RUN:
         text = f"{shape.name} sets the idempotency_retention, but it's a WORKFLOW handler"
         raise BadManifest(text)
     return Handler(
@@ -258,7 +263,7 @@ def _build_handler(
         output=_output(shape),
         documentation=shape.documentation,
         metadata=shape.metadata or {},
-        overrides=_overrides(shape, retention),
+        overrides=overrides,
     )
 
 
@@ -319,15 +324,11 @@ def _output(shape: _Handler) -> OutputRules:
     )
 
 
-def _overrides(shape: _Tuned, workflow_completion_retention_ms: int | None) -> Overrides:
+def _overrides(shape: _Tuned) -> Overrides:
     word = shape.retry_policy_on_max_attempts
     attempts = shape.retry_policy_max_attempts
     return Overrides(
-        idempotency_retention_ms=_duration_ms(shape.idempotency_retention),
-        workflow_completion_retention_ms=_duration_ms(workflow_completion_retention_ms),
-        journal_retention_ms=_duration_ms(shape.journal_retention),
-        inactivity_timeout_ms=_duration_ms(shape.inactivity_timeout),
-        abort_timeout_ms=_duration_ms(shape.abort_timeout),
+        **read_durations(lambda name: _duration_ms(getattr(shape, name, None))),
         enable_lazy_state=shape.enable_lazy_state,
         eager_state_keys=tuple(shape.eager_state_keys_whitelist or ()),
         retry=RetryOverrides(

@@ -28,6 +28,11 @@ from msgspec import UNSET, UnsetType
 
 from restate_node.types.durations import duration_text, parse_duration_ms
 from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.execution.handler_durations import (
+    read_durations,
+    with_durations,
+    written_durations,
+)
 from restate_node.types.execution.schema import (
     Body,
     Compression,
@@ -117,6 +122,7 @@ class _Tuned(msgspec.Struct, omit_defaults=True):
     retry_policy_on_max_attempts: _OnAttemptsMax | None = None
 
 
+@with_durations(_Duration)
 class _Handler(_Tuned, omit_defaults=True, kw_only=True):
     name: str
     target_ty: Any
@@ -125,14 +131,10 @@ class _Handler(_Tuned, omit_defaults=True, kw_only=True):
     public: bool | None = None
     documentation: str | None = None
     metadata: _Words = {}
-    idempotency_retention: _Duration | None = None
-    workflow_completion_retention: _Duration | None = None
-    journal_retention: _Duration | None = None
-    inactivity_timeout: _Duration | None = None
-    abort_timeout: _Duration | None = None
     enable_lazy_state: bool | None = None
 
 
+@with_durations(str)
 class _StoredService(_Tuned, omit_defaults=True, kw_only=True):
     name: str
     ty: str
@@ -141,11 +143,6 @@ class _StoredService(_Tuned, omit_defaults=True, kw_only=True):
     handlers: list[_Handler]
     documentation: str | None = None
     metadata: _Words = {}
-    idempotency_retention: str | None = None
-    workflow_completion_retention: str | None = None
-    journal_retention: str | None = None
-    inactivity_timeout: str | None = None
-    abort_timeout: str | None = None
     enable_lazy_state: bool | None = None
 
 
@@ -398,11 +395,7 @@ def _build_handler(shape: _Handler) -> Handler:
 def _build_overrides(shape: _StoredService | _Handler) -> Overrides:
     preload = shape.state_preload_policy
     return Overrides(
-        idempotency_retention_ms=_ms(shape.idempotency_retention),
-        workflow_completion_retention_ms=_ms(shape.workflow_completion_retention),
-        journal_retention_ms=_ms(shape.journal_retention),
-        inactivity_timeout_ms=_ms(shape.inactivity_timeout),
-        abort_timeout_ms=_ms(shape.abort_timeout),
+        **read_durations(lambda name: _ms(getattr(shape, name))),
         enable_lazy_state=shape.enable_lazy_state,
         eager_state_keys=tuple(preload.partial) if isinstance(preload, _Preload) else (),
         retry=_build_retry(shape),
@@ -523,11 +516,7 @@ def _common_fields(
     return {
         "documentation": owner.documentation,
         "metadata": dict(owner.metadata),
-        "idempotency_retention": duration(own.idempotency_retention_ms),
-        "workflow_completion_retention": duration(own.workflow_completion_retention_ms),
-        "journal_retention": duration(own.journal_retention_ms),
-        "inactivity_timeout": duration(own.inactivity_timeout_ms),
-        "abort_timeout": duration(own.abort_timeout_ms),
+        **written_durations(own, duration),
         "enable_lazy_state": own.enable_lazy_state,
         "state_preload_policy": _Preload(keys) if keys else None,
         "retry_policy_initial_interval": _text(retry.initial_interval_ms),

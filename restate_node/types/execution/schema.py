@@ -22,6 +22,7 @@ from enum import Enum
 from typing import Any, Final, TypeAlias
 
 from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.execution.handler_durations import Durations, first_durations
 from restate_node.types.execution.hook_names import ON_FAILURE
 from restate_node.types.execution.invocations import Retention
 from restate_node.types.execution.targets import ServiceType, TargetKind
@@ -134,14 +135,9 @@ class RetryOverrides:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Overrides:
+class Overrides(Durations[int | None]):
     """Options that users can set for a handler or a service. For None, the next level applies."""
 
-    idempotency_retention_ms: int | None = None
-    workflow_completion_retention_ms: int | None = None
-    journal_retention_ms: int | None = None
-    inactivity_timeout_ms: int | None = None
-    abort_timeout_ms: int | None = None
     enable_lazy_state: bool | None = None
     """If True, the SDK requests the state that it needs, instead of receiving all of it with the
     call.
@@ -239,7 +235,7 @@ class Deployment:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HandlerDefaults:
+class HandlerDefaults(Durations[int]):
     """The options where neither handler nor service sets a value."""
 
     idempotency_retention_ms: int = _DAY_MS
@@ -265,7 +261,7 @@ class HandlerDefaults:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ResolvedHandler:
+class ResolvedHandler(Durations[int]):
     """A handler with all options that apply to its calls."""
 
     service: str
@@ -276,12 +272,6 @@ class ResolvedHandler:
     revision: int
     input: InputRules
     output: OutputRules
-    idempotency_retention_ms: int
-    workflow_completion_retention_ms: int
-    journal_retention_ms: int
-    inactivity_timeout_ms: int
-    """0 if the deployment uses request-response mode, because it then cannot wait."""
-    abort_timeout_ms: int
     preload: tuple[str, ...] | None
     """See `Overrides.preload`."""
     retry: InvocationRetryOptions
@@ -387,7 +377,6 @@ def _resolve(
     deployment: Deployment, service: Service, handler: Handler, defaults: HandlerDefaults
 ) -> ResolvedHandler:
     own, around = handler.overrides, service.overrides
-    pausing = deployment.mode is ProtocolMode.BIDIRECTIONAL
     return ResolvedHandler(
         service=service.name,
         handler=handler.name,
@@ -401,34 +390,15 @@ def _resolve(
         ),
         input=handler.input,
         output=handler.output,
-        idempotency_retention_ms=_first(
-            own.idempotency_retention_ms,
-            around.idempotency_retention_ms,
-            defaults.idempotency_retention_ms,
-        ),
-        workflow_completion_retention_ms=_first(
-            own.workflow_completion_retention_ms,
-            around.workflow_completion_retention_ms,
-            defaults.workflow_completion_retention_ms,
-        ),
-        journal_retention_ms=_first(
-            own.journal_retention_ms, around.journal_retention_ms, defaults.journal_retention_ms
-        ),
-        inactivity_timeout_ms=_first(
-            own.inactivity_timeout_ms, around.inactivity_timeout_ms, defaults.inactivity_timeout_ms
-        )
-        if pausing
-        else 0,
-        abort_timeout_ms=_first(
-            own.abort_timeout_ms, around.abort_timeout_ms, defaults.abort_timeout_ms
-        ),
+        **applied_durations(deployment, own, around, defaults),
         preload=(own if own.tells_preload else around).preload,
         tells_preload=own.tells_preload or around.tells_preload,
         retry=own.retry.apply(around.retry.apply(defaults.retry)),
     )
 
 
-def _first(own: int | None, around: int | None, default: int) -> int:
-    if own is not None:
-        return own
-    return default if around is None else around
+def applied_durations(deployment: Deployment, *levels: Durations[Any]) -> dict[str, Any]:
+    """The durations of calls. A deployment in request-response mode cannot wait while inactive."""
+    if deployment.mode is ProtocolMode.REQUEST_RESPONSE:
+        levels = (Durations(inactivity_timeout_ms=0), *levels)
+    return first_durations(*levels)

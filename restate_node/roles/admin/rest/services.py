@@ -30,6 +30,7 @@ from restate_node.roles.admin.rest.views import (
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.access import AccessRole
+from restate_node.types.execution.handler_durations import read_durations, with_durations
 from restate_node.types.execution.schema import Deployment, HandlerDefaults, Schema, Service
 from restate_node.types.execution.scopes import BadScope, parse_scope
 from restate_node.types.log.offsets import Lsn
@@ -60,15 +61,11 @@ class ModifyState(msgspec.Struct):
     scope: str | None = None
 
 
+@with_durations(DurationText)
 class ModifyService(msgspec.Struct):
     """Options that are left out stay as they are."""
 
     public: bool | None = None
-    idempotency_retention: DurationText | None = None
-    workflow_completion_retention: DurationText | None = None
-    journal_retention: DurationText | None = None
-    inactivity_timeout: DurationText | None = None
-    abort_timeout: DurationText | None = None
 
 
 class ServiceList(msgspec.Struct):
@@ -120,14 +117,8 @@ class ServiceHandlers:
         wanted = await read(request, ModifyService)
         given = msgspec.structs.asdict(wanted).items()
         audit(request, fields=",".join(key for key, value in given if value is not None))
-        change = ServiceChange(
-            public=wanted.public,
-            idempotency_retention_ms=_ms(wanted, "idempotency_retention"),
-            workflow_completion_retention_ms=_ms(wanted, "workflow_completion_retention"),
-            journal_retention_ms=_ms(wanted, "journal_retention"),
-            inactivity_timeout_ms=_ms(wanted, "inactivity_timeout"),
-            abort_timeout_ms=_ms(wanted, "abort_timeout"),
-        )
+        durations = read_durations(lambda option: duration_ms(option, getattr(wanted, option)))
+        change = ServiceChange(public=wanted.public, **durations)
         schema = await changing(self._registry.modify(name, change))
         return json_response(200, self._view(*_known(schema, name)))
 
@@ -202,7 +193,3 @@ def _known(schema: Schema, name: str) -> tuple[Deployment, Service]:
 
 def _value(value: list[int] | str) -> bytes:
     return value.encode() if isinstance(value, str) else bytes(value)
-
-
-def _ms(wanted: ModifyService, name: str) -> int | None:
-    return duration_ms(name, getattr(wanted, name))

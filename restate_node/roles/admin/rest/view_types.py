@@ -10,6 +10,8 @@ from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
 
+from restate_node.types.execution.handler_durations import COMMON_NAMES, with_durations
+
 DurationText: TypeAlias = Annotated[str, msgspec.Meta(description="A duration, such as 1h 30m")]
 _OnMaxAttempts: TypeAlias = Annotated[str, msgspec.Meta(description="Pause or Kill")]
 
@@ -54,6 +56,7 @@ class HandlerRetryPolicy(_View, kw_only=True):
     on_max_attempts: _OnMaxAttempts | None = None
 
 
+@with_durations(DurationText, COMMON_NAMES)
 class HandlerView(_View, kw_only=True):
     """A handler with its own options. It inherits the others from its service."""
 
@@ -61,10 +64,6 @@ class HandlerView(_View, kw_only=True):
     ty: Annotated[str, msgspec.Meta(description="Exclusive, Shared or Workflow")] | None = None
     documentation: str | None = None
     metadata: dict[str, str] | None = None
-    idempotency_retention: DurationText | None = None
-    journal_retention: DurationText | None = None
-    inactivity_timeout: DurationText | None = None
-    abort_timeout: DurationText | None = None
     enable_lazy_state: bool | None = None
     state_preload_policy: PreloadPolicy | None = None
     public: bool
@@ -76,6 +75,7 @@ class HandlerView(_View, kw_only=True):
     info: list[Note] | None = None
 
 
+@with_durations(DurationText, COMMON_NAMES, are_required=True)
 class ServiceView(_View, kw_only=True):
     """A service with its handlers, and all options that apply to it."""
 
@@ -87,11 +87,7 @@ class ServiceView(_View, kw_only=True):
     deployment_id: str
     revision: int
     public: bool
-    idempotency_retention: DurationText
     workflow_completion_retention: DurationText | None = None
-    journal_retention: DurationText
-    inactivity_timeout: DurationText
-    abort_timeout: DurationText
     enable_lazy_state: bool
     state_preload_policy: PreloadPolicy
     retry_policy: ServiceRetryPolicy

@@ -7,6 +7,7 @@ options only. Empty parts are left out.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Any, cast
 
 import msgspec
@@ -29,6 +30,11 @@ from restate_node.roles.admin.rest.view_types import (
     ServiceView,
 )
 from restate_node.types.durations import duration_text
+from restate_node.types.execution.handler_durations import (
+    COMMON_NAMES,
+    Durations,
+    written_durations,
+)
 from restate_node.types.execution.schema import (
     Body,
     ContentPattern,
@@ -41,6 +47,7 @@ from restate_node.types.execution.schema import (
     ProtocolMode,
     RetryOverrides,
     Service,
+    applied_durations,
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.retry import InvocationRetryOptions
@@ -97,12 +104,7 @@ def service_view(
 ) -> ServiceView:
     """One service with its handlers."""
     own = service.overrides
-    is_workflow = service.type is ServiceType.WORKFLOW
-    workflow_ms = _workflow_retention(service, defaults) if is_workflow else None
-    idempotency_ms = _first(own.idempotency_retention_ms, defaults.idempotency_retention_ms)
-    journal_ms = _first(own.journal_retention_ms, defaults.journal_retention_ms)
-    inactivity_ms = _first(own.inactivity_timeout_ms, defaults.inactivity_timeout_ms)
-    pausing = deployment.mode is ProtocolMode.BIDIRECTIONAL
+    applied: Durations[int] = Durations(**applied_durations(deployment, own, defaults))
     return ServiceView(
         name=service.name,
         ty=service.type.label,
@@ -112,11 +114,8 @@ def service_view(
         deployment_id=deployment.id,
         revision=service.revision,
         public=service.public,
-        idempotency_retention=duration_text(idempotency_ms),
-        workflow_completion_retention=_text(workflow_ms),
-        journal_retention=duration_text(journal_ms),
-        inactivity_timeout=duration_text(inactivity_ms if pausing else 0),
-        abort_timeout=duration_text(_first(own.abort_timeout_ms, defaults.abort_timeout_ms)),
+        **written_durations(applied, duration_text, COMMON_NAMES),
+        workflow_completion_retention=_text(_workflow_retention(service, applied)),
         enable_lazy_state=bool(own.enable_lazy_state),
         state_preload_policy=_preload(own),
         retry_policy=_retry(own.retry.apply(defaults.retry)),
@@ -133,15 +132,13 @@ def handler_view(deployment: Deployment, service: Service, handler: Handler) -> 
     """One handler."""
     own = handler.overrides
     pausing = deployment.mode is ProtocolMode.BIDIRECTIONAL
+    shown = own if pausing else replace(own, inactivity_timeout_ms=None)
     return HandlerView(
         name=handler.name,
         ty=_HANDLER_TYPES.get(handler.kind),
         documentation=handler.documentation,
         metadata=dict(handler.metadata) or None,
-        idempotency_retention=_text(own.idempotency_retention_ms),
-        journal_retention=_text(own.journal_retention_ms),
-        inactivity_timeout=_text(own.inactivity_timeout_ms) if pausing else None,
-        abort_timeout=_text(own.abort_timeout_ms),
+        **written_durations(shown, _text, COMMON_NAMES),
         enable_lazy_state=own.enable_lazy_state,
         state_preload_policy=_preload(own) if own.tells_preload else None,
         public=service.public and handler.public is not False,
@@ -189,15 +186,16 @@ def _address(deployment: Deployment) -> dict[str, Any]:
     }
 
 
-def _workflow_retention(service: Service, defaults: HandlerDefaults) -> int:
+def _workflow_retention(service: Service, applied: Durations[int]) -> int | None:
     """The retention of a workflow. That of its run handler, if set, takes precedence."""
+    if service.type is not ServiceType.WORKFLOW:
+        return None
     run = next(
         (known for known in service.handlers.values() if known.kind is TargetKind.WORKFLOW_RUN),
         None,
     )
     own = None if run is None else run.overrides.workflow_completion_retention_ms
-    around = service.overrides.workflow_completion_retention_ms
-    return _first(own if own is not None else around, defaults.workflow_completion_retention_ms)
+    return applied.workflow_completion_retention_ms if own is None else own
 
 
 def _not_applied(deployment: Deployment, own: Overrides, noun: str) -> list[Note] | None:
@@ -277,7 +275,3 @@ def input_content_type(rules: InputRules) -> ContentPattern | None:
 
 def _text(duration_ms: int | None) -> str | None:
     return None if duration_ms is None else duration_text(duration_ms)
-
-
-def _first(own: int | None, default: int) -> int:
-    return default if own is None else own

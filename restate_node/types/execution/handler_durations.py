@@ -1,0 +1,74 @@
+"""The one table of the durations that users can set for a handler or a service.
+
+    manifest of an SDK ─┐                    ┌─▶ views of the admin API
+    PATCH /services/…  ─┴─▶ the registry ────┴─▶ `Schema.handler`: what applies to a call
+
+A field `abort_timeout_ms` of `Durations` is `abort_timeout` in these documents, each with its own
+encoding. They get the field from `with_durations`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, fields
+from typing import Any, Final, Generic, TypeVar, cast
+
+import msgspec
+
+_Ms = TypeVar("_Ms", bound=int | None, covariant=True)
+_Shape = TypeVar("_Shape", bound=msgspec.Struct)
+_UNSET: Final[Any] = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Durations(Generic[_Ms]):
+    """The table. `HandlerDefaults` has the default of each, from an option of the node."""
+
+    idempotency_retention_ms: _Ms = _UNSET
+    workflow_completion_retention_ms: _Ms = _UNSET
+    journal_retention_ms: _Ms = _UNSET
+    inactivity_timeout_ms: _Ms = _UNSET
+    abort_timeout_ms: _Ms = _UNSET
+
+
+NAMES: Final = tuple(field.name.removesuffix("_ms") for field in fields(Durations))
+COMMON_NAMES: Final = tuple(name for name in NAMES if name != "workflow_completion_retention")
+"""Those that each handler has."""
+
+
+def with_durations(
+    encoding: Any, names: Iterable[str] = NAMES, *, are_required: bool = False
+) -> Callable[[type[_Shape]], type[_Shape]]:
+    """Add a field of this type for each duration to the struct of a document."""
+    added = [(name, encoding) if are_required else (name, encoding | None, None) for name in names]
+
+    def extend(shape: type[_Shape]) -> type[_Shape]:
+        about = {"__doc__": shape.__doc__, "__module__": shape.__module__}
+        new = msgspec.defstruct(
+            shape.__name__, added, bases=(shape,), namespace=about, kw_only=True
+        )
+        return cast("type[_Shape]", new)
+
+    return extend
+
+
+def read_durations(read_ms: Callable[[str], int | None]) -> dict[str, Any]:
+    """The arguments for `Durations`, from a function that reads each by its name."""
+    return {f"{name}_ms": read_ms(name) for name in NAMES}
+
+
+def written_durations(
+    durations: Durations[Any], encode: Callable[[Any], object], names: Iterable[str] = NAMES
+) -> dict[str, Any]:
+    """The arguments for the struct of a document."""
+    return {name: encode(getattr(durations, f"{name}_ms")) for name in names}
+
+
+def first_durations(*levels: Durations[Any]) -> dict[str, Any]:
+    """The arguments for `Durations`, each from the first level that sets it."""
+
+    def first_ms(name: str) -> int | None:
+        found = (getattr(level, f"{name}_ms") for level in levels)
+        return next((value for value in found if value is not None), None)
+
+    return read_durations(first_ms)
