@@ -3,7 +3,7 @@
 import sys
 from typing import TYPE_CHECKING
 
-from restate_node.former_paths import FormerPaths
+from restate_node.former_paths import keep_former_paths
 from restate_node.installation import check_distributions, installed
 
 if TYPE_CHECKING:
@@ -46,4 +46,4 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
 
 check_distributions(installed())
-sys.meta_path.insert(0, FormerPaths())
+keep_former_paths(__name__)

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import logging
+import pickle
+import subprocess
+import sys
+from collections.abc import Callable
 from importlib import import_module
 
 import pytest
 
-from restate_node.former_paths import MOVED, PACKAGE, RENAMED, current_path
+from restate_node.former_paths import PACKAGE, RENAMED, SPLIT, current_path
+from restate_node.moved_modules import MOVED
 from restate_node.runtime.log_filter import parse_log_filter
-from tests.tidy.sources import everything, imported
+from tests.tidy.sources import ROOT, everything, imported
+
+pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated. use:DeprecationWarning")
 
 
 @pytest.mark.parametrize("former", MOVED)
@@ -74,6 +81,52 @@ def test_a_renamed_thing_keeps_its_former_name() -> None:
     situation = object.__new__(modules["protocol.diagnosis.situation"].Situation)
     situation.nodes = {}
     assert situation.members is situation.nodes
+
+
+def test_each_former_name_leads_to_the_current_one() -> None:
+    """Goal: no entry is stale. Method: look for both names in each module and class."""
+    for path, pairs in RENAMED.items():
+        module = import_module(PACKAGE + path)
+        for former, current in (pair.split("=") for pair in pairs.split()):
+            owner, _, name = former.rpartition(".")
+            if owner:
+                assert name in vars(getattr(module, owner))
+            else:
+                assert getattr(module, name) is getattr(module, current)
+
+
+@pytest.mark.parametrize(
+    ("use", "current"),
+    [
+        (lambda: __import__(PACKAGE + "types.schema"), "types.execution.schema"),
+        (lambda: import_module(PACKAGE + "types.options").NodeOptions, "NodeOptions"),
+        (lambda: import_module(PACKAGE + "protocol.rule_mistakes").slip_in, "mistake_in"),
+        (lambda: import_module(PACKAGE + "types.messages.forming").Standing.MEMBER, "JOINED"),
+    ],
+)
+def test_each_use_warns(use: Callable[[], object], current: str) -> None:
+    """Goal: a program learns the new name, at its own line. Method: a use of each kind."""
+    sys.modules.pop(PACKAGE + "types.schema", None)
+    with pytest.warns(DeprecationWarning, match=f"use .*{current}$") as warned:
+        use()
+    assert [warning.filename for warning in warned] == [__file__]
+
+
+def test_the_tables_are_closed() -> None:
+    """Goal: internal modules move without a further entry. Method: count."""
+    names = sum(len(pairs.split()) for pairs in RENAMED.values())
+    assert (len(MOVED), len(SPLIT), names) == (246, 15, 68)
+
+
+def test_an_application_pays_nothing() -> None:
+    """Goal: other imports do not pass our finder or load its table. Method: a new interpreter."""
+    code = (
+        "import sys; before = list(sys.meta_path); import restate_node.types.ids;"
+        "assert sys.meta_path[:-1] == before and 'restate_node.moved_modules' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True, timeout=60)
+    package = import_module("restate_node")
+    assert pickle.loads(pickle.dumps(package)) is package
 
 
 def test_a_log_filter_may_name_a_former_path() -> None:
