@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 import tomllib
+from graphlib import TopologicalSorter
 
 import pytest
 from importlinter.cli import lint_imports
 
-from tests.tidy.sources import PACKAGE, ROOT
+from tests.tidy.sources import PACKAGE, ROOT, imported, of_package
 
 PICTURE = re.compile(r"<!-- layers -->\s*```text\n(.*?)```", re.DOTALL)
 
@@ -18,6 +19,21 @@ def test_contracts_hold(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     monkeypatch.chdir(ROOT)
     code = lint_imports(config_filename="pyproject.toml", no_cache=True)
     assert code == 0, capsys.readouterr().out
+
+
+def test_no_modules_import_each_other() -> None:
+    """Goal: no circle, also not for types or inside a function. How: sort all modules by their
+    imports. The package itself is left out: Python runs it before each of them.
+    """
+    trees = {
+        source.path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): source.tree
+        for source in of_package()
+    }
+    order = TopologicalSorter[str]()
+    for module, tree in trees.items():
+        used = {name if name in trees else name.rpartition(".")[0] for _, name in imported(tree)}
+        order.add(module, *used - {module, PACKAGE})
+    order.prepare()  # Raises CycleError, with the circle.
 
 
 def test_picture_is_the_contract() -> None:

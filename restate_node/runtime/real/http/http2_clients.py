@@ -8,23 +8,26 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import structlog
 
 from restate_node.runtime.memory_budget import MemoryBudget
-from restate_node.runtime.real.http.clients import Clients
-
-if TYPE_CHECKING:
-    from restate_node.runtime.real.http.http2_connection import Http2ServerConnection  # noqa: F401
+from restate_node.runtime.real.http.clients import Clients, ServerConnection
 
 logger = structlog.get_logger(__name__)
 
 HTTP2_MODULE: Final = "restate_node.runtime.real.http.http2_connection"
 
 
+class Announcing(ServerConnection, Protocol):
+    """A connection that can tell its client to open no more streams."""
+
+    def announce_stop(self) -> None: ...
+
+
 @dataclass
-class Http2Clients(Clients["Http2ServerConnection"]):
+class Http2Clients(Clients[Announcing]):
     """The connections of one server in HTTP/2. If all slots are taken by connections with
     requests, it refuses others.
     """
@@ -37,11 +40,8 @@ class Http2Clients(Clients["Http2ServerConnection"]):
     rest_timeout_s: float
     memory: MemoryBudget | None
 
-    def accept(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
-        """Serve an open connection from which `head` has been read."""
-        from restate_node.runtime.real.http.http2_connection import Http2ServerConnection
-
-        connection = Http2ServerConnection(self, transport)
+    def admit(self, connection: Announcing, transport: asyncio.Transport) -> None:
+        """Give a new connection a slot, or abort it."""
         if (longest_idle := self.connections.take(connection)) is not None:
             longest_idle.hang_up()
         if self.connections.is_crowded:
@@ -49,8 +49,6 @@ class Http2Clients(Clients["Http2ServerConnection"]):
             taken = len(self.connections)
             logger.warning("all connections are busy", server=self.name, open=taken, maximum=taken)
             transport.abort()
-        connection.data_received(head)
-        return connection
 
     def announce_stop(self) -> None:
         super().announce_stop()

@@ -174,7 +174,7 @@ class HttpServer:
         )
         self._front = Front(
             address,
-            self._http2.accept,
+            self._accept_http2,
             self._http1.accept,
             FrontOptions(
                 unidentified_max=options.silent_connections_max,
@@ -214,8 +214,16 @@ class HttpServer:
 
     def accept(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
         """Serve a connection of another `Front`, which has read `head` from it."""
-        clients = self._http2 if head.startswith(HTTP2_PREFACE) else self._http1
-        return clients.accept(transport, head)
+        accept = self._accept_http2 if head.startswith(HTTP2_PREFACE) else self._http1.accept
+        return accept(transport, head)
+
+    def _accept_http2(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
+        from restate_node.runtime.real.http.http2_connection import Http2ServerConnection  # slow
+
+        connection = Http2ServerConnection(self._http2, transport)
+        self._http2.admit(connection, transport)
+        connection.data_received(head)
+        return connection
 
     async def run(self) -> None:
         """Serve until cancelled; raises AddressUnusable."""
