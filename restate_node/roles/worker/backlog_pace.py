@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from enum import Enum, auto
 from math import inf
 from typing import Final
 
@@ -41,6 +42,19 @@ BUSY_S_MIN: Final = LOOK_S / 4
 """A loop that uses less processor time between two looks is idle."""
 
 
+class _State(Enum):
+    """What a backlog finds when it asks for room."""
+
+    OVER = auto()
+    """The last portion is long ago: its size and the rest of its room no longer count."""
+    DUE = auto()
+    """The last portion is applied, or takes too long: the next one begins."""
+    HAS_ROOM = auto()
+    """A portion is on its way, but there is room beside it."""
+    WAITING = auto()
+    """A portion is on its way. The next one begins only if the loop is idle."""
+
+
 class Portions:
     """What the paces of a node share. One per worker."""
 
@@ -57,10 +71,10 @@ class Portions:
 
 
 class Pace:
-    """The room of one or more backlogs. They subtract what they write from `units`."""
+    """The room of one or more backlogs. They `use` it for what they write."""
 
     def __init__(self, portions: Portions) -> None:
-        self.units = 0
+        self._units = 0
         self._portions = portions
         self._line = asyncio.Lock()
         self._owner: PartitionId | None = None
@@ -68,9 +82,18 @@ class Pace:
         self._portion_units = 0
         self._began_s = -inf
 
+    @property
+    def units(self) -> int:
+        """The room that is left."""
+        return self._units
+
+    def use(self, units: int) -> None:
+        """Take room for something that was written. The last item may overdraw it."""
+        self._units -= units
+
     def add(self, units: int) -> None:
         """Make more room. It expires unless a backlog uses it."""
-        self.units = min(self.units + units, ROOM_UNITS_MAX)
+        self._units = min(self._units + units, ROOM_UNITS_MAX)
 
     async def room(self, partition: PartitionId) -> None:
         """Wait until `units` is positive. Backlogs take turns. Cancellation-safe."""
@@ -87,17 +110,29 @@ class Pace:
             self._owner = None
 
     async def _wait(self, partition: PartitionId) -> None:
-        now_s, processor_s = asyncio.get_running_loop().time, self._portions.loop_processor_s
-        if now_s() > self._began_s + OVER_AFTER_S:
-            self.units = self._portion_units = 0
-        while self._owner is not None and now_s() < self._began_s + PORTION_S_MAX:
-            if self.units >= SMALL_UNITS:
-                return
-            used_s = processor_s()
-            await asyncio.sleep(LOOK_S)
-            if processor_s() - used_s < BUSY_S_MIN:
-                break
-        self._owner, self._began_s = partition, now_s()
+        state = self._state()
+        if state is _State.OVER:
+            self._units = self._portion_units = 0
+        while state is _State.WAITING:
+            state = _State.DUE if await self._is_loop_idle() else self._state()
+        if state is not _State.HAS_ROOM:
+            self._begin_portion(partition)
+
+    def _state(self) -> _State:
+        now_s = asyncio.get_running_loop().time()
+        if now_s > self._began_s + OVER_AFTER_S:
+            return _State.OVER
+        if self._owner is None or now_s >= self._began_s + PORTION_S_MAX:
+            return _State.DUE
+        return _State.HAS_ROOM if self._units >= SMALL_UNITS else _State.WAITING
+
+    async def _is_loop_idle(self) -> bool:
+        used_s = self._portions.loop_processor_s()
+        await asyncio.sleep(LOOK_S)
+        return self._portions.loop_processor_s() - used_s < BUSY_S_MIN
+
+    def _begin_portion(self, partition: PartitionId) -> None:
+        self._owner, self._began_s = partition, asyncio.get_running_loop().time()
         units_max = SMALL_UNITS if self._began_s < self._portions.small_until_s else LARGE_UNITS
         self._portion_units = min(self._portion_units + SMALL_UNITS, units_max)
         self.add(self._portion_units)

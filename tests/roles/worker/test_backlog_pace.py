@@ -26,7 +26,7 @@ P0, P1, P2 = map(PartitionId, range(3))
 async def portion(pace: Pace, partition: PartitionId = P0) -> int:
     """Use all the room that there is."""
     await pace.room(partition)
-    units, pace.units = pace.units, 0
+    pace.use(units := pace.units)
     return units
 
 

@@ -42,5 +42,5 @@ class FanOut:
                 report(EntriesProposed(batch.entries[start:index], []))
                 start = index
                 await pace.room(self._partition)
-            pace.units -= CALL_UNITS
+            pace.use(CALL_UNITS)
         return EntriesProposed(batch.entries[start:], batch.acknowledge)

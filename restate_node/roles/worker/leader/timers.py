@@ -133,7 +133,7 @@ class Timers:
                 break
             self._propose(timer)
             self._portion_end = timer.key
-            pace.units -= _UNITS.get(timer.kind, CALL_UNITS)
+            pace.use(_UNITS.get(timer.kind, CALL_UNITS))
             if (steps := steps + (timer.kind is TimerKind.SCHEDULE)) == STEPS_MAX:
                 await asyncio.sleep(0)
                 break
