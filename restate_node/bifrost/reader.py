@@ -211,7 +211,7 @@ async def _unless_changed(waiting: Coroutine[Any, Any, None], *watches: Watch[An
 
 
 def _heard(ended: Watch[None], task: asyncio.Task[None]) -> None:
-    """Also read the exception: asyncio would report that of an abandoned task."""
+    """Signal that a task has ended. Reads its exception, which asyncio would otherwise report."""
     ended.touch()
     if not task.cancelled():
         task.exception()

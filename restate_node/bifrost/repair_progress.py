@@ -44,7 +44,7 @@ class PlannedCopy(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class RepairProgress:
-    """Only the repair writes it. Any task may read it."""
+    """How far the repair of a log server is. Only the repair writes it; any task may read it."""
 
     dry_run: bool
     before: StorageState

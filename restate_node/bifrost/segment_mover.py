@@ -129,7 +129,9 @@ class SegmentMover:
             await self._trim(move, last)  # the log was trimmed meanwhile, without the new copies
 
     async def _seal(self, move: SegmentMove) -> None:
-        """A new node must reject the loglet's sequencer, as the former nodes do."""
+        """Seal the loglet on its new nodes, so that they reject its sequencer as the former ones
+        do.
+        """
         request = Seal(move.params.loglet_id, move.params.sequencer)
         async for node, answer in ask_each(
             self._fabric, move.targets, request, LogletHeader, timeout_s=ANSWER_TIMEOUT_S

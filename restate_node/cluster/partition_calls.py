@@ -222,7 +222,9 @@ class PartitionCalls:
         return self._leader_of(round_.partition) == round_.leader
 
     def _route(self, partition_key: int) -> _Route:
-        """The last result is kept, because consecutive calls often have the same key."""
+        """Find the partition of a key and its leader. Keeps the last result, because consecutive
+        calls often have the same key.
+        """
         table, view = self._metadata.partition_table, self._leaders
         asked = partition_key, table.revision, view.leaders.revision, view.alive.revision
         if asked != self._last_asked:

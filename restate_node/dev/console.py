@@ -19,11 +19,6 @@ def say(*lines: str) -> None:
     print("".join(f"{visible(line)}\n" for line in lines), end="", flush=True)
 
 
-def counted(count: int, noun: str) -> str:
-    """`1 handler`, `2 handlers`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
-
-
 @contextmanager
 def terminal_restored() -> Generator[None]:
     """Restore the terminal after the block: a debugger that is killed leaves it without echo."""

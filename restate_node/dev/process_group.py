@@ -59,7 +59,7 @@ def _start(program: Program) -> tuple[subprocess.Popen[bytes], int]:
     process = subprocess.Popen(
         (*keeping, *program.command),
         env={**os.environ, **program.variables},
-        stdin=program.log and subprocess.DEVNULL,
+        stdin=None if program.log is None else subprocess.DEVNULL,
         stdout=program.log,
         stderr=program.log if program.errors is None else program.errors,
         pass_fds=(far, *program.files),

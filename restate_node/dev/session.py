@@ -17,7 +17,7 @@ from typing import Final
 
 from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
 from restate_node.dev.call_feed import CallFeed
-from restate_node.dev.console import DevError, counted, say, terminal_restored
+from restate_node.dev.console import DevError, say, terminal_restored
 from restate_node.dev.curl_lines import curl_lines
 from restate_node.dev.directory import CHECK_LOG, LOG, Directory
 from restate_node.dev.error_stream import ErrorStream
@@ -28,6 +28,7 @@ from restate_node.dev.services import Service
 from restate_node.installation import Extra
 from restate_node.runtime.tasks import task_group
 from restate_node.types.execution.selections import Status
+from restate_node.types.plurals import counted
 
 LOOK_S: Final = 0.05
 SILENT_S_MAX: Final = 10.0

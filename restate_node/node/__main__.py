@@ -99,7 +99,7 @@ def _discard_output() -> None:
 
 
 def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_terminal: bool) -> int:
-    """`text` is that of the configuration file."""
+    """Run the node, and return the exit code. `text` is that of the configuration file."""
     prepare_imports()
     logger = _begin_log(loaded)
     from restate_node.node.process import StartError, run_process
@@ -121,7 +121,7 @@ def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_termina
 
 
 def _begin_log(loaded: LoadedConfig) -> FilteringBoundLogger:
-    """Call it before the long imports: they can warn, and people see at once what starts."""
+    """Log what starts. Call it before the long imports, which can warn and take time."""
     import structlog
 
     from restate_node.node.log_setup import configure_log

@@ -46,7 +46,7 @@ class DiskMonitor:
         self.report = DiskReport()
 
     def start(self, store_wait_s: Callable[[], float]) -> None:
-        """`store_wait_s` returns the longest present wait for a store of this node."""
+        """Begin to probe the disk. `store_wait_s` returns the longest present wait for a store."""
         self._node.tasks.spawn(TaskKind.MEMBERSHIP, "disk monitor", self._run(store_wait_s))
 
     def failure(self) -> str | None:
@@ -106,7 +106,7 @@ class DiskMonitor:
 
 
 def _has_failed(probe: asyncio.Future[None]) -> bool:
-    """A full disk has not: `disk_watch` handles it."""
+    """Whether the probe has failed. A full disk does not count: `disk_watch` handles it."""
     try:
         probe.result()
     except StoreError as error:

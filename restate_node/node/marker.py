@@ -115,7 +115,7 @@ class MarkerOfNode:
         )
 
     async def write(self, cluster_format: int) -> None:
-        """The directory may hold data of that format from now on. Waits while the disk is full.
+        """Record that the directory may hold data of that format. Waits while the disk is full.
         Raises StoreError.
         """
         if cluster_format > self._marker.format:

@@ -58,7 +58,9 @@ def open_data_plane(options: NodeOptions, security: PortSecurity) -> DataPlane:
 
 
 def open_tracer(options: NodeOptions) -> Tracer | None:
-    """A mistake here does not stop the node: release 0.1.0 started with any of these values."""
+    """Create the tracer, if tracing is configured. A mistake only gives a warning, because release
+    0.1.0 started with any of these values.
+    """
     try:
         if options.tracing.receiver() is None:
             return None

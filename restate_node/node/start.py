@@ -154,7 +154,7 @@ def _watch_disk(node: BareNode, me: GenerationalNodeId, running: RunningNode) ->
 
 
 def _store_wait_s(running: RunningNode) -> float:
-    """A store may hang or fail although probes succeed: it may lie on another disk."""
+    """The longest present wait for a store, which may lie on another disk than the probes."""
     wait_s = 0.0 if running.worker is None else running.worker.partitions.blocked_s()
     if running.log_server is None:
         return wait_s

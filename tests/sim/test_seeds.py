@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.sim.__main__ import failure_text, main
-from restate_node.sim.faults.budget import QUIET, Budget
+from restate_node.sim.faults.budget import Budget
 from restate_node.sim.run import RunOptions, run_seed
 from restate_node.sim.simulators import SIMULATORS, SeedResult, Simulator
 
@@ -27,7 +27,6 @@ def test_a_sunny_day() -> None:
     report = run_seed(RunOptions(1, budget=Budget(3.0, 0, 0, down_seconds_max=1.0)))
     assert report.is_green, failure_text(report)
     assert report.faults == ()
-    assert QUIET.faults_max == 0
 
 
 @pytest.mark.slow

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from restate_node.ctl.errors import one_line
 from restate_node.protocol.diagnosis.backups import backup_of, proof_text
-from restate_node.protocol.diagnosis.words import counted
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.diagnosis.findings import (
     NO_RISK,
@@ -15,6 +14,7 @@ from restate_node.types.diagnosis.findings import (
     Severity,
     Verdict,
 )
+from restate_node.types.plurals import counted
 
 
 def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from restate_node.runtime.terminal import visible
-from restate_node.types.execution.replay_documents import CheckPage, MisfitGroup, counted
+from restate_node.types.execution.replay_documents import CheckPage, MisfitGroup
+from restate_node.types.plurals import counted
 
 GROUPS_MAX: Final = 20
 IDS_MAX: Final = 5

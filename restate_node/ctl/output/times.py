@@ -15,6 +15,8 @@ from datetime import UTC, datetime
 from email.utils import format_datetime
 from enum import StrEnum
 
+from restate_node.types.plurals import counted
+
 _UNITS_MS = (
     ("year", 31_557_600_000),
     ("month", 2_629_800_000),
@@ -77,7 +79,7 @@ def precise(duration_ms: int) -> str:
     for unit, size in _UNITS_MS:
         count, duration_ms = divmod(duration_ms, size)
         if count:
-            parts.append(f"{count} {unit}{'' if count == 1 else 's'}")
+            parts.append(counted(count, unit))
     if duration_ms or not parts:
         parts.append(f"{duration_ms} ms")
     return " and ".join(filter(None, (", ".join(parts[:-1]), parts[-1])))
@@ -88,7 +90,7 @@ def rough(duration_s: int) -> str:
     for unit, size in _UNITS_MS:
         count = duration_s * 1000 // size
         if count:
-            return f"{count} {unit}{'' if count == 1 else 's'}"
+            return counted(count, unit)
     return "0 seconds"
 
 

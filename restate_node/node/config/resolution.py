@@ -123,7 +123,7 @@ def settle_retries(options: NodeOptions) -> NodeOptions:
 def choose_ports(
     options: NodeOptions, given: Container[str], free_port: Callable[[], int]
 ) -> NodeOptions:
-    """With `use-random-ports`, a free port for each listener whose own was not given."""
+    """Choose a free port for each listener that was given none, if `use-random-ports` is set."""
     if not options.use_random_ports:
         return options
 

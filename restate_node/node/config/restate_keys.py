@@ -123,7 +123,7 @@ def renamed(key: str, raw: Any) -> tuple[str, Any]:
 
 
 def precedence(key: str) -> int:
-    """Of several names of one option, the one with the highest number wins, as at Restate."""
+    """Rank the names of one option. The highest number wins, as at Restate."""
     return 0 if key in RETIRED else 2 if key in RENAMED else 1
 
 

@@ -121,7 +121,7 @@ def is_unused(key: str) -> bool:
 
 
 def unused(keys: Iterable[str]) -> Iterator[str]:
-    """For each reason, the keys that have it: `a, b.* (reason)`."""
+    """List the unused keys by their reason: `a, b.* (reason)`."""
     left = sorted(keys)
     for reason, patterns in UNUSED.items():
         if names := grouped(left, patterns):

@@ -154,7 +154,7 @@ def parse_size(raw: object) -> int:
 
 
 def parse_address(raw: object) -> str:
-    """`host:port`, or an IP address alone; an IPv6 host is in brackets."""
+    """Parse `host:port`, or an IP address alone. An IPv6 host is in brackets."""
     written = raw.strip() if isinstance(raw, str) else ""
     with suppress(ValueError):
         ip = ip_address(written.strip("[]"))
@@ -272,7 +272,7 @@ def _parse_headers(raw: object) -> tuple[tuple[str, str], ...]:
 
 
 def _parse_location(raw: object) -> NodeLocation:
-    """`region.` is what `$REGION.$ZONE` gives without a zone."""
+    """Parse `region.zone`. It accepts `region.`, which `$REGION.$ZONE` gives without a zone."""
     return NodeLocation.parse(_parse_text(raw).strip().removesuffix("."))
 
 

@@ -40,7 +40,7 @@ DISK_STEP_S: Final = 4.0
 
 
 class OwnFacts:
-    """`running` returns None while the node starts."""
+    """Collects this node's facts for a diagnosis. `running` returns None while the node starts."""
 
     def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
         self.security: Callable[[], SecurityFacts] = SecurityFacts

@@ -111,7 +111,7 @@ class Reloader:
                 await self._reload_safely(is_asked)
 
     async def _reload_safely(self, is_asked: bool) -> None:
-        """A defect must not end this task: revoked tokens would stay valid."""
+        """Reload, and log a defect. If it ended this task, revoked tokens would stay valid."""
         try:
             await self.reload(is_asked=is_asked)
         except Exception:

@@ -147,7 +147,7 @@ def _cluster(node: Node) -> Readings:
 
 
 def _workers(node: Node) -> Readings:
-    """Each registered version has its series on each node, so that a sum is 0 and not absent."""
+    """Count workers and attempts. Each version has a series, so that a sum is 0 and not absent."""
     connected, running = Counter[str](), Counter[str]()
     for worker in node.workers.local:
         connected[worker.uri] += 1

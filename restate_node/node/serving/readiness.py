@@ -9,7 +9,9 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 
 
 def report_readiness(manager: ServiceManager, tasks: TaskCenter, listening: asyncio.Event) -> None:
-    """`listening` is set when the ports for clients accept connections."""
+    """Report start and stop to the service manager. `listening` is set when the ports for clients
+    accept connections.
+    """
 
     async def report_start() -> None:
         manager.notify("STATUS=Joining the cluster")

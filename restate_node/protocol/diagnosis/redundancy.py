@@ -9,7 +9,6 @@ from restate_node.protocol.diagnosis.catalog import WAIT, Code
 from restate_node.protocol.diagnosis.situation import Situation, worst
 from restate_node.protocol.diagnosis.words import (
     by_number,
-    counted,
     node_ids,
     nodes_listed,
     numbered,
@@ -20,6 +19,7 @@ from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState, Role, StorageState
+from restate_node.types.plurals import counted
 
 NODES_ADVISED: Final = 3
 _LEFT: Final = (StorageState.GONE, StorageState.DISABLED)

@@ -9,7 +9,6 @@ from restate_node.protocol.diagnosis.catalog import WAIT, Code
 from restate_node.protocol.diagnosis.situation import Situation
 from restate_node.protocol.diagnosis.words import (
     by_number,
-    counted,
     node_ids,
     nodes_listed,
     numbered,
@@ -20,6 +19,7 @@ from restate_node.types.diagnosis.facts import Obstacle, ReplicaFacts
 from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.nodes import Role, WorkerState
+from restate_node.types.plurals import counted
 
 Replicas: TypeAlias = Sequence[tuple[PlainNodeId, ReplicaFacts]]
 

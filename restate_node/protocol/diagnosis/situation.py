@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.protocol.diagnosis.words import by_number, counted, listed, nodes_listed, some
+from restate_node.protocol.diagnosis.words import by_number, listed, nodes_listed, some
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.diagnosis.facts import (
     ClusterFacts,
@@ -33,6 +33,7 @@ from restate_node.types.hosts import host_of
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import TOMBSTONE, NodesConfiguration, StorageState, by_host
+from restate_node.types.plurals import counted
 
 SYNC_MS_MAX: Final = 3_000
 """A disk that needs longer for one fsync counts as failed."""

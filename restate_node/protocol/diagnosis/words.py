@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from restate_node.types.ids import PlainNodeId, plain_text
+from restate_node.types.plurals import counted
 
 NAMED_MAX: Final = 4
 _TIME_UNITS: Final = ((86_400_000, "days"), (3_600_000, "h"), (60_000, "min"))
@@ -40,11 +41,6 @@ def some(noun: str, numbers: Collection[int]) -> str:
     if len(numbers) > NAMED_MAX:
         return counted(len(numbers), noun)
     return f"{by_number(numbers, noun, noun + 's')} {listed(sorted(numbers))}"
-
-
-def counted(count: int, noun: str) -> str:
-    """`1 call`, `2 calls`."""
-    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def by_number(things: Collection[object] | int, one: str, several: str) -> str:

@@ -10,7 +10,6 @@ from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.protocol.diagnosis.situation import Situation
 from restate_node.protocol.diagnosis.words import (
     by_number,
-    counted,
     listed,
     node_ids,
     numbered,
@@ -19,6 +18,7 @@ from restate_node.protocol.diagnosis.words import (
 )
 from restate_node.types.diagnosis.facts import AwaitedWorkers, Blame, Failing, HeldKey, WorkFacts
 from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.plurals import counted
 
 PATIENCE_MS: Final = {Blame.DEPLOYMENT: 2_000, Blame.HANDLER: 10_000}
 """Shorter failures are what retries are for."""

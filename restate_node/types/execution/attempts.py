@@ -22,6 +22,9 @@ PROTOCOL_VERSION_MIN: Final = 5
 PROTOCOL_VERSION_MAX: Final = 7
 """Versions of the service protocol that this server supports."""
 
+PYTHON_SDK: Final = "restate-sdk-python"
+"""Begins the version that the SDK for Python reports."""
+
 JOURNAL_MISMATCH: Final = 570
 """The SDK found that the journal does not match its code."""
 PROTOCOL_VIOLATION: Final = 571

@@ -107,8 +107,3 @@ class PartResults(msgspec.Struct):
     refusals: list[Refusal] = []
     restarts: dict[str, str] = {}
     """The new id of each restarted invocation."""
-
-
-def counted(count: int) -> str:
-    """Such as `2 invocations`."""
-    return f"{count} invocation{'' if count == 1 else 's'}"

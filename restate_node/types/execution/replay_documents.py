@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from restate_node.types.execution.replays import Misfit
+from restate_node.types.plurals import counted
 
 COMPLETED_MAX: Final = 10_000
 
@@ -145,8 +146,3 @@ class DeploymentUses(msgspec.Struct, frozen=True):
     """All deployments, the oldest first."""
 
     deployments: list[DeploymentUse]
-
-
-def counted(count: int, noun: str) -> str:
-    """`1 schedule`, `2 schedules`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"

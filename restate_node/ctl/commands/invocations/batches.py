@@ -29,9 +29,9 @@ from restate_node.types.execution.batches import (
     BatchRequest,
     PartResults,
     Refusal,
-    counted,
 )
 from restate_node.types.execution.selections import Selection
+from restate_node.types.plurals import counted
 
 EXAMPLES_MAX: Final = 5
 LINES_MAX: Final = 10
@@ -66,7 +66,8 @@ class _Tally:
 
     @property
     def summary(self) -> str:
-        text = f"{self.action.done.capitalize()} {self.done} of {counted(self.plan.matched)}."
+        matched = counted(self.plan.matched, "invocation")
+        text = f"{self.action.done.capitalize()} {self.done:,} of {matched}."
         text += f" {self.changed} had changed meanwhile." if self.changed else ""
         return text + (f" {self.unconfirmed} more may be done." if self.unconfirmed else "")
 
@@ -110,10 +111,14 @@ async def act(
     if not plan.matched:
         return tally.report(f"No invocation is left to {action}.")
     if dry_run:
-        return tally.report(f"Would {action} {counted(len(plan.subjects))}. Nothing was changed.")
+        return tally.report(
+            f"Would {action} {counted(len(plan.subjects), 'invocation')}. Nothing was changed."
+        )
     if plan.subjects:
         refused = f", and leave {len(plan.refusals)} that are refused" if plan.refusals else ""
-        session.require(f"{action.capitalize()} {counted(len(plan.subjects))}{refused}?")
+        session.require(
+            f"{action.capitalize()} {counted(len(plan.subjects), 'invocation')}{refused}?"
+        )
     try:
         await _send(session, tally, request, rate)
     except (CtlError, asyncio.CancelledError):

@@ -150,7 +150,7 @@ class _MovePosition(msgspec.Struct, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Checks:
-    """All methods raise CheckRefused, DiscoveryFailed and Unanswered."""
+    """Checks, moves and exports journals. Raises CheckRefused, DiscoveryFailed and Unanswered."""
 
     stored: StoredInvocations
     calls: PartitionCalls
@@ -336,7 +336,8 @@ class _Page:
         )
         if partition is not None:
             listed, after = await self._stored.open_ones(partition, position.after)
-            position.partition, position.after = partition + (after is None), after or b""
+            position.partition = partition + 1 if after is None else partition
+            position.after = after or b""
             return [one for one in listed if scope.concerns(one.service, one.pinned)]
         if position.completed >= completed_max:
             return None
@@ -361,7 +362,7 @@ class _Page:
 
         try:
             async with task_group() as group:
-                for _ in listed[:REPLAYS_MAX]:
+                for _ in range(min(len(listed), REPLAYS_MAX)):
                     group.create_task(work())
         except* (Unanswered, CheckRefused) as failures:
             raise failures.exceptions[0] from None

@@ -23,10 +23,10 @@ from restate_node.types.execution.replay_documents import (
     CheckDeployment,
     CheckReport,
     MisfitGroup,
-    counted,
 )
 from restate_node.types.execution.replays import Doubt, Journal, Misfit, MisfitCause, Verdict
 from restate_node.types.messages.invocations import Control
+from restate_node.types.plurals import counted
 
 OPERATOR: Final = "replay check"
 """The name under which the records of invocations note these pauses."""

@@ -42,7 +42,12 @@ from restate_node.protocol.invocation.session import (
 )
 from restate_node.protocol.invocation.stored_input import input_misfit
 from restate_node.runtime.services import Exchange, ExchangeBroken, ServiceError, ServiceTransport
-from restate_node.types.execution.attempts import AttemptFailure, ErrorCode, SessionBegin
+from restate_node.types.execution.attempts import (
+    PYTHON_SDK,
+    AttemptFailure,
+    ErrorCode,
+    SessionBegin,
+)
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.replays import (
     CHECK_HEADER,
@@ -60,7 +65,6 @@ from restate_node.wire.journal_files import has_hidden_header
 TIMEOUT_S: Final = 10.0
 SILENCES_MAX: Final = 2
 """After so many replays in a row without an answer, a handler gets no more."""
-PYTHON_SDK: Final = "restate-sdk-python"
 _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
 """These SDKs execute no step while a command is left to replay."""
 
@@ -123,7 +127,7 @@ class Replayer:
         return then if then is None or (isinstance(then, Misfit) and then.may_pass) else verdict
 
     async def verdict(self, journal: Journal, code: Deployment) -> Verdict:
-        """The same for an exported journal in a test, which passes unless it is known not to fit.
+        """Whether an exported journal passes in a test: it does unless it is known not to fit.
         Warns if a header that the export has hidden ends the replay.
         """
         found = await self.proof(journal, code, None)
@@ -241,7 +245,7 @@ class Replayer:
 
 
 def _input_of(journal: Journal, code: Deployment) -> InputRules | None:
-    """None if the code lacks the handler."""
+    """The rules for the input of the journal's handler. None if the code lacks that handler."""
     service = code.services.get(journal.target.service)
     handler = service and service.handlers.get(journal.target.handler)
     return handler.input if handler else None
@@ -293,7 +297,9 @@ async def _first_answer(session: Session, exchange: Exchange) -> Answer:
 
 
 def _is_nonsense(failure: AttemptFailure, is_of_an_sdk: bool) -> bool:
-    """An SDK may itself report a violation of the protocol: it means the fence."""
+    """Whether the failure is no answer of an SDK. An SDK that reports a violation of the protocol
+    means the fence.
+    """
     if failure.error_code is ErrorCode.PROTOCOL_VIOLATION:
         return not is_of_an_sdk
     return failure.error_code is ErrorCode.MESSAGE_TOO_LARGE

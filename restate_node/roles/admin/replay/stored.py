@@ -67,7 +67,7 @@ class Listed(NamedTuple):
 
 
 class StoredInvocations:
-    """All methods raise Unanswered."""
+    """Reads invocations and journals from the leaders. All methods raise Unanswered."""
 
     def __init__(self, calls: PartitionCalls, table: Watch[PartitionTable]) -> None:
         self._calls = calls

@@ -77,7 +77,9 @@ class BackupAgent:
         self._rule_books = Versions("rules", book, lambda: encode_shape(book.value), context)
 
     def start(self, processor: Callable[[PartitionId], PartitionProcessor]) -> None:
-        """`processor` raises RpcFailure if the partition does not run on this node."""
+        """Serve the backup's requests, and start its tasks. `processor` raises RpcFailure if the
+        partition does not run on this node.
+        """
         context, tasks = self.context, self.context.worker.tasks
         context.fabric.router.serve(GetBackupStatus, self._answer)
         context.fabric.router.serve(UploadShare, partial(upload_share, context))

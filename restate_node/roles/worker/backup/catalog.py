@@ -80,7 +80,9 @@ async def find_catalog(
 
 
 async def read_catalog(archive: Archive, claim: Claim, known: Catalog | None = None) -> Catalog:
-    """`known` saves requests. Raises BackupError for a newer format, and ObjectStoreError."""
+    """Read what the archive holds. `known` saves requests. Raises BackupError for a newer format,
+    and ObjectStoreError.
+    """
     catalog = Catalog(claim)
     for fingerprint in claim.histories:
         head = known and known.heads.get(fingerprint)

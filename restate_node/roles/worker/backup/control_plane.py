@@ -40,7 +40,7 @@ class BackupSvc:
         self._tasks = agent.context.worker.tasks
 
     def list_backup(self, _: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """The result is a `Listing`, with what the uploader knows."""
+        """List the backup, with what the uploader knows. The result is a `Listing`."""
 
         async def work(_: Progress) -> Listing:
             context, uploader, status = self._context, self._agent.uploader, self._agent.status
@@ -55,7 +55,7 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def create_backup(self, request: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """The result is a `ListedFull`."""
+        """Take a full backup. The result is a `ListedFull`."""
         _, keeper = self._uploading()
 
         async def work(progress: Progress) -> ListedFull:
@@ -64,7 +64,7 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def verify_backup(self, _: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """The result is a `Verification`."""
+        """Verify the backup. The result is a `Verification`."""
         context = self._context
 
         async def work(progress: Progress) -> Verification:
@@ -76,7 +76,7 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def drill_backup(self, _: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """The result is a `Drill`."""
+        """Try a restore, and compare it with the cluster. The result is a `Drill`."""
         context = self._context
 
         async def work(progress: Progress) -> Drill:
@@ -88,7 +88,7 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def expire_backup(self, request: messages.ExpireRequest) -> AsyncIterator[messages.Report]:
-        """The result is an `Expiry`."""
+        """Delete what is older than the retention. The result is an `Expiry`."""
         (_, keeper), retention_ms = self._uploading(), self._context.options.retention_ms
         kept_ms = request.kept_ms if request.HasField("kept_ms") else retention_ms
         return reported(
@@ -97,7 +97,7 @@ class BackupSvc:
         )
 
     def reclaim_backup(self, request: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """The result is a `Reclaimed`."""
+        """Take the destination back for this cluster. The result is a `Reclaimed`."""
         (uploader, _), archive = self._uploading(), self._context.archive
 
         async def work(_: Progress) -> Reclaimed:
@@ -120,7 +120,7 @@ class BackupSvc:
             raise
 
     async def _note(self, found: Verification) -> None:
-        """An intact backup of another cluster is a problem, and proves nothing."""
+        """Record a verification. An intact backup of another cluster becomes a problem instead."""
         archive = self._context.archive
         owner = (await archive.claim()).claim
         if owner is None or owner.fingerprint == self._context.cache.fingerprint:

@@ -82,7 +82,7 @@ async def drill(
 async def _hash_live_rows(
     cluster: BackupContext, workshop: Workshop
 ) -> dict[PartitionId, StoreHashed]:
-    """Of the partitions whose leaders answer."""
+    """Hash the rows of the partitions whose leaders answer."""
     if not cluster.worker.cluster_format.has(Feature.DRILLS):
         return {}
     partitions = list(cluster.cache.partition_table.value.partitions.values())

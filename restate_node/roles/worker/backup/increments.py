@@ -123,7 +123,7 @@ class Round:
     # ------------------------------------------------------------ times
 
     def _stamp(self, last: Written | None, began_s: float, now_s: float) -> Stamp:
-        """The wall clock is read only once, because it may be set during the round."""
+        """The times of this increment. Reads the wall clock once: it may be set meanwhile."""
         former, now_ms = self._catalog.head, self._context.now_ms()
         began_ms = now_ms - ceil((now_s - began_s) * 1000) if self.shortfall is None else None
         is_own = last is not None and last.increment == former

@@ -74,7 +74,9 @@ class OfflineStore:
 
 @asynccontextmanager
 async def opened(disk: Disk, path: str, partition: Partition) -> AsyncGenerator[OfflineStore]:
-    """All changes are durable after the block, unless it fails. Raises StoreError, CorruptTable."""
+    """Open a store for a block. All changes are durable after it, unless it fails. Raises
+    StoreError, CorruptTable.
+    """
     store = await PartitionStore.open(disk, partition.id, path)
     try:
         offline = OfflineStore(partition, store)

@@ -23,8 +23,8 @@ class ClaimPending(BackupError):
 
 
 class Ownership:
-    """Of one uploader. Methods raise BackupError if this cluster must not write, and
-    ObjectStoreError.
+    """Claims the destination for one uploader. Methods raise BackupError if this cluster must not
+    write, and ObjectStoreError.
     """
 
     def __init__(self, context: BackupContext) -> None:

@@ -38,7 +38,7 @@ READ_S_MAX: Final = 10.0
 
 
 class RecordFiles:
-    """Its methods raise SeriesEnds and ObjectStoreError."""
+    """Uploads the records of one increment. Its methods raise SeriesEnds and ObjectStoreError."""
 
     def __init__(
         self, context: BackupContext, number: int, after: Positions, ends: Mapping[PartitionId, Lsn]

@@ -74,7 +74,9 @@ async def restore(
     now_ms: int,
     marks: Mapping[PartitionId, Lsn] | None = None,
 ) -> Restored:
-    """`marks` are those of `Reconstruction`. Raises `workshop.FAILURES`."""
+    """Rebuild the stores of all partitions in the workshop. `marks` are those of `Reconstruction`.
+    Raises `workshop.FAILURES`.
+    """
     passed_over: list[str] = []
     for base in bases_for(catalog, order):
         factor = _factor(len(base.full.stores), order.partitions)

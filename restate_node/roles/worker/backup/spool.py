@@ -121,7 +121,7 @@ class Spool(SpooledRecords):
         return BackupError(f"{what}: {causes}{advice}")
 
     async def _download(self, numbers: range, start: int) -> list[Increment | DamagedBackup]:
-        """Some increments in order. Their records are in the store, as far as they are intact."""
+        """Download some increments, and store their intact records. Returns them in order."""
         found: dict[int, list[Increment | DamagedBackup]] = {}
 
         async def download(number: int) -> None:

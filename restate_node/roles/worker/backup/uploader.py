@@ -74,7 +74,7 @@ class Uploader:
         return self.catalog.value
 
     def status(self, former: BackupStatus) -> BackupStatus:
-        """`former` is what this node knew before. It holds until the destination was read."""
+        """The status of the backup. The `former` one holds until the destination is read."""
         me, catalog = self._context.worker.me.id, self.catalog.value
         problem = next(filter(None, map(self._problems.get, get_args(Step))), None)
         if catalog is None:

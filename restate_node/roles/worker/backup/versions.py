@@ -31,7 +31,7 @@ class _Noted(NamedTuple):
 
 
 class Versions:
-    """Of one metadata object. `run` is a task of the worker."""
+    """Keeps the versions of one metadata object for the backup. `run` is a task of the worker."""
 
     def __init__(
         self,

@@ -40,7 +40,7 @@ from restate_node.roles.worker.invoker.commands import (
 from restate_node.roles.worker.invoker.context import Run, RunContext
 from restate_node.roles.worker.invoker.fan_out import FanOut
 from restate_node.roles.worker.invoker.giving_way import GivingWay
-from restate_node.roles.worker.invoker.nudges import LAZY_READS, PYTHON_SDK, Nudges
+from restate_node.roles.worker.invoker.nudges import LAZY_READS, Nudges
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
     Exchange,
@@ -51,6 +51,7 @@ from restate_node.runtime.services import (
 )
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
+    PYTHON_SDK,
     AttemptFailure,
     ErrorCode,
     FailureBehavior,

@@ -19,7 +19,6 @@ from typing import Final
 
 from restate_node.types.execution.journal import Entry, MessageType
 
-PYTHON_SDK: Final = "restate-sdk-python"
 LAZY_READS: Final = (MessageType.GET_LAZY_STATE_COMMAND, MessageType.GET_LAZY_STATE_KEYS_COMMAND)
 _ANSWERS: Final = (
     MessageType.GET_LAZY_STATE_COMPLETION,
