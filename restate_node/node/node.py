@@ -12,17 +12,11 @@ from functools import cached_property
 
 import structlog
 
-from restate_node.node.bare_node import BareNode
+from restate_node.node.composed_node import ComposedNode
 from restate_node.node.diagnosing.doctor import Doctor
-from restate_node.node.members.supervisor import MemberSupervisor
 from restate_node.node.ports import Ports
 from restate_node.node.restoring import Restorer
-from restate_node.node.running_node import (
-    RunningNode,
-)
 from restate_node.node.start import boot
-from restate_node.roles.worker.manager import PartitionManager
-from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.types.options.node import NodeOptions
@@ -30,13 +24,9 @@ from restate_node.types.options.node import NodeOptions
 logger = structlog.get_logger(__name__)
 
 
-class Node(BareNode):
+class Node(ComposedNode):
     """One node; `run` is its life."""
 
-    running: RunningNode | None = None
-    """None while the node starts. Code that runs only after `ready` reads `parts`."""
-    members: MemberSupervisor | None = None
-    """Only the first of several members on a host has one."""
     metrics_page: PageHandler | None = None
     """Only a real process has one."""
 
@@ -56,28 +46,6 @@ class Node(BareNode):
     @cached_property
     def restorer(self) -> Restorer:
         return Restorer(self)
-
-    @property
-    def parts(self) -> RunningNode:
-        """The parts of a node that is ready, or was."""
-        assert self.running is not None, "the node has started"
-        return self.running
-
-    @property
-    def partitions(self) -> PartitionManager | None:
-        """The partitions of a worker that has started."""
-        worker = self.running and self.running.worker
-        return worker and worker.partitions
-
-    @property
-    def clock(self) -> Clock:
-        """The clock of the cluster. While this node starts, its own clock."""
-        return self.ports.clock if self.running is None else self.running.membership.clock
-
-    async def synchronize(self) -> None:
-        """Give the newest services and settings to the further members of the host."""
-        if self.members is not None:
-            await self.members.synchronize()
 
     async def _boot(self) -> None:
         self.running = await boot(self, self.restorer)

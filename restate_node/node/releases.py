@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.node.node import Node
+from restate_node.node.composed_node import ComposedNode
 from restate_node.node.replays import replay_checks
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
@@ -11,7 +11,7 @@ from restate_node.roles.admin.releases.keeper import ReleaseKeeper
 from restate_node.runtime.tasks import TaskKind
 
 
-def start_keeper(node: Node) -> None:
+def start_keeper(node: ComposedNode) -> None:
     """Start it on an admin node that has joined its cluster."""
     parts, rng = node.parts, node.ports.stream()
     assert parts.admin is not None, "only an admin node has a keeper"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from restate_node.node.node import Node
+from restate_node.node.composed_node import ComposedNode
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import InvocationControl
@@ -17,7 +17,7 @@ from restate_node.types.execution.replay_documents import CheckDeployment
 from restate_node.types.execution.replays import Fit, Journal, Verdict
 
 
-def replay_checks(node: Node, transport: ServiceTransport | None = None) -> Checks:
+def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None) -> Checks:
     """The checks of a node that is ready. By default, it reaches code as it does for calls."""
     assert node.ports.services is not None, "an admin node can call services"
     return Checks(
@@ -31,7 +31,7 @@ def replay_checks(node: Node, transport: ServiceTransport | None = None) -> Chec
 
 
 async def fits(
-    node: Node, deployment: str, transport: ServiceTransport | None = None
+    node: ComposedNode, deployment: str, transport: ServiceTransport | None = None
 ) -> dict[str, Fit]:
     """The answer for each open invocation of a deployment, by its id, against the code that is at
     its address now. Changes nothing. Raises CheckRefused.
@@ -51,7 +51,7 @@ async def fits(
 
 
 async def pause_misfits(
-    node: Node,
+    node: ComposedNode,
     deployment: str,
     transport: ServiceTransport | None = None,
     program: str = "restatectl",
