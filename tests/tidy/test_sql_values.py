@@ -31,6 +31,7 @@ MAKERS = {name: kind.values.__name__ for name, kind in _KINDS.items()} | {
     "config": "answer _configuration",
     "loglet_workers": "answer _worker_values",
     "bifrost_read_streams": "answer _reader_values",
+    "workers": "answer _connected_values",
 }
 """The functions in `MODULES` that make the rows of each table."""
 
