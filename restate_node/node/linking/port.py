@@ -31,6 +31,7 @@ from restate_node.workers.worker import Worker
 logger = structlog.get_logger(__name__)
 
 TICK_S: Final = 1.0
+TICKS_PER_TURN_MAX: Final = 256
 STRANGERS_MAX: Final = 256
 STRANGER_TICKS_MAX: Final = 5
 GUESTS_MAX: Final = 10_000
@@ -121,7 +122,7 @@ class WorkersPort:
         try:
             while True:
                 await asyncio.sleep(TICK_S)
-                self._tick()
+                await self._tick()
         finally:
             self._is_stopping = True
             for stranger in list(self._ticks):
@@ -130,16 +131,20 @@ class WorkersPort:
             if moves := [self._move(guest, time_s) for guest in self._guests]:
                 await asyncio.wait(moves)
 
-    def _tick(self) -> None:
+    async def _tick(self) -> None:
         for stranger in list(self._ticks):
             self._ticks[stranger] += 1
             if self._ticks[stranger] > STRANGER_TICKS_MAX:
                 stranger.close()
-        if not self._guests:
-            return
+        guests = list(self._guests)
+        for start in range(0, len(guests), TICKS_PER_TURN_MAX):
+            self._watch(guests[start : start + TICKS_PER_TURN_MAX])
+            await asyncio.sleep(0)
+
+    def _watch(self, guests: list[Guest]) -> None:
         is_cut_off = self.node.parts.contact.cut_off() is not None
         registered = {one.uri for one in self.node.cache.schema.value.deployments.values()}
-        for guest in list(self._guests):
+        for guest in filter(self._guests.__contains__, guests):
             guest.tick()
             # A worker whose deployment was removed registers it again when it returns.
             is_lost = guest.worker is not None and guest.worker.uri not in registered
