@@ -62,6 +62,15 @@ async def _embedded(directory: str) -> AsyncIterator[Started]:
 
 
 @asynccontextmanager
+async def _connected(url: str) -> AsyncIterator[Started]:
+    import restate_node
+
+    application, steps = _restate_application()
+    async with restate_node.connect(application, url, name="benchmark", version="v1") as node:
+        yield lambda value: node.client.service_call(steps, value), []
+
+
+@asynccontextmanager
 async def _served(port: str, admin_port: str, ingress_port: str) -> AsyncIterator[Started]:
     import restate
 
@@ -124,6 +133,7 @@ async def _dbos_threads(url: str, schema: str) -> AsyncIterator[Started]:
 FORMS: Final[dict[str, Callable[..., AbstractAsyncContextManager[Started]]]] = {
     "embedded": _embedded,
     "served": _served,
+    "connected": _connected,
     "dbos-async": _dbos_async,
     "dbos-threads": _dbos_threads,
 }

@@ -24,6 +24,7 @@ import psutil
 from benchmarks.appending.world import WorldFailed
 from benchmarks.calling.local_nodes import PAUSE_S, LocalNodes
 from benchmarks.calling.postgres import Postgres
+from benchmarks.calling.worker_nodes import WorkerNodes
 from benchmarks.common.markdown import figure, markdown_table, ratios
 from benchmarks.common.measurement import MEGABYTE
 from benchmarks.common.processes import free_ports
@@ -37,6 +38,8 @@ WITHIN_S: Final = 120.0
 LINE_BYTES_MAX: Final = 1 << 28
 EMBEDDED: Final = "embedded node"
 TWO_PROCESSES: Final = "node and service as two processes"
+CONNECTED: Final = "node and connected worker"
+RELAYED: Final = "the same, through another node"
 DBOS_FORMS: Final = {"DBOS, async": "dbos-async", "DBOS, threads": "dbos-threads"}
 COLUMNS: Final = {
     "p50_ms": "p50 ms, 1 in flight",
@@ -138,12 +141,12 @@ def _runs(process: psutil.Process) -> bool:
 
 
 @asynccontextmanager
-async def _beside_its_node(home: Path, node: LocalNodes, port: int) -> AsyncIterator[_Application]:
-    place = node.places[0]
-    ports = map(str, (port, place.admin_port, place.ingress_port))
+async def _beside_its_node(
+    home: Path, node: LocalNodes, *arguments: str
+) -> AsyncIterator[_Application]:
     node.start()
     try:
-        async with _application(home, "served", *ports) as application:
+        async with _application(home, *arguments) as application:
             application.process_ids.extend(node.process_ids)
             yield application
     finally:
@@ -155,9 +158,14 @@ def _set_ups(
 ) -> dict[str, Callable[[], AbstractAsyncContextManager[_Application]]]:
     """How each one starts. It has no data at its first start."""
     node = LocalNodes(home / "node", 1, PARTITIONS)
+    ports = map(str, (*free_ports(1), node.places[0].admin_port, node.places[0].ingress_port))
+    direct = WorkerNodes(home / "direct", PARTITIONS)
+    relaying = WorkerNodes(home / "relaying", PARTITIONS, relays=True)
     ours = {
         EMBEDDED: partial(_application, home, "embedded", str(home / "embedded")),
-        TWO_PROCESSES: partial(_beside_its_node, home, node, *free_ports(1)),
+        TWO_PROCESSES: partial(_beside_its_node, home, node, "served", *ports),
+        CONNECTED: partial(_beside_its_node, home, direct, "connected", direct.url),
+        RELAYED: partial(_beside_its_node, home, relaying, "connected", relaying.url),
     }
     if postgres is None:
         return {**ours}
@@ -198,11 +206,16 @@ async def measure(rounds: int, seconds: float, postgres: Postgres | None, *, kee
 
 
 def as_markdown(found: Rounds) -> str:
-    """Medians. The last row compares each round with the form of DBOS that is better there."""
+    """Medians, and then the ratios of each round. Of DBOS, the better form counts."""
     rows = [
         {"set-up": name} | {title: figure(median(values[key])) for key, title in COLUMNS.items()}
         for name, values in found.items()
     ]
+    for name, short in ((CONNECTED, "connected"), (RELAYED, "through another node")):
+        if name in found:
+            ours, served = found[name], found[TWO_PROCESSES]
+            cells = {title: ratios(ours[key], served[key]) for key, title in COLUMNS.items()}
+            rows.append({"set-up": f"{short} / node and service"} | cells)
     if DBOS_FORMS.keys() <= found.keys():
         rows.append({"set-up": "embedded node / the better DBOS"})
         for key, title in COLUMNS.items():

@@ -108,8 +108,26 @@ def test_applications(other: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     set_ups = json.loads(done.stdout)["set_ups"]
-    assert len(set_ups) == (4 if other else 2)
+    assert len(set_ups) == (6 if other else 4)
     assert all(found[key][0] > 0 for found in set_ups.values() for key in applications.COLUMNS)
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_idle_workers() -> None:
+    """Goal: both kinds connect, and are measured. Method: few workers, for a short time."""
+    command = [
+        sys.executable,
+        "-m",
+        "benchmarks.idle_workers",
+        "--workers",
+        "3",
+        "--seconds",
+        "0.5",
+    ]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    assert "| 3 links |" in done.stdout and "| 3 tunnels |" in done.stdout
 
 
 @pytest.mark.process
