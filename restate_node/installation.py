@@ -37,6 +37,8 @@ class Extra(Enum):
     @property
     def command(self) -> str:
         """It names the distribution that is installed, so pip asks no index for it."""
+        if self is Extra.NODE and not installed():  # A clone that was never installed.
+            return "pip install ."
         name = SLIM if SLIM in installed() else FULL
         return f"pip install '{name}[{self.name.lower()}]'"
 

@@ -20,7 +20,7 @@ from tests.dev.running_command import running
 from tests.dev.test_dev_sessions import SHOP, call, ready
 from tests.page.shop import WITHIN_S, cluster
 from tests.ports import free_ports
-from tests.process.node_processes import NodeProcess
+from tests.process.node_processes import NodeProcess, eventually, http
 from tests.tidy.sources import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
@@ -139,13 +139,23 @@ def _files(wheel: Path) -> list[ZipInfo]:
 
 
 def test_the_slim_one_runs_a_worker(tmp_path: Path, wheels: list[Path]) -> None:
-    """Goal: `connect` needs only the SDK, and all else says what to install. How: try each."""
+    """Goal: workers need only the SDK, and all else says what to install. How: try each."""
     python = os.environ.get("WORKER_PYTHON", sys.executable)
     slim = installed(tmp_path, "--no-index", wheels[1], python=python)
     slim.uv("install", SDK, "pytest")
     [port] = free_ports(1)
-    with cluster(tmp_path / "nodes", 1, f"workers.bind-port = {port}"):
-        assert slim.output("python", "-c", WORKER, f"http://127.0.0.1:{port}") == "shipped a lamp\n"
+    address = f"http://127.0.0.1:{port}"
+    (tmp_path / "shop.py").write_text(APPLICATION.replace("shipped", "sent"))
+    worker = [tmp_path / "venv/bin/restate-node", "worker", "shop:app", "--connect", address]
+    with cluster(tmp_path / "nodes", 1, f"workers.bind-port = {port}") as [node]:
+        assert slim.output("python", "-c", WORKER, address) == "shipped a lamp\n"
+        with subprocess.Popen([*worker, "--name", "shop", "--version", "2"], cwd=tmp_path) as one:
+            try:
+                listing = f"{node.admin}/deployments"
+                eventually(lambda: b"shop/2" in http(listing)[1], WITHIN_S, "the new version")
+                assert call(f"{node.ingress}/Shop/order", "a desk") == "sent a desk"
+            finally:
+                one.terminate()
     for command in ("restate-node", "restate-node dev a:b", "restatectl status", "restate-ingest"):
         assert hint("node") in slim.refusal(*command.split())
     for program in (EMBEDDING, "from restate_node.testing import cluster"):
@@ -158,7 +168,8 @@ def test_the_slim_one_runs_a_worker(tmp_path: Path, wheels: list[Path]) -> None:
 
 def test_the_extra_node_embeds_one(tmp_path: Path, wheels: list[Path]) -> None:
     """Goal: it is small, runs `embedded` and `dev`, and an operator needs no SQL. How: try each."""
-    node = installed(tmp_path, "--compile-bytecode", f"{wheels[1]}[node]")
+    locked = ("--constraint", ROOT / "constraints.txt")
+    node = installed(tmp_path, "--compile-bytecode", *locked, f"{wheels[1]}[node]")
     files = [path for path in (tmp_path / "venv/lib").rglob("*") if path.is_file()]
     assert sum(path.stat().st_size for path in files) < NODE_BYTES_MAX
     node.uv("install", SDK)
