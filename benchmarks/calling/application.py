@@ -38,7 +38,7 @@ async def _add_one(value: int) -> int:
     return value + 1
 
 
-def _restate_application() -> tuple[Any, Any]:
+def restate_application() -> tuple[Any, Any]:
     import restate
 
     service = restate.Service("Benchmark")
@@ -56,7 +56,7 @@ def _restate_application() -> tuple[Any, Any]:
 async def _embedded(directory: str) -> AsyncIterator[Started]:
     import restate_node
 
-    application, steps = _restate_application()
+    application, steps = restate_application()
     async with restate_node.embedded(application, directory) as node:
         yield lambda value: node.client.service_call(steps, value), [node.pid]
 
@@ -74,7 +74,7 @@ async def _connected(url: str) -> AsyncIterator[Started]:
 async def _served(port: str, admin_port: str, ingress_port: str) -> AsyncIterator[Started]:
     import restate
 
-    application, steps = _restate_application()
+    application, steps = restate_application()
     serving = asyncio.create_task(restate.serve(application, host=HOST, port=int(port)))
     deployment = json.dumps({"uri": f"http://{HOST}:{port}"}).encode()
     while True:
