@@ -3,16 +3,12 @@
     STREAMING ──a submission fails──▶ SETTLING ──all submissions ended──▶ RECOVERING ──▶ STREAMING
                                                    the next segment is found, or created
 
-While streaming, the appender joins the batches submitted in one turn of the event loop, and sends
-them to the loglet at the end of that turn. This needs no task, and the layers below work once per
-turn instead of once per batch (with 1024 small batches in flight, 2 µs of processor time for each
-instead of 10). When a loglet ends, every batch that it did not acknowledge is appended to the next
-loglet, in the old order. So a batch can be in the log twice (written, but the acknowledgement was
-lost), but a later batch never overtakes it. The deduplication of the readers relies on this.
-
-If batches come from several callers at once, the appender gathers them for some more turns. That
-pause needs no timer, and follows the load: an idle loop passes these turns in microseconds, and a
-busy one does other work in them. A single caller never waits.
+While streaming, the appender joins the batches that are submitted until the node's `Gathering`
+ends, and then sends them to the loglet. This needs no task, and the layers below work once for all
+of them (with 1024 small batches in flight, 2 µs of processor time for each instead of 10). When a
+loglet ends, every batch that it did not acknowledge is appended to the next loglet, in the old
+order. So a batch can be in the log twice (written, but the acknowledgement was lost), but a later
+batch never overtakes it. The deduplication of the readers relies on this.
 
 A loglet that does not keep the order of its submissions receives one joined batch at a time.
 """
@@ -32,6 +28,7 @@ import msgspec
 import structlog
 
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable
+from restate_node.bifrost.gathering import Gathering
 from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.runtime.ports import FrameLimits
 from restate_node.runtime.waiters import Waiters
@@ -50,9 +47,6 @@ small records that cannot wait.
 """
 JOINED_BYTES_MAX: Final = 1024 * 1024
 JOINED_BATCHES_MAX: Final = 4096
-GATHERED_TURNS: Final = 12
-GATHERED_S_MAX: Final = 0.025
-"""Long turns bring large batches anyway, and a call waits for several appends in a row."""
 WINDOW_PAUSE_S: Final = 0.001
 BATCH_BYTES_MAX: Final = RECORD_BYTES_MAX + 64 * 1024
 """The appender rejects larger batches: their `Store` message would not fit into a frame."""
@@ -97,8 +91,16 @@ class _State(Enum):
 class Appender:
     """Appends to one log. Its owner runs `run` as a task, which recovers after failures."""
 
-    def __init__(self, log: LogId, reopen: Reopen, rng: Random, backoff: Backoff) -> None:
+    def __init__(
+        self,
+        log: LogId,
+        reopen: Reopen,
+        rng: Random,
+        backoff: Backoff,
+        gathering: Gathering | None = None,
+    ) -> None:
         """`backoff`: between attempts to find an open segment."""
+        self._gathering = gathering or Gathering()
         self._log = log
         self._reopen = reopen
         self._rng = rng
@@ -113,10 +115,7 @@ class Appender:
         self._outstanding = 0
         self._must_pause = False
         self._bytes = 0
-        self._turns_left = 0
-        """Until the unsent batches leave. 0 if that is not scheduled."""
-        self._due_s = 0.0
-        """From then on, they leave at the end of the turn."""
+        self._is_gathering = False
         self._was_joined = False
         """Whether the last submission had several batches."""
         self._retry_send: asyncio.TimerHandle | None = None
@@ -163,10 +162,9 @@ class Appender:
             self._bytes += size + BATCH_OVERHEAD_BYTES
             if self._segment is None:
                 self._wake.set()
-            elif not self._turns_left:
-                self._turns_left = GATHERED_TURNS if self._outstanding or self._was_joined else 1
-                self._due_s = self._loop.time() + GATHERED_S_MAX
-                self._loop.call_soon(self._end_turn)
+            elif not self._is_gathering:
+                self._is_gathering = True
+                self._gathering.join(self._gathered, self._outstanding > 0 or self._was_joined)
 
     async def append(self, batch: RecordBatch) -> Lsn:
         """Append and wait for the commit. Raises AppendFailed if the appender rejects the batch or
@@ -204,14 +202,9 @@ class Appender:
 
     # ------------------------------------------------------------ streaming
 
-    def _end_turn(self) -> None:
-        """Count a turn, and send the gathered batches as one after the last."""
-        self._turns_left -= 1
-        if self._turns_left and self._loop.time() < self._due_s:
-            self._loop.call_soon(self._end_turn)
-        else:
-            self._turns_left = 0
-            self._send()
+    def _gathered(self) -> None:
+        self._is_gathering = False
+        self._send()
 
     def _send(self) -> None:
         while self._unsent and (segment := self._segment) is not None:
@@ -222,14 +215,15 @@ class Appender:
 
     def _submit(self, segment: OpenSegment, joined: list[_Pending]) -> bool:
         """Return False if the loglet's window is full. The next acknowledgement then retries."""
-        batch = join([pending.batch for pending in joined])
+        is_joined = len(joined) > 1
+        batch = join([pending.batch for pending in joined]) if is_joined else joined[0].batch
         taken = segment.loglet.append(batch, partial(self._ended, segment, joined))
         if not taken:
             if self._outstanding == 0 and self._retry_send is None:
                 self._retry_send = self._loop.call_later(WINDOW_PAUSE_S, self._send_again)
             return False
         self._outstanding += 1
-        self._was_joined = len(joined) > 1
+        self._was_joined = is_joined
         self._sent.append(joined)
         if len(joined) == len(self._unsent):
             self._unsent.clear()
@@ -269,7 +263,7 @@ class Appender:
             self._fall_back(None if self._must_pause else segment.index)
         if self._state is _State.SETTLING and self._outstanding == 0:
             self._settled()
-        elif self._unsent and self._turns_left <= 1:
+        elif self._unsent and not self._is_gathering:
             self._send()
 
     def _acknowledge(self, base: Lsn, joined: list[_Pending], offset: LogletOffset) -> None:

@@ -17,6 +17,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 from typing import Final, assert_never
 from weakref import WeakSet
@@ -27,6 +28,7 @@ import structlog
 from restate_node.bifrost.appender import Appender, OpenSegment
 from restate_node.bifrost.chain_keeper import ChainKeeper
 from restate_node.bifrost.errors import CannotReconfigure, LogUnavailable, UnknownLog
+from restate_node.bifrost.gathering import Gathering
 from restate_node.bifrost.loglet import Loglet, LogletUnavailable
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.bifrost.reader import LogReader
@@ -135,15 +137,15 @@ class Bifrost:
         self._use = Counter[PlainNodeId]()
         self._hung_disks = hung_disks
         self._memory: dict[int, MemoryLoglet] = {}
+        self._gathering = Gathering()
         self._readers: WeakSet[LogReader] = WeakSet()
 
     # ------------------------------------------------------------ use
 
     def appender(self, log: LogId) -> Appender:
         """Create an appender. Its owner runs `Appender.run` as a task."""
-        return Appender(
-            log, lambda failed: self.open_segment(log, failed), self._rng, self._append_backoff
-        )
+        reopen = partial(self.open_segment, log)
+        return Appender(log, reopen, self._rng, self._append_backoff, self._gathering)
 
     def reader(self, log: LogId, from_lsn: Lsn) -> LogReader:
         """Create a reader. If the log does not exist yet, the reader waits for it."""

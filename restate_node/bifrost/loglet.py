@@ -91,6 +91,10 @@ class Loglet(Protocol):
         """
         ...
 
+    def read_newest(self, offset: LogletOffset) -> RecordBatch | None:
+        """The records from `offset` to the known tail, if they are one batch in memory."""
+        ...
+
     async def wait_for_tail(self, offset: LogletOffset) -> None:
         """Wait until the tail may have reached `offset`, or the loglet may be sealed. Asks remote
         nodes if necessary. Raises LogletUnavailable. Safe to cancel.

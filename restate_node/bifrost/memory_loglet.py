@@ -78,6 +78,11 @@ class MemoryLoglet:
         header = LogletHeader(Status.OK, tail.offset, tail.offset, tail.is_sealed)
         return Records(header, self._trim_point, next_offset, runs)
 
+    def read_newest(self, offset: LogletOffset) -> RecordBatch | None:
+        if not self._runs or self._runs[-1].first_offset != offset or offset <= self._trim_point:
+            return None
+        return RecordBatch(self._runs[-1].count, self._runs[-1].body)
+
     async def wait_for_tail(self, offset: LogletOffset) -> None:
         await self._tail.until(lambda tail: tail.offset >= offset or tail.is_sealed)
 

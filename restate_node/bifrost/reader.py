@@ -10,6 +10,9 @@ The reader delivers only committed records, in order, each LSN once. If log serv
 it waits and retries; it never skips a record. It delivers a trimmed part as a gap, and the consumer
 decides what that means.
 
+Most reads are those of a leader, which waits at the tail of its own loglet for the next batch.
+While the chain stays the same, such a reader needs no decision, and takes that batch from memory.
+
 The chain records where a sealed loglet ends, normally because the next writer extends it. But the
 writer may itself wait for this reader: a replica that replaces a lost leader starts to lead only
 after it has read the log. So a reader that has waited for a while closes the log itself.
@@ -35,11 +38,11 @@ from restate_node.protocol.log.read_cursor import (
     ReadFrom,
     RecordRun,
 )
-from restate_node.runtime.watch import Watch, first_change, revisions
+from restate_node.runtime.watch import Watch, first_change, next_change, revisions
 from restate_node.types.backoff import jittered
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.log.chains import Chain, InMemorySegment, ReplicatedSegment, Segment
-from restate_node.types.log.offsets import Lsn, to_lsn
+from restate_node.types.log.offsets import LogletOffset, Lsn, to_lsn
 
 logger = structlog.get_logger(__name__)
 
@@ -74,6 +77,8 @@ class LogReader:
         self._rng = rng
         self._chain: Chain | None = None
         self._cursor: ReadCursor | None = None
+        self._at_tail: tuple[ReadCursor, Lsn, Loglet] | None = None
+        """With the base of the open segment, if its loglet tells its tail."""
         self._failures = 0
         self.is_abandoned = False
         """True while the owner has cancelled a read and not started another."""
@@ -111,6 +116,13 @@ class LogReader:
         """
         self.is_abandoned = False
         try:
+            if self._at_tail is not None and self._latest.value is self._chain:
+                cursor, base, loglet = self._at_tail
+                offset, tail = LogletOffset(cursor.position - base + 1), loglet.known_tail
+                if tail.value.offset == offset and not tail.value.is_sealed:
+                    await next_change(tail, self._latest)
+                if self._latest.value is self._chain and (batch := loglet.read_newest(offset)):
+                    return (cursor.received_newest(batch),)
             return await self._next(bytes_max)
         except asyncio.CancelledError:
             self.is_abandoned = True
@@ -156,13 +168,14 @@ class LogReader:
     def _follow_chain(self, cursor: ReadCursor) -> None:
         chain = self._latest.value
         if chain is not None and chain is not self._chain:
-            self._chain = chain
+            self._chain, self._at_tail = chain, None
             cursor.chain_changed(chain)
 
     async def _await_tail(self, cursor: ReadCursor, step: AwaitTail) -> None:
         """Wait until the loglet passes the offset, or the chain records where the segment ends."""
         loglet = self._find_loglet(step.segment)
-        tail_revision, known = loglet.known_tail.revision, loglet.known_tail.value.offset
+        self._at_tail = (cursor, step.segment.base_lsn, loglet) if loglet.tells_tail else None
+        known = loglet.known_tail.value.offset
         if known >= step.offset:
             cursor.tail_moved(step.segment, known)
             return
@@ -171,8 +184,7 @@ class LogReader:
             return
         chain = self._latest
         if loglet.tells_tail:
-            # Every batch of the log wakes this, so it creates no task.
-            await first_change((loglet.known_tail, tail_revision), (chain, chain.revision))
+            await next_change(loglet.known_tail, chain)
         else:
             # The answer to an append of this node has the tail before any log server knows it.
             await _unless_changed(loglet.wait_for_tail(step.offset), chain, loglet.known_tail)

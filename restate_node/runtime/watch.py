@@ -85,3 +85,15 @@ async def first_change(*seen: tuple[Watch[Any], int]) -> None:
     finally:
         for watch, _ in seen:
             watch.leave(waiter)
+
+
+async def next_change(one: Watch[Any], other: Watch[Any]) -> None:
+    """Return once either has changed. It costs half of `first_change`. Cancellation-safe."""
+    waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    one.join(waiter)
+    other.join(waiter)
+    try:
+        await waiter
+    finally:
+        one.leave(waiter)
+        other.leave(waiter)

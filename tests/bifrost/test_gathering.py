@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
-from restate_node.bifrost.appender import GATHERED_S_MAX, GATHERED_TURNS, Appender, OpenSegment
+from restate_node.bifrost.appender import Appender, OpenSegment
+from restate_node.bifrost.gathering import GATHERED_S_MAX, GATHERED_TURNS, Gathering
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.types.backoff import Backoff
 from restate_node.types.log.records import pack
@@ -26,14 +27,14 @@ class CountingLoglet(MemoryLoglet):
 
 
 @asynccontextmanager
-async def streaming() -> AsyncIterator[tuple[Appender, list[int]]]:
+async def streaming(gathering=None) -> AsyncIterator[tuple[Appender, list[int]]]:
     """An appender with an open segment, and the sizes of its further appends."""
     loglet = CountingLoglet()
 
     async def reopen(_) -> OpenSegment:
         return OpenSegment(0, 1, loglet)
 
-    appender = Appender(0, reopen, Random(1), Backoff(0.1, 1))
+    appender = Appender(0, reopen, Random(1), Backoff(0.1, 1), gathering)
     running = asyncio.create_task(appender.run())
     await appender.append(RECORD)
     loglet.sizes.clear()
@@ -63,6 +64,20 @@ async def test_concurrent_callers_share_an_append() -> None:
         lsns = [await committed.get() for _ in range(GATHERED_TURNS)]
         assert sizes == [2, GATHERED_TURNS]
         assert lsns == list(range(4, 4 + GATHERED_TURNS))
+
+
+async def test_the_logs_of_a_node_send_together() -> None:
+    """Goal: many partitions share a sync. Method: two logs at once, then one after the other."""
+    gathering = Gathering()
+    async with streaming(gathering) as (one, ones), streaming(gathering) as (other, others):
+        await asyncio.gather(one.append(RECORD), other.append(RECORD))
+        one.submit(RECORD, lambda _: None)
+        for _ in range(GATHERED_TURNS - 1):
+            await asyncio.sleep(0)
+        other.submit(RECORD, lambda _: None)
+        assert ones == others == [1]
+        await asyncio.sleep(0)
+        assert ones == others == [1, 1]
 
 
 async def test_long_turns_end_the_gathering(monkeypatch) -> None:

@@ -70,3 +70,15 @@ def test_runs_that_were_read_use_a_quarter() -> None:
             assert cache.read(loglet, offset, LogletOffset(offset + 1), 100)
             assert cache.size_bytes == min(offset * 300, 30_000)
     assert len(cache.read(loglet, LogletOffset(1_000), LogletOffset(1_400), 1 << 20)) == 400
+
+
+def test_the_newest_run_is_read_only_whole_and_committed() -> None:
+    """Goal: a reader at the tail gets no record twice, none early, and skips none."""
+    cache, loglet = RecordCache(100_000), LogletId(1)
+    assert cache.read_newest(loglet, 1, 3) is None
+    older, newest = StoredRun(1, 2, b"ab"), StoredRun(3, 2, b"cd")
+    cache.add(loglet, older)
+    cache.add(loglet, newest)
+    windows = [(first, tail) for first in range(1, 6) for tail in range(first, 7)]
+    found = {window: run for window in windows if (run := cache.read_newest(loglet, *window))}
+    assert found == {(3, 5): newest}

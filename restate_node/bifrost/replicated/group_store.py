@@ -117,26 +117,31 @@ class GroupStore:
     def _run(self, effects: list[WaveEffect], now_s: float) -> None:
         context, store = self._context, self._store
         for effect in effects:
-            match effect:
-                case SendStore():
-                    replied = partial(self._replied, effect.node, now_s)
-                    timeout_s = STORE_TIMEOUT_S + transfer_s(len(store.body))
-                    context.fabric.submit(effect.node, store, replied, timeout_s=timeout_s)
-                case Committed():
-                    context.meters.counts[metrics.BYTES_COMMITTED] += len(store.body)
-                    context.meters.summaries[metrics.APPEND_DURATION].observe(now_s - self._began_s)
-                    self._on_ended(self._group, AppendStatus.OK)
-                case NextWaveAfter(milliseconds):
-                    pause_s = jittered(milliseconds / 1000, context.rng)
-                    context.loop.call_later(pause_s, self._next_wave)
-                case SealedByMajority():
-                    self._on_ended(self._group, AppendStatus.SEALED)
-                case NodesetFailed(reason):
-                    loglet = loglet_text(store.loglet)
-                    logger.warning("loglet nodeset insufficient", loglet=loglet, reason=reason)
-                    self._on_ended(self._group, AppendStatus.RECONFIGURE)
-                case _:
-                    assert_never(effect)
+            # Each group has these two effects, and a class pattern is much slower.
+            if isinstance(effect, SendStore):
+                replied = partial(self._replied, effect.node, now_s)
+                timeout_s = STORE_TIMEOUT_S + transfer_s(len(store.body))
+                context.fabric.submit(effect.node, store, replied, timeout_s=timeout_s)
+            elif isinstance(effect, Committed):
+                context.meters.counts[metrics.BYTES_COMMITTED] += len(store.body)
+                context.meters.summaries[metrics.APPEND_DURATION].observe(now_s - self._began_s)
+                self._on_ended(self._group, AppendStatus.OK)
+            else:
+                self._not_stored(effect)
+
+    def _not_stored(self, effect: NextWaveAfter | SealedByMajority | NodesetFailed) -> None:
+        match effect:
+            case NextWaveAfter(milliseconds):
+                pause_s = jittered(milliseconds / 1000, self._context.rng)
+                self._context.loop.call_later(pause_s, self._next_wave)
+            case SealedByMajority():
+                self._on_ended(self._group, AppendStatus.SEALED)
+            case NodesetFailed(reason):
+                loglet = loglet_text(self._store.loglet)
+                logger.warning("loglet nodeset insufficient", loglet=loglet, reason=reason)
+                self._on_ended(self._group, AppendStatus.RECONFIGURE)
+            case _:
+                assert_never(effect)
 
     def _replied(
         self, node: PlainNodeId, sent_s: float, reply: msgspec.Struct | RpcFailure

@@ -266,6 +266,14 @@ class ReplicatedLoglet:
             return Records(header, LogletOffset(0), tail, runs)
         return await self._read_remote(window, bytes_max)
 
+    def read_newest(self, offset: LogletOffset) -> RecordBatch | None:
+        run = self._cache.read_newest(self.id, offset, self.known_tail.value.offset)
+        if run is None:
+            return None
+        self._counts[metrics.RECORDS_READ] += run.count
+        self._counts[metrics.RECORDS_READ_FROM_CACHE] += run.count
+        return RecordBatch(run.count, run.body)
+
     async def _read_remote(self, window: Span, bytes_max: int) -> Records:
         request = GetRecords(self.id, window.first, window.tail, bytes_max, beyond_global_tail=True)
         for node in self._nodes.reading_order(self._rng):

@@ -45,10 +45,6 @@ class _Runs:
     def oldest_was_read(self) -> bool:
         return self.offsets[self.head] < self.read_below
 
-    def add(self, run: StoredRun) -> None:
-        self.runs.append(run)
-        self.offsets.append(run.first_offset)
-
     def drop_first(self) -> int:
         """Drop the oldest run, and return the bytes that it used."""
         run = self.runs[self.head]
@@ -92,7 +88,8 @@ class RecordCache:
         runs = self._loglets.get(loglet)
         if runs is None:
             runs = self._loglets[loglet] = _Runs()
-        runs.add(run)
+        runs.runs.append(run)
+        runs.offsets.append(run.first_offset)
         self._order.append(runs)
         self._bytes += size_bytes
         while self._bytes > self._bytes_max // (4 if self._order[0].oldest_was_read else 1):
@@ -118,6 +115,19 @@ class RecordCache:
             found.append(run)
             runs.read_below = max(runs.read_below, run.first_offset + 1)
         return found
+
+    def read_newest(
+        self, loglet: LogletId, first: LogletOffset, tail: LogletOffset
+    ) -> StoredRun | None:
+        """The newest run, if it is exactly `[first, tail)`."""
+        runs = self._loglets.get(loglet)
+        if runs is None or not runs.runs:
+            return None
+        run = runs.runs[-1]
+        if run is None or run.first_offset != first or first + run.count != tail:
+            return None
+        runs.read_below = tail
+        return run
 
     def forget(self, loglet: LogletId) -> None:
         """Drop all runs of a loglet, because it is sealed or would have a gap."""

@@ -51,7 +51,7 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.protocol.log.spread import NoSpread, SpreadChoice, choose_spread
+from restate_node.protocol.log.spread import NoSpread, SpreadChoice, choose_spread, shuffled
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.log import Status
 
@@ -108,6 +108,10 @@ class Graylist:
         self.dead: frozenset[PlainNodeId] = frozenset()
         """Log servers that the failure detector considers dead. Set by the driver."""
         self.sealed: set[PlainNodeId] = set()
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self._forgiven_at_ms or self.dead or self.sealed)
 
     def punish(self, node: PlainNodeId, now_ms: int) -> None:
         """Avoid the log server for one penalty period."""
@@ -182,13 +186,18 @@ class AppendWave:
         """Start the first wave, or the next one after its pause."""
         if self.phase is WavePhase.ENDED:
             return []
-        choice = self._choose(now_ms)
-        if isinstance(choice, NoSpread):
-            return self._give_up(choice.reason)
+        nodes = self._quorum.flood
+        if self.waves or not nodes or not self._graylist.is_empty:
+            choice = self._choose(now_ms)
+            if isinstance(choice, NoSpread):
+                return self._give_up(choice.reason)
+            nodes = choice.nodes
+        elif len(nodes) > 1:
+            nodes = shuffled(nodes, self._random)
         self.phase = WavePhase.WAITING
         self.waves += 1
-        self.waiting.update(choice.nodes)
-        return [SendStore(node) for node in choice.nodes]
+        self.waiting.update(nodes)
+        return list(map(SendStore, nodes))
 
     def replied(self, node: PlainNodeId, status: Status, now_ms: int) -> list[WaveEffect]:
         """Process an answer to any wave."""

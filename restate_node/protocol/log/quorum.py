@@ -91,6 +91,7 @@ class NodesetChecker:
         "_nodeset",
         "_scopes",
         "effective",
+        "flood",
         "readable",
         "replication",
         "writable",
@@ -123,6 +124,8 @@ class NodesetChecker:
             (factor, {entry: _former_domain(entry, scope, nodes) for entry in states})
             for scope, factor in factors
         )
+        self.flood = tuple(sorted(self.writable)) if self.write_quorum(self.writable) else ()
+        """All nodes that accept stores, if they are a write quorum."""
 
     def write_quorum(self, nodes: Iterable[PlainNodeId]) -> bool:
         """Whether `nodes` have enough copies in enough places."""

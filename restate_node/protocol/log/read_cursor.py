@@ -138,6 +138,13 @@ class ReadCursor:
         gap = self._skip(to_lsn(segment.base_lsn, trimmed))
         return gap, *self._take(segment, answer.runs, Span(trimmed, window.tail))
 
+    def received_newest(self, batch: RecordBatch) -> RecordRun:
+        """Deliver records of the open segment. They MUST be committed, and be the next ones."""
+        assert self._end is None, "only the chain says where a sealed segment ends"
+        first = self.position
+        self.position = Lsn(first + batch.count)
+        return RecordRun(first, batch)
+
     def _take(
         self, segment: LogletSegment, runs: Sequence[StoredRun], window: Span
     ) -> list[RecordRun]:

@@ -119,11 +119,6 @@ class Unresolved(Generic[Token]):
     """Certainly not written."""
 
 
-class _WaitingBatch(msgspec.Struct, Generic[Token], frozen=True):
-    batch: RecordBatch
-    placed: Placed[Token]
-
-
 class Sequencer(Generic[Token]):
     """Order, window and releases of one loglet."""
 
@@ -143,8 +138,8 @@ class Sequencer(Generic[Token]):
         options.validate()
         self._options = options
         self._next_offset = tail
-        self._waiting: deque[_WaitingBatch[Token]] = deque()
-        """Batches that have offsets, but no group yet."""
+        self._waiting: deque[StoreGroup[Token]] = deque()
+        """Batches that have offsets and were not sent, each as a group of its own."""
         self._groups: deque[StoreGroup[Token]] = deque()
         """Groups that were sent and not released, in the order of their offsets."""
         self._committed: set[LogletOffset] = set()
@@ -170,9 +165,9 @@ class Sequencer(Generic[Token]):
         status = self._refusal(batch)
         if status is not None:
             return AppendRefused(status)
-        placed = Placed(token, self._next_offset)
-        self._waiting.append(_WaitingBatch(batch, placed))
-        self._next_offset = LogletOffset(self._next_offset + batch.count)
+        first = self._next_offset
+        self._waiting.append(StoreGroup(first, batch, (Placed(token, first),)))
+        self._next_offset = LogletOffset(first + batch.count)
         self._window_bytes += len(batch.body)
         return None
 
@@ -180,12 +175,7 @@ class Sequencer(Generic[Token]):
         """The next group to store. None if no batch is waiting or enough groups are in flight."""
         if not self._waiting or len(self._groups) >= self._options.groups_in_flight_max:
             return None
-        joined = self._take_group()
-        group = StoreGroup(
-            joined[0].placed.first_offset,
-            join([one.batch for one in joined]),
-            tuple([one.placed for one in joined]),
-        )
+        group = self._join_waiting() if len(self._waiting) > 1 else self._waiting.pop()
         self._groups.append(group)
         return group
 
@@ -195,17 +185,17 @@ class Sequencer(Generic[Token]):
         """
         if self.phase is not SequencerPhase.SEALED and group.first_offset >= self.known_global_tail:
             self._committed.add(group.first_offset)
-        released: list[Placed[Token]] = []
-        while self._groups and self._groups[0].first_offset in self._committed:
+        released: tuple[Placed[Token], ...] = ()
+        while self.known_global_tail in self._committed:
             released += self._release()
-        return Released(tuple(released), self.known_global_tail)
+        return Released(released, self.known_global_tail)
 
     def seal(self) -> Unresolved[Token]:
         """Stop permanently, and return the appends without an answer. Repeated calls return an
         empty result.
         """
         sent = tuple(placed.token for group in self._groups for placed in group.appends)
-        unsent = tuple(waiting.placed.token for waiting in self._waiting)
+        unsent = tuple(placed.token for group in self._waiting for placed in group.appends)
         self.phase = SequencerPhase.SEALED
         self._groups.clear()
         self._waiting.clear()
@@ -220,7 +210,7 @@ class Sequencer(Generic[Token]):
             return AppendStatus.SEALED
         if self._next_offset + batch.count - 1 > OFFSET_MAX:
             return AppendStatus.RECONFIGURE
-        if not self.is_idle and self._overflows(batch):
+        if self._next_offset > self.known_global_tail and self._overflows(batch):
             return AppendStatus.OVERLOADED
         return None
 
@@ -230,15 +220,16 @@ class Sequencer(Generic[Token]):
             or self._window_bytes + len(batch.body) > self._options.window_bytes_max
         )
 
-    def _take_group(self) -> list[_WaitingBatch[Token]]:
-        """The waiting batches that fit into a group. At least one."""
+    def _join_waiting(self) -> StoreGroup[Token]:
+        """Join the waiting batches that fit into a group. At least one."""
         waiting = self._waiting
         joined = [waiting.popleft()]
         room = self._options.group_bytes_max - len(joined[0].batch.body)
         while waiting and len(waiting[0].batch.body) <= room:
             room -= len(waiting[0].batch.body)
             joined.append(waiting.popleft())
-        return joined
+        batch = join([one.batch for one in joined])
+        return StoreGroup(joined[0].first_offset, batch, tuple([one.appends[0] for one in joined]))
 
     def _release(self) -> tuple[Placed[Token], ...]:
         """Move the global tail past the oldest group."""

@@ -15,7 +15,7 @@ reproducible.
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Set
 from random import Random
 from typing import TypeAlias
 
@@ -53,14 +53,12 @@ def choose_spread(
     """Choose the nodes to store to. Nodes that already have the records count towards the quorum,
     but are not targets.
     """
-    if not (graylist or sealed or committed) and checker.write_quorum(checker.writable):
-        return Spread(_shuffled(checker.writable, random))
     usable = checker.writable - sealed
     trusted = usable - graylist
     if checker.write_quorum(trusted | committed):
-        return Spread(_shuffled(trusted - committed, random))
+        return Spread(shuffled(trusted - committed, random))
     if checker.write_quorum(usable | committed):
-        return Spread(_shuffled(usable - committed, random), graylist_dropped=True)
+        return Spread(shuffled(usable - committed, random), graylist_dropped=True)
     names = ", ".join(plain_text(node) for node in sorted(usable)) or "none"
     return NoSpread(
         f"{checker.replication} cannot be met by the nodes that accept stores ({names}); "
@@ -68,7 +66,8 @@ def choose_spread(
     )
 
 
-def _shuffled(nodes: frozenset[PlainNodeId], random: Random) -> tuple[PlainNodeId, ...]:
+def shuffled(nodes: Iterable[PlainNodeId], random: Random) -> tuple[PlainNodeId, ...]:
+    """The nodes in random order."""
     ordered = sorted(nodes)  # the order of a set is not reproducible
     if len(ordered) > 1:
         random.shuffle(ordered)

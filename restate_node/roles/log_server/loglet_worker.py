@@ -289,19 +289,24 @@ class LogletWorker:
         return parts
 
     def _stage(self, store: Store, admit: Admit, reply: Reply) -> None:
-        try:
-            rows = self._rows(store, admit)
-        except (CorruptStore, StoreError):
-            # The state machine counts it as staged, but it is not. So no later store may succeed.
-            self.fail_safe()
-            reply(self.state.header(Status.DISABLED))
-            return
+        if not admit.backfill and admit.skip == 0:
+            run = StoredRun(store.first_offset, store.count, store.body)
+            rows: list[Change] = [run_row(self.state.loglet, run, self.state.known_global_tail)]
+        else:
+            try:
+                rows = self._missing_rows(store, admit)
+            except (CorruptStore, StoreError):
+                # The state counts it as staged, but it is not. So no later store may succeed.
+                self.fail_safe()
+                reply(self.state.header(Status.DISABLED))
+                return
         if admit.persist is not None:
             rows.append(persisted_row(self.state.loglet, admit.persist))
         doubt = Span(admit.first_offset, admit.tail) if admit.backfill else None
         if doubt is not None:
             self._doubtful.append(doubt)
-        self._write(rows, partial(self._store_written, admit.tail, doubt, reply))
+        self._writes += 1
+        self._writer.stage(rows, partial(self._store_written, admit.tail, doubt, reply))
 
     def _write(self, rows: Sequence[Change], on_durable: OnDurable) -> None:
         self._writes += 1
@@ -317,11 +322,8 @@ class LogletWorker:
         """
         return store.first_offset >= self.state.unbroken_from or self._writer.settle()
 
-    def _rows(self, store: Store, admit: Admit) -> list[Change]:
+    def _missing_rows(self, store: Store, admit: Admit) -> list[Change]:
         loglet, known = self.state.loglet, self.state.known_global_tail
-        if not admit.backfill and admit.skip == 0:
-            run = StoredRun(store.first_offset, store.count, store.body)
-            return [run_row(loglet, run, known)]
         window = Span(admit.first_offset, admit.tail)
         missing = [window]
         if admit.backfill:
@@ -332,6 +334,7 @@ class LogletWorker:
     def _store_written(
         self, tail: LogletOffset, doubt: Span | None, reply: Reply, done: bool
     ) -> None:
+        self._writes -= 1
         if not done:
             reply(self.state.header(Status.DISABLED))
             return

@@ -95,7 +95,7 @@ class Writer:
     @property
     def is_full(self) -> bool:
         """Whether callers should retry later."""
-        return self._bytes >= STAGED_BYTES_MAX or self.is_paused
+        return self._bytes >= STAGED_BYTES_MAX or self._is_paused.value
 
     def stage(self, rows: Sequence[Change], on_durable: OnDurable) -> None:
         """Write rows and sync them. Callbacks are called in the order of staging."""
@@ -153,9 +153,9 @@ class Writer:
         neither acknowledged nor rejected.
         """
         while True:
-            if self._staged:
-                self.settle()
-            if self.is_paused:
+            if self._staged and not self._is_paused.value:
+                self._write()
+            if self._is_paused.value:
                 await self._resume()
             elif self._written:
                 await self._sync()
