@@ -20,11 +20,11 @@ class Waiters:
     def __bool__(self) -> bool:
         return bool(self._futures)
 
-    async def wait(self) -> None:
-        """Return after the next `wake`. Cancellation-safe: `wake` skips a cancelled future."""
+    def wait(self) -> Awaitable[None]:
+        """Ends at the next `wake`. Cancellation-safe: `wake` skips a cancelled future."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._futures.append(future)
-        await future
+        return future
 
     def wake(self) -> None:
         """Wake all tasks that wait now."""

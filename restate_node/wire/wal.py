@@ -60,7 +60,6 @@ _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionErro
 _COMPLETE_PROMISE: Final = int(MessageType.COMPLETE_PROMISE_COMMAND)
 _SEND_SIGNAL: Final = int(MessageType.SEND_SIGNAL_COMMAND)
 _CANCELLATION: Final = signal(SignalIndex(CANCEL_SIGNAL), None)
-_STOPS_SINCE: Final = Feature.STOPS.since
 _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
 _FORMATS: Final = frozenset(map(int, Format))
@@ -74,25 +73,31 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
     assert 0 <= envelope.partition_key <= _KEY_MAX, "a partition key has 64 bits"
     command, payload = envelope.command, _encoder.encode(envelope)
     needed = _lowest_format(command)
-    is_large_report = len(payload) > LARGE_BYTES and isinstance(command, AttemptProgress)
-    if is_large_report and known >= Feature.LARGE_RESULTS.since:
-        needed = max(needed, Feature.LARGE_RESULTS.since)
-    if type(command) is AttemptProgress and known >= Feature.RESTARTS.since:
-        for entry in command.entries:
-            if entry.kind == _COMPLETE_PROMISE:  # Format 4 notes when a promise was completed.
-                needed = max(needed, Feature.RESTARTS.since)
-    if type(command) is AttemptProgressWithHook and known >= Feature.PASSED_EVENTS.since:
-        needed = max(needed, Feature.PASSED_EVENTS.since)
-    if known >= _STOPS_SINCE and _may_stop_or_restart(command):
-        needed = max(needed, _STOPS_SINCE)
+    for feature in _applied_differently(command, len(payload)):
+        if needed < feature.since <= known:
+            needed = feature.since
     return _PREFIXES[needed] + payload
+
+
+def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:
+    """The features that change what the command does. A record uses those that all nodes know."""
+    if not isinstance(command, AttemptProgress):
+        may_stop = type(command) is not Invoke and _may_stop_or_restart(command)
+        return [Feature.STOPS] if may_stop else []
+    found = [Feature.LARGE_RESULTS] if size_bytes > LARGE_BYTES else []
+    if type(command) is AttemptProgressWithHook:
+        found.append(Feature.PASSED_EVENTS)
+    for entry in command.entries:
+        if entry.kind == _SEND_SIGNAL:
+            found.append(Feature.STOPS)
+        elif entry.kind == _COMPLETE_PROMISE and type(command) is AttemptProgress:
+            found.append(Feature.RESTARTS)  # Format 4 notes when a promise was completed.
+    return found
 
 
 def _may_stop_or_restart(command: Command) -> bool:
     """Format 5 applies these differently: see `Feature.STOPS` and `Feature.OPEN_RESTARTS`."""
     match command:
-        case AttemptProgress():
-            return any(entry.kind == _SEND_SIGNAL for entry in command.entries)
         case Notify():
             return command.signal == _CANCELLATION
         case Operate():

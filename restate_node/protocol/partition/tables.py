@@ -92,6 +92,7 @@ _SELF, _PARTITION, _INGRESS = b"\x00", b"\x01", b"\x02"
 
 _KEYS_MAX: Final = 4096
 """Each record needs the same few keys of its partition, so they are cached."""
+_NAMES_MAX: Final = 256
 _U64: Final = struct.Struct(">Q")
 _U64_PAIR: Final = struct.Struct(">QQ")
 _IN_SCOPE: Final = b"\xff"
@@ -381,13 +382,18 @@ def owner_prefix(kind: bytes, owner: StateOwner) -> bytes:
     if owner.scope is not None:
         key_hash = partition_key_of_key(owner.key)
         key += _IN_SCOPE + owner.scope.encode()
-    return service_prefix(kind, key_hash, owner.service) + _LENGTH.pack(len(key)) + key
+    return kind + _U64.pack(key_hash) + _sized_name(owner.service) + _LENGTH.pack(len(key)) + key
 
 
 def service_prefix(kind: bytes, key_hash: int, service: str) -> bytes:
     """The prefix of the rows for one key of a service, with any scope or without one."""
+    return kind + _U64.pack(key_hash) + _sized_name(service)
+
+
+@lru_cache(maxsize=_NAMES_MAX)
+def _sized_name(service: str) -> bytes:
     name = service.encode()
-    return b"".join((kind, _U64.pack(key_hash), _LENGTH.pack(len(name)), name))
+    return _LENGTH.pack(len(name)) + name
 
 
 def owner_in(key: bytes) -> tuple[StateOwner, int]:

@@ -21,6 +21,7 @@ from typing import Final, Protocol, cast
 from restate_node.runtime.link.stream import FrameKind, LinkStream
 
 FRAME_HEAD: Final = Struct("<BqI")
+HEAD_BYTES: Final = FRAME_HEAD.size
 PAYLOAD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Only heads can be larger than a window."""
 PING_FRAME: Final = FRAME_HEAD.pack(FrameKind.PING, 0, 0)
@@ -116,11 +117,8 @@ class LinkConnection(asyncio.Protocol):
         if outgoing and self._pipe is not None and not self._pipe.is_closing():
             self._pipe.write(b"".join(outgoing))
 
-    def _take(self, kind: int, number: int, payload: bytes) -> None:
-        stream = (self.asked if number > 0 else self.served).get(number)
-        if stream is not None:
-            stream.take(kind, payload)
-        elif kind == FrameKind.HEAD and number < 0:
+    def _take_without_stream(self, kind: int, number: int, payload: bytes) -> None:
+        if kind == FrameKind.HEAD and number < 0:
             stream = self._add(number, self.served)
             stream.take(kind, payload)
             self._serve(self, stream)
@@ -135,16 +133,19 @@ class LinkConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         data, position, self._silences = self._incomplete + data, 0, 0
+        size_bytes = len(data)
         try:
-            while self.is_open and len(data) - position >= FRAME_HEAD.size:
+            while (start := position + HEAD_BYTES) <= size_bytes and self.is_open:
                 kind, number, length = FRAME_HEAD.unpack_from(data, position)
                 if kind >= KINDS_MAX or length > self.payload_bytes_max:
                     raise ValueError("the other side speaks another protocol")
-                start = position + FRAME_HEAD.size
-                if len(data) - start < length:
+                if start + length > size_bytes:
                     break
                 position = start + length
-                self._take(kind, -number, data[start:position])
+                if stream := (self.asked if number < 0 else self.served).get(-number):
+                    stream.take(kind, data[start:position])
+                else:
+                    self._take_without_stream(kind, -number, data[start:position])
         except (ValueError, RecursionError):
             self.is_foreign = True
             self.close()

@@ -39,6 +39,10 @@ class FrameKind(IntEnum):
     PONG = 7
 
 
+_DATA, _LAST = _BODY_KINDS = int(FrameKind.DATA), int(FrameKind.LAST)
+"""Most frames have these kinds, and members of an enum are slow."""
+
+
 class StreamBroken(Exception):
     """The stream has ended early. The other side may have worked on it."""
 
@@ -131,7 +135,7 @@ class LinkStream:
 
     def _put(self, data: bytes, is_last: bool) -> None:
         self._credit_bytes -= len(data)
-        self._write(FrameKind.LAST if is_last else FrameKind.DATA, data)
+        self._write(_LAST if is_last else _DATA, data)
         self._has_sent_all = is_last
         if is_last and self._has_all and self.ends_by_itself:
             self.end()
@@ -196,18 +200,23 @@ class LinkStream:
 
     def take(self, kind: int, payload: bytes) -> None:
         """Apply a frame of the other side. Raises ValueError if it is malformed."""
+        if kind in _BODY_KINDS:
+            self._room_bytes -= len(payload)
+            if self._room_bytes < 0:
+                raise ValueError("the other side ignores the window")
+            if payload:
+                self._unread.append(payload)
+            self._has_all = kind == _LAST
+            if self._has_all and self._has_sent_all and self.ends_by_itself:
+                self.end()
+        else:
+            self._take_other(kind, payload)
+        self._changes.wake()
+
+    def _take_other(self, kind: int, payload: bytes) -> None:
         match kind:
             case FrameKind.HEAD:
                 self.head, self.is_answered = _head_in(payload, self._first_types), True
-            case FrameKind.DATA | FrameKind.LAST:
-                self._room_bytes -= len(payload)
-                if self._room_bytes < 0:
-                    raise ValueError("the other side ignores the window")
-                if payload:
-                    self._unread.append(payload)
-                self._has_all = kind == FrameKind.LAST
-                if self._has_all and self._has_sent_all and self.ends_by_itself:
-                    self.end()
             case FrameKind.CREDIT:
                 self._credit_bytes = min(self._credit_bytes + int.from_bytes(payload), WINDOW_BYTES)
                 self._send_backlog()
@@ -219,7 +228,6 @@ class LinkStream:
                     self.on_note(payload.decode())
             case _:
                 pass
-        self._changes.wake()
 
     def end(self, reason: str = "") -> None:
         """End the stream in both directions. What has arrived can still be read."""

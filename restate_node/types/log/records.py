@@ -48,6 +48,8 @@ class RecordBatch(msgspec.Struct, frozen=True, gc=False):
 
 def pack(records: Sequence[bytes]) -> RecordBatch:
     """Join records into a batch."""
+    if len(records) == 1:
+        return RecordBatch(1, _LENGTH.pack(len(records[0])) + records[0])
     parts: list[bytes] = []
     for record in records:
         parts += _LENGTH.pack(len(record)), record

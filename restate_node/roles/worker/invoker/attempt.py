@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
+from operator import attrgetter
 from typing import Final, TypeAlias
 
 import msgspec
@@ -87,6 +88,7 @@ UNSERVED_PAUSE_MS: Final = 10_000
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""
+_PAYLOAD: Final = attrgetter("payload")
 
 
 class Reported(msgspec.Struct, frozen=True):
@@ -98,10 +100,10 @@ AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure
 
 def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
     """The entries in order, cut into reports; at least one, which may be empty."""
-    if len(entries) <= 1:
+    room = REPORT_BYTES_MAX
+    if len(entries) <= REPORT_ENTRIES_MAX and sum(map(len, map(_PAYLOAD, entries))) <= room:
         return [tuple(entries)]
     pieces: list[list[ProposedEntry]] = [[]]
-    room = REPORT_BYTES_MAX
     for entry in entries:
         room -= len(entry.payload)
         if (room < 0 and pieces[-1]) or len(pieces[-1]) == REPORT_ENTRIES_MAX:

@@ -49,6 +49,7 @@ CACHE_BYTES: Final = 256 * 1024
 STATE_BYTES_MAX: Final = 8 * 1024
 INBOXES_BYTES_MAX: Final = 64 * 1024
 _CACHED: Final = (tables.STATE, INBOX)
+_WATCHED: Final = (INVOCATION, *_CACHED)
 BUSY_PAUSE_S: Final = 0.05
 
 
@@ -198,9 +199,10 @@ class PartitionStore:
         beside: dict[bytes, bytes | None] = {}
         cached: list[tuple[bytes, bytes | None]] = []
         for key, row in transaction.changes.items():
-            if (kind := key[:KIND_BYTES]) != INVOCATION:
-                if kind in _CACHED:
-                    cached.append((key, row))
+            if not key.startswith(_WATCHED):
+                continue
+            if key.startswith(_CACHED):
+                cached.append((key, row))
                 continue
             if self._keeps_index and key not in self._as_indexed:
                 self._as_indexed[key] = self.summaries.get(key)

@@ -127,30 +127,42 @@ class Replay:
 
     async def _apply_run(self, run: RecordRun) -> None:
         """Cancellation while the store is busy drops a transaction: the log has its records."""
-        expected = self._store.applied + 1
-        assert run.first == expected, f"the log delivered LSN {run.first} instead of {expected}"
-        rest = enumerate(records.iterate(run.batch.body), run.first)
-        left, clock, budget = run.batch.count, self._context.clock, self._context.turn_budget
+        store, clock, budget = self._store, self._context.clock, self._context.turn_budget
+        assert run.first == store.applied + 1, f"LSN {run.first} does not follow {store.applied}"
+        rest, left = enumerate(records.iterate(run.batch.body), run.first), run.batch.count
         while left > 0:
             await budget.room_for(SLICE_S_MAX)
-            began_s, transaction = clock.monotonic(), self._store.begin()
-            count, effects = self._apply_slice(rest, transaction)
-            while not self._commit(transaction):
-                await asyncio.sleep(jittered(BUSY_PAUSE_S, self._context.rng))
-                began_s = clock.monotonic()
-                self.blocked_s += BUSY_PAUSE_S
-            self.blocked_s = 0.0
+            began_s, transaction = clock.monotonic(), store.begin()
+            count, effects = self._apply_slice(rest, transaction, began_s)
+            try:
+                store.commit(transaction)
+            except StoreBusy:
+                began_s = await self._commit_later(transaction)
+            self.applied_at_ms = clock.unix_ms()
+            if store.unflushed_bytes >= FLUSH_BYTES:
+                self._flush_early.set()
             self._note_progress()
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
             budget.spend(clock.monotonic() - began_s)
-            if _ends_at_comparison(effects) and self.has_caught_up.is_set():
+            if effects and type(effects[-1]) is ComparisonReached and self.has_caught_up.is_set():
                 await self._copy_rows()
-            if self._store.is_full:
+            if store.is_full:
                 await self._write()
             if self._full_slices >= FULL_SLICES_PER_TURN_MAX:
                 self._full_slices = 0
                 await asyncio.sleep(0)
+
+    async def _commit_later(self, transaction: Transaction) -> float:
+        """Retry while the store is busy. Returns when the last try began."""
+        while True:
+            await asyncio.sleep(jittered(BUSY_PAUSE_S, self._context.rng))
+            self.blocked_s += BUSY_PAUSE_S
+            with suppress(StoreBusy):
+                began_s = self._context.clock.monotonic()
+                self._store.commit(transaction)
+                self.blocked_s = 0.0
+                return began_s
 
     def _note_progress(self) -> None:
         if not self.has_caught_up.is_set() and self.status is ReplayStatus.ACTIVE:
@@ -166,18 +178,14 @@ class Replay:
         budget.spend(clock.monotonic() - began_s)
 
     def _apply_slice(
-        self, rest: Iterator[tuple[int, memoryview]], transaction: Transaction
+        self, rest: Iterator[tuple[int, memoryview]], transaction: Transaction, now_s: float
     ) -> tuple[int, list[Effect]]:
         """Apply records up to a limit, at least one. Returns their count and effects."""
         effects: list[Effect] = []
         context, partition, leader = self._context, self._partition, int(self._is_leader())
-        clock, options, summaries = (
-            context.clock,
-            context.options,
-            context.services.meters.summaries,
-        )
-        count, size_bytes, now_s = 0, 0, clock.monotonic()
-        due_s, known_format = now_s + SLICE_S_MAX, Format.FIRST
+        clock, options = context.clock, context.options
+        summaries = context.services.meters.summaries
+        count, size_bytes, due_s, known_format = 0, 0, now_s + SLICE_S_MAX, Format.FIRST
         for lsn, record in rest:
             envelope = decode_record(record)
             if not isinstance(envelope, Envelope):
@@ -199,7 +207,7 @@ class Replay:
             if is_full or size_bytes >= options.command_batch_bytes_max:
                 self._full_slices += 1
                 break
-            if _ends_at_comparison(effects):
+            if effects and type(effects[-1]) is ComparisonReached:
                 break
         return count, effects
 
@@ -207,17 +215,6 @@ class Replay:
         if found.is_newer:
             return NewerFormat(f"partition {self._partition.id}, LSN {lsn}: {found.reason}")
         return UnreadableRecord(lsn, found.reason)
-
-    def _commit(self, transaction: Transaction) -> bool:
-        """False if the store is busy."""
-        try:
-            self._store.commit(transaction)
-        except StoreBusy:
-            return False
-        self.applied_at_ms = self._context.clock.unix_ms()
-        if self._store.unflushed_bytes >= FLUSH_BYTES:
-            self._flush_early.set()
-        return True
 
     # ------------------------------------------------------------ beside
 
@@ -254,7 +251,3 @@ class Replay:
             pause_s = FLUSH_INTERVAL_S
             self._flush_early.clear()
             await self._store.flush()
-
-
-def _ends_at_comparison(effects: list[Effect]) -> bool:
-    return bool(effects) and type(effects[-1]) is ComparisonReached

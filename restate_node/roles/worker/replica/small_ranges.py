@@ -68,10 +68,13 @@ class SmallRanges:
 
     def find(self, prefix: bytes) -> SmallRange | None:
         """The range, until the next change. None if it is too large. Raises StoreError."""
-        found = self._remove(prefix)
+        if (found := self._ranges.get(prefix)) is not None and not found.refusals_left:
+            self._ranges[prefix] = self._ranges.pop(prefix)  # It is now the newest.
+            return found
+        self._remove(prefix)
         if found is None or found.refusals_left == 1:
             found = self._read(prefix)
-        elif found.refusals_left:
+        else:
             found.refusals_left -= 1
         self._add(prefix, found)
         return None if found.refusals_left else found
@@ -101,10 +104,9 @@ class SmallRanges:
             start = rows[-1][0] + b"\x00"
         return found
 
-    def _remove(self, prefix: bytes) -> SmallRange | None:
+    def _remove(self, prefix: bytes) -> None:
         if (known := self._ranges.pop(prefix, None)) is not None:
             self.size_bytes -= known.size_bytes
-        return known
 
     def _add(self, prefix: bytes, known: SmallRange) -> None:
         self._ranges[prefix] = known
