@@ -49,6 +49,10 @@ spec:
                 fieldRef: {fieldPath: metadata.name}
             - name: RESTATE_ADVERTISED_HOST
               value: $(RESTATE_NODE_NAME).restate-cluster
+            # One member for each requested core.
+            - name: RESTATE_MEMBERS
+              valueFrom:
+                resourceFieldRef: {resource: requests.cpu}
             - name: RESTATE_CLUSTER_SECRET
               valueFrom:
                 secretKeyRef: {name: restate, key: cluster-secret}

@@ -43,11 +43,12 @@ OBJECTS = {
 SET = OBJECTS["StatefulSet", "restate"]["spec"]
 POD = SET["template"]["spec"]
 [CONTAINER] = POD["containers"]
+CORES = CONTAINER["resources"]["requests"]["cpu"]
 FILES = OBJECTS["ConfigMap", "restate"]["data"]
 NAMES = [f"restate-{number}" for number in range(SET["replicas"])]
 
 
-def variables(listed: Sequence[Any], pod: str) -> dict[str, str]:
+def variables(listed: Sequence[Any], pod: str, cores: str = CORES) -> dict[str, str]:
     """The variables of a container, as a kubelet resolves them."""
     found: dict[str, str] = {}
     for one in listed:
@@ -56,6 +57,8 @@ def variables(listed: Sequence[Any], pod: str) -> dict[str, str]:
                 found[one["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], value)
             case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}:
                 found[one["name"]] = pod
+            case {"valueFrom": {"resourceFieldRef": {"resource": "requests.cpu"}}}:
+                found[one["name"]] = cores
             case _:
                 assert one["valueFrom"]["secretKeyRef"] == {
                     "name": "restate",
@@ -102,6 +105,16 @@ def test_helm_and_the_operator_get_sound_options() -> None:
     assert sound_options(values["env"], "").shutdown_timeout_ms < 30_000
     spec = resource["spec"]
     assert sound_options(spec["compute"]["env"], spec["config"]).shutdown_timeout_ms < 60_000
+
+
+def test_a_pod_has_a_member_for_each_requested_core() -> None:
+    """Goal: cores are used, and a cluster from older files keeps one member. How: load both."""
+    [values] = read("helm/values.yaml")
+    assert CORES == str(values["resources"]["requests"]["cpu"]) == "1"
+    for listed in (CONTAINER["env"], values["env"]):
+        for cores in (1, 4):
+            given = variables(listed, NAMES[0], str(cores))
+            assert load_config([], given, str).options.members == cores
 
 
 def test_pods_get_machines_of_their_own() -> None:

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from restate_node.node.config.loading import load_config
+from restate_node.node.config.sources import read_text
 from restate_node.runtime.real.host.service_manager import ServiceManager
 from tests.process.node_processes import PROGRAMS, NodeProcess, end, http
 from tests.tidy.sources import ROOT
@@ -48,6 +50,13 @@ def test_a_node_reports_to_its_manager(tmp_path: Path, monkeypatch: pytest.Monke
             assert node.ended() == 0
         finally:
             end([node])
+
+
+def test_only_a_new_machine_gets_further_members() -> None:
+    """Goal: a newer unit opens no port in an existing cluster. How: load the first file."""
+    loaded = load_config(["--config", str(UNIT.with_name("node.toml"))], {}, read_text)
+    assert loaded.options.members is None and loaded.warnings == ()
+    assert "--members" not in UNIT.read_text() and "RESTATE_MEMBERS" not in UNIT.read_text()
 
 
 def test_a_watchdog_is_for_one_process(tmp_path: Path) -> None:

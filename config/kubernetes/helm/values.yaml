@@ -15,6 +15,10 @@ env:
   - {name: RESTATE_SHUTDOWN_TIMEOUT, value: 20s}
   - {name: RESTATE_AUTH__MODE, value: require}
   - {name: RESTATE_AUTH__TOKENS_FILE, value: /secrets/tokens.toml}
+  # One member for each requested core.
+  - name: RESTATE_MEMBERS
+    valueFrom:
+      resourceFieldRef: {resource: requests.cpu}
   - name: RESTATE_CLUSTER_SECRET
     valueFrom:
       secretKeyRef: {name: restate, key: cluster-secret}

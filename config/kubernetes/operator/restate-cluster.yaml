@@ -59,4 +59,4 @@ spec:
     mode = "require"
     tokens-file = "/secrets/tokens.toml"
     # The operator sends no token. Name a network that contains only its pods.
-    networks.admin = ["192.0.2.0/24"]
+    networks.admin = ["192.0.2.0/24", "2001:db8::/64"]
