@@ -65,7 +65,7 @@ async def _embedded(directory: str) -> AsyncIterator[Started]:
 async def _connected(url: str) -> AsyncIterator[Started]:
     import restate_node
 
-    application, steps = _restate_application()
+    application, steps = restate_application()
     async with restate_node.connect(application, url, name="benchmark", version="v1") as node:
         yield lambda value: node.client.service_call(steps, value), []
 
