@@ -16,6 +16,8 @@ STREAM_HEADER: Final = "x-restate-stream"
 ADDRESSES: Final = "/restate/streams/"
 """The beginning of the path of each address. An invocation id and a secret follow."""
 RESUME_HEADER: Final = "last-event-id"
+END_ID: Final = "end"
+"""The id of the last event."""
 
 CHUNK_BYTES_MAX: Final = 64 * 1024
 """Of a text in UTF-8, or of any other value as JSON."""

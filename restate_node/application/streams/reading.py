@@ -10,36 +10,40 @@ from typing import Final
 from restate_node.application.client import PHRASES
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.kept_link import KeptLink
-from restate_node.runtime.link.stream import StreamBroken
-from restate_node.types.streams import RESUME_HEADER, EventParser, StreamEvent, is_name
+from restate_node.runtime.link.stream import LinkStream, StreamBroken
+from restate_node.types.streams import END_ID, RESUME_HEADER, EventParser, StreamEvent, is_name
 
 PAUSE_S: Final = 0.1
 
 
 async def read_stream(link: KeptLink, path: str, last_id: str) -> AsyncGenerator[StreamEvent]:
     """The events after `last_id`, up to the end. Raises EmbeddingError, `restate.HttpError`."""
-    from restate import HttpError
-
     if last_id and not is_name(last_id):
         raise EmbeddingError("after= is not the id of an event: pass `event.id`")
-    has_begun = False
-    while True:
+    is_first = True
+    while last_id != END_ID:
         response, parser = await link.open_get(path, [(RESUME_HEADER, last_id)]), EventParser()
         try:
-            with suppress(StreamBroken):
-                status, _ = await response.started()
-                if status == 204:
-                    return
-                if status != 200 and not (has_begun and status == 503):
-                    reason = (await response.receive_all()).decode(errors="replace")
-                    raise HttpError(status, PHRASES.get(status, ""), reason)
-                has_begun = True
-                while data := await response.receive():
-                    for event in parser.receive(data):
-                        yield event
-                        last_id = event.id
-                        if event.kind == "end":
-                            return
+            while data := await _next_bytes(response, is_first=is_first):
+                for event in parser.receive(data):
+                    yield event
+                    last_id = event.id
         finally:
             response.abort()
-        await asyncio.sleep(PAUSE_S)
+        is_first = False
+        if last_id != END_ID:
+            await asyncio.sleep(PAUSE_S)
+
+
+async def _next_bytes(response: LinkStream, *, is_first: bool) -> bytes:
+    """Empty at the end of the response, and if the reader should ask again."""
+    from restate import HttpError
+
+    with suppress(StreamBroken):
+        status, _ = await response.started()
+        if status == 200:
+            return await response.receive()
+        if is_first or status != 503:
+            reason = (await response.receive_all()).decode(errors="replace")
+            raise HttpError(status, PHRASES.get(status, ""), reason)
+    return b""

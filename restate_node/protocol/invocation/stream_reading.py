@@ -27,11 +27,11 @@ from restate_node.types.execution.invocations import Failure, Outcome, RawInvoca
 from restate_node.types.execution.stream_rows import Chunks, Reset
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.streams import ReadStatus, ReadStream, StreamPage
+from restate_node.types.streams import END_ID
 
 MARK_BITS: Final = 32
 UNKNOWN_PAGES_MAX: Final = 3
 """For an invocation that may still come. The leader holds all but the first for a while."""
-END_ID: Final = "end"
 _ID: Final = re.compile(r"([0-9]{1,9})-([0-9]{1,4})-([0-9a-f]{8})")
 _CHUNK: Final = b'id: %d-%d-%b\nevent: chunk\ndata: {"part":%b,"data":%b}\n\n'
 _RESET: Final = b'id: %d-%d-%b\nevent: reset\ndata: {"part":%b}\n\n'
