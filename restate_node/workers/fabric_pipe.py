@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from typing import Final
 
@@ -23,6 +24,8 @@ from restate_node.types.messages.workers import CheckPipe, ClosePipe, Noted, Pip
 CHECK_PAUSE_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = 10.0
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
+WINDOW_BYTES: Final = 8 * MESSAGE_BYTES_MAX
+"""What no check has confirmed yet. Far below the backlog at which the fabric drops messages."""
 
 
 class FabricPipe:
@@ -35,22 +38,26 @@ class FabricPipe:
         self._peer = peer
         self._number = number
         self._link = link
-        self._held: list[bytes] | None = []
-        """Until the first check has opened the fabric's connection: it would drop them."""
+        self._unsent = bytearray()
+        self._room_bytes = 0
+        """0 at first: the fabric would drop messages until a check has opened its connection."""
         self._sent = 0
         self.received = 0
         self._is_closed = False
+        self._pause: asyncio.TimerHandle | None = None
         link.attach(self)
-        self._check()
+        self._check(is_first=True)
 
     def write(self, data: bytes) -> None:
-        if self._held is not None:
-            self._held.append(data)
-            return
-        for start in range(0, len(data), MESSAGE_BYTES_MAX):
-            piece = data[start : start + MESSAGE_BYTES_MAX]
+        self._unsent += data
+        while piece := bytes(self._unsent[: min(self._room_bytes, MESSAGE_BYTES_MAX)]):
+            del self._unsent[: len(piece)]
             self._fabric.notify(self._peer, PipeBytes(self._number, self._sent, piece))
             self._sent += 1
+            self._room_bytes -= len(piece)
+        if self._pause is not None and self._room_bytes < WINDOW_BYTES // 2:
+            self._pause.cancel()
+            self._check()
 
     def abort(self) -> None:
         if not self._is_closed:
@@ -62,7 +69,7 @@ class FabricPipe:
         return self._is_closed
 
     def get_write_buffer_size(self) -> int:
-        return sum(map(len, self._held or ()))
+        return len(self._unsent)
 
     def receive(self, message: PipeBytes) -> None:
         if message.number == self.received:
@@ -71,18 +78,20 @@ class FabricPipe:
         else:
             self.abort()
 
-    def _check(self) -> None:
+    def _check(self, *, is_first: bool = False) -> None:
+        self._pause = None
         if not self._is_closed:
-            check = CheckPipe(self._number, self._sent, is_first=self._held is not None)
-            self._fabric.submit(self._peer, check, self._checked, timeout_s=CHECK_TIMEOUT_S)
+            checked = partial(self._checked, WINDOW_BYTES - self._room_bytes)
+            check = CheckPipe(self._number, self._sent, is_first)
+            self._fabric.submit(self._peer, check, checked, timeout_s=CHECK_TIMEOUT_S)
 
-    def _checked(self, answer: msgspec.Struct | RpcFailure) -> None:
+    def _checked(self, arrived_bytes: int, answer: msgspec.Struct | RpcFailure) -> None:
         if isinstance(answer, RpcFailure):
             self.abort()
         elif not self._is_closed:
-            held, self._held = self._held, None
-            self.write(b"".join(held or ()))
-            asyncio.get_running_loop().call_later(CHECK_PAUSE_S, self._check)
+            self._room_bytes += arrived_bytes
+            self._pause = asyncio.get_running_loop().call_later(CHECK_PAUSE_S, self._check)
+            self.write(b"")
 
 
 class FabricPipes:

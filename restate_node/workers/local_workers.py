@@ -49,6 +49,8 @@ class LocalWorkers:
         """`on_change` runs after each change of `groups`."""
         self._on_change = on_change
         self._queues: dict[str, SlotQueue[Worker, LocalClaim]] = {}
+        self._slotless: dict[LocalClaim, None] = {}
+        """Claims that need no slot, and have arrived between one worker and the next."""
         self._counts = Counter[tuple[str, frozenset[str]]]()
         self.groups: tuple[WorkerGroup, ...] = ()
 
@@ -61,6 +63,7 @@ class LocalWorkers:
             worker.is_in_pool = True
             self._queues.setdefault(worker.uri, SlotQueue()).workers.append(worker)
             self._count(worker, 1)
+            self._grant_slotless(worker)
             self.offer(worker)
 
     def remove(self, worker: Worker) -> None:
@@ -90,6 +93,8 @@ class LocalWorkers:
                 self._queue(queue, claim, wanted.service)
         else:
             claim.worker = queue.any_worker(wanted.service)
+            if claim.worker is None:
+                self._slotless[claim] = None
             self._forget_if_empty(wanted.uri)
         if claim.worker is not None:
             claim.state = ClaimState.GRANTED
@@ -118,9 +123,20 @@ class LocalWorkers:
         if worker is not None and claim.wanted.needs_slot:
             worker.taken -= 1
             self.offer(worker)
+        elif not claim.wanted.needs_slot:
+            self._slotless.pop(claim, None)
         elif uri in self._queues:
             self._queues[uri].claims.pop(claim, None)
             self._forget_if_empty(uri)
+
+    def _grant_slotless(self, worker: Worker) -> None:
+        for claim in list(self._slotless):
+            uri, service, _ = claim.wanted
+            is_able = uri == worker.uri and (service is None or service in worker.services)
+            if is_able and claim in self._slotless:
+                del self._slotless[claim]
+                claim.state, claim.worker = ClaimState.GRANTED, worker
+                claim.on_change(claim)
 
     def _queue(self, queue: SlotQueue[Worker, LocalClaim], claim: LocalClaim, service: str) -> None:
         is_first = service not in queue.claims.values()
