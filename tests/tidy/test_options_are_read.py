@@ -67,7 +67,8 @@ def fields_of(options: Any, path: str = "") -> Iterator[tuple[str, tuple[str, st
 @cache
 def reads() -> dict[str, set[tuple[str, str]]]:
     """For each file, class and field of each read that has an effect."""
-    found = typed_reads([source for source in of_package() if "ptions" in source.text])
+    sources = [one for one in of_package() if "ptions" in one.text or "BareNode" in one.text]
+    found = typed_reads(sources)
     return {
         path: places
         for path, places in found.items()

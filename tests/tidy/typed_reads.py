@@ -5,7 +5,7 @@ annotated, so a few rules find the class of an expression:
 
     a parameter, a field, a property   its annotation
     x = y, self.x = y                  the class of y
-    x.y                                the class of field y of x, or of a direct base of x
+    x.y                                the class of field y of x, or of a base of x
     X(...)                             X
 
 An expression that these rules do not cover has no class, and its reads do not count.
@@ -34,6 +34,9 @@ class _Known:
     )
     """By class and name."""
     bases: dict[str, Classes] = field(default_factory=dict[str, Classes])
+
+    def with_bases(self, classes: Classes) -> Classes:
+        return classes.union(*(self.with_bases(self.bases.get(one, NONE)) for one in classes))
 
 
 def typed_reads(sources: Iterable[Source]) -> dict[str, set[tuple[str, str]]]:
@@ -158,8 +161,7 @@ class _Function:
             case ast.Name(name):
                 return self._variables.get(name, NONE)
             case ast.Attribute(value, name):
-                owners = self._classes(value)
-                owners = owners.union(*(self._known.bases.get(owner, NONE) for owner in owners))
+                owners = self._known.with_bases(self._classes(value))
                 return NONE.union(*(self._known.attributes[owner, name] for owner in owners))
             case ast.Call(ast.Name(name)):
                 return self._names.get(name, NONE)
