@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
+from restate_node.node.config.sources import merged
 from restate_node.node.serving.edges import METHODS_MODULE
 
 
@@ -33,3 +34,12 @@ def test_a_node_starts_without_its_late_parts() -> None:
         "import restate_node.node.embedded.process; "
         f"found = {late} & set(sys.modules); assert not found, found"
     )
+
+
+def test_sources_without_a_common_key_need_no_merge() -> None:
+    """Goal: pydantic-settings would give the same. Method: repeat one key, so that it merges."""
+    file = {"roles": ["worker"], "admin.bind-port": 1, "unknown": 2}
+    variables, flags = {"cluster-name": "a", "members": "auto"}, {"node-name": ""}
+    plain = merged(file, variables, flags)
+    assert list(plain.items()) == list(merged(file | flags, variables, flags).items())
+    assert len(plain) == 5

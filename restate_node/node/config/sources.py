@@ -2,7 +2,12 @@
 
     file (TOML)  <  RESTATE_A__B_C  <  --flag           the later one wins
 
-Values stay as they were written, so that a message can name the key, the source and the remedy.
+pydantic-settings does the merging, over a model that is generated from the option classes. Every
+field of that model is `Any`: values stay as they were written, because our own messages name the
+key, the source and the remedy, and because aliases in kebab case break its `env_prefix`. Keys are
+therefore turned to snake case on the way in and back to kebab case on the way out.
+
+It is imported only if two sources give the same option. It takes 0.15 s of the start, and 8.6 MB.
 """
 
 from __future__ import annotations
@@ -28,4 +33,52 @@ def merged(
 ) -> dict[str, Any]:
     """Dotted key and raw value of every option that was given; other keys are left out."""
     given = {**file, **environ, **flags}
+    have_common_keys = len(given) < len(file) + len(environ) + len(flags)
+    if have_common_keys:
+        return _by_precedence(file, environ, flags)
     return {key: given[key] for key in known_keys() if key in given}
+
+
+def _by_precedence(
+    file: Mapping[str, Any], environ: Mapping[str, str], flags: Mapping[str, Any]
+) -> dict[str, Any]:
+    from pydantic import create_model
+    from pydantic_settings import (
+        BaseSettings,
+        InitSettingsSource,
+        PydanticBaseSettingsSource,
+        SettingsConfigDict,
+    )
+
+    class Merge(BaseSettings):
+        """Decides which sources there are, and their order."""
+
+        model_config = SettingsConfigDict(extra="ignore")
+
+        @classmethod
+        def settings_customise_sources(
+            cls,
+            settings_cls: type[BaseSettings],
+            init_settings: PydanticBaseSettingsSource,
+            env_settings: PydanticBaseSettingsSource,
+            dotenv_settings: PydanticBaseSettingsSource,
+            file_secret_settings: PydanticBaseSettingsSource,
+        ) -> tuple[PydanticBaseSettingsSource, ...]:
+            return (
+                InitSettingsSource(settings_cls, _identifiers(flags)),
+                InitSettingsSource(settings_cls, _identifiers(environ)),
+                InitSettingsSource(settings_cls, _identifiers(file)),
+            )
+
+    fields: dict[str, Any] = {_identifier(key): (Any, None) for key in known_keys()}
+    found = create_model("Node", __base__=Merge, **fields)().model_dump(exclude_unset=True)
+    return {key: found[_identifier(key)] for key in known_keys() if _identifier(key) in found}
+
+
+def _identifiers(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {_identifier(key): value for key, value in values.items()}
+
+
+def _identifier(key: str) -> str:
+    """`admin.bind-port` as the name of a field: `admin__bind_port`."""
+    return key.replace(".", "__").replace("-", "_")
