@@ -65,8 +65,8 @@ class FrameDecoder:
                 return
             data = bytes(self._pending)
             self._pending.clear()
-        start, self._needed_bytes = 0, HEADER_BYTES
-        while (payload_start := start + HEADER_BYTES) <= len(data):
+        start, end, self._needed_bytes = 0, len(data), HEADER_BYTES
+        while (payload_start := start + HEADER_BYTES) <= end:
             kind, flags, length = decode_head(data, start)
             if length > self._message_bytes_max:
                 self._is_broken = True
@@ -74,7 +74,7 @@ class FrameDecoder:
                     f"a message of type {kind:#06x} and {length} bytes: "
                     f"at most {self._message_bytes_max} are taken"
                 )
-            if payload_start + length > len(data):
+            if payload_start + length > end:
                 self._needed_bytes += length
                 break
             start = payload_start + length

@@ -85,9 +85,9 @@ class _ServedRequest:
 
     async def send(self, message: Message) -> None:
         stream = self._stream
-        if message["type"] == "http.response.start":
-            stream.start(message["status"], response_headers(message))
-        elif message["type"] == "http.response.body":
+        if message["type"] == "http.response.body":
             stream.send(bytes(message.get("body", b"")), is_last=not message.get("more_body"))
             if stream.backlog_bytes:
                 await stream.drained()
+        elif message["type"] == "http.response.start":
+            stream.start(message["status"], response_headers(message))

@@ -14,6 +14,7 @@ import json
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
+from itertools import chain
 from math import inf
 from typing import Any, Final, cast
 
@@ -248,9 +249,10 @@ def _head_in(payload: bytes, first_types: tuple[type, ...]) -> list[Any]:
     try:
         *first, headers = head
         if tuple(map(type, first)) == first_types and type(headers) is list:
-            for name, value in cast("list[Any]", headers):
-                str.encode(name + value)
-            return head
+            pairs = cast("list[Any]", headers)
+            "".join(chain.from_iterable(pairs)).encode()
+            if set(map(len, pairs)) <= {2}:
+                return head
     except TypeError:
         pass
     raise ValueError("the head is malformed")

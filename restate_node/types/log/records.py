@@ -72,9 +72,8 @@ def iterate(body: bytes | memoryview) -> Iterator[memoryview]:
     view = memoryview(body)
     position, end = 0, len(view)
     while position < end:
-        start, stop = _bounds(view, position, end)
-        yield view[start:stop]
-        position = stop
+        start, position = _bounds(view, position, end)
+        yield view[start:position]
 
 
 def cut(batch: RecordBatch, skip: int, take: int) -> RecordBatch:
