@@ -50,7 +50,6 @@ from restate_node.roles.admin.rest.cluster import (
 from restate_node.roles.admin.rest.deployments import Deployments
 from restate_node.roles.admin.rest.exchange import (
     Handler,
-    RequestRefused,
     json_response,
 )
 from restate_node.roles.admin.rest.guard import closed, forbidden, guarded
@@ -90,9 +89,9 @@ class AdminSources:
     patcher: Patches
     controls: Controls
     page_rule: PageRule
-    flow: FlowControl | None = None
-    query: Handler | None = None
-    """Answers `POST /query`; None: this node serves no queries."""
+    flow: FlowControl
+    query: Handler
+    """Answers `POST /query`."""
     schedules: ScheduleControl | None = None
     replays: ReplayRoutes | None = None
     listed: InvocationList | None = None
@@ -175,7 +174,7 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
         AdminPath(
             "POST",
             "/query",
-            sources.query or _no_queries,
+            sources.query,
             "Run a query in SQL",
             role=AccessRole.READ,
             name="query",
@@ -198,10 +197,6 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
 def _of_kafka(method: str, path: str, handler: Handler) -> AdminPath:
     role = AccessRole.READ if method == "GET" else AccessRole.ADMIN
     return AdminPath(method, path, handler, "Use restate-ingest", role=role)
-
-
-async def _no_queries(_: Request) -> Response:
-    raise RequestRefused(501, "queries are not served by this node")
 
 
 def _unsupported(version: int) -> Response:

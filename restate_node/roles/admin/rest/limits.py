@@ -26,7 +26,7 @@ from restate_node.wire.storage_codec import CodecError
 class LimitHandlers:
     """The handlers of these paths."""
 
-    def __init__(self, flow: FlowControl | None) -> None:
+    def __init__(self, flow: FlowControl) -> None:
         self._flow = flow
 
     @serves("PUT /limits/rules", {200: list[Rule]}, body=list[PutRule], role=AccessRole.OPERATE)
@@ -82,8 +82,6 @@ class LimitHandlers:
     @contextmanager
     def _control(self) -> Generator[FlowControl]:
         """Turn the errors of flow control into answers."""
-        if self._flow is None:
-            raise RequestRefused(501, "flow control is not served by this node")
         try:
             yield self._flow
         except RuleConflict as error:

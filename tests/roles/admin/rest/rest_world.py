@@ -5,10 +5,16 @@ from __future__ import annotations
 import json
 import random
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
 
 from restate_node.access.gate import Gate
 from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.rule_store import RuleStore
+from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
@@ -191,6 +197,10 @@ class Reply:
         return content["message"]
 
 
+async def no_rows(_: Request) -> Response:
+    return JSONResponse({"rows": []})
+
+
 class Bench:
     """One admin server."""
 
@@ -204,6 +214,7 @@ class Bench:
         registry = SchemaRegistry(
             self.cache, self.store, self.endpoints, StoppedClock(), random.Random(1)
         )
+        no_partitions = cast(PartitionCalls, None)
         self.application = AdminApplication(
             AdminSources(
                 about=About("1.7.12", "1.2.3", "http://ingress:8080/"),
@@ -216,6 +227,8 @@ class Bench:
                 controls=self.controls,
                 no_room=lambda: self.no_room,
                 page_rule=PageRule(()),
+                flow=FlowControl(RuleStore(self.store), self.cache, no_partitions, StoppedClock()),
+                query=no_rows,
             )
         )
 

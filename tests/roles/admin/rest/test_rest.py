@@ -113,11 +113,6 @@ async def test_kafka_paths_name_the_command(bench: Bench) -> None:
         assert "restate-ingest --brokers" in (await bench.call(method, path)).refused(501)
 
 
-async def test_queries_may_be_missing(bench: Bench) -> None:
-    """Goal: a node that does not answer queries says so."""
-    (await bench.post("/query", query="select 1")).refused(501)
-
-
 async def test_state_is_patched(bench: Bench) -> None:
     """Goal: numbers become bytes, texts do; pieces are put together."""
     await bench.register("http://a/", BOX)
