@@ -14,6 +14,12 @@ from typing import Final, NamedTuple
 
 MANUAL: Final = Path(__file__).parent.with_name("manual")
 SUGGESTIONS_MAX: Final = 5
+MERGED: Final = {
+    "failures": "invocations",
+    "large-clusters": "production",
+    "start-errors": "errors",
+}
+"""Former pages, and the page that has each as a section of the same name."""
 _HEADING_OR_CODE: Final = re.compile(r"^ *```.*?^ *```$|^(#+) ([^\n]+)", re.MULTILINE | re.DOTALL)
 _PAGE_LINK: Final = re.compile(r"\]\(([a-z-]+)\.md(?:#([\w-]+))?\)")
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)
@@ -60,10 +66,13 @@ def topics() -> dict[str, Section]:
 
 def find(wanted: str) -> tuple[str, str]:
     """A topic's full name and its text, whose links name topics. Also accepts the form of a link,
-    `docs/backup.md#restoring`. Raises UnknownTopic.
+    `docs/backup.md#restoring`, and the name of a former page. Raises UnknownTopic.
     """
     known = topics()
     name = wanted.removeprefix("docs/").replace(".md", "").replace("#", "/")
+    page, _, section = name.partition("/")
+    if page in MERGED:
+        name = f"{MERGED[page]}/{section or page}"
     matches = [name] if name in known else [one for one in known if one.endswith(f"/{name}")]
     if len(matches) != 1:
         similar = matches or [one for one in known if name in one] or get_close_matches(name, known)

@@ -10,7 +10,7 @@ import pytest
 
 from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.roles.admin.page.files import STATIC
-from restate_node.runtime.manual import page_files, sections, topics
+from restate_node.runtime.manual import MERGED, find, page_files, sections, topics
 from tests.ctl.ctl_operable import Ctl, ctl
 from tests.tidy.sources import ROOT, of_package
 
@@ -61,6 +61,14 @@ def test_a_section_is_printed(ctl: Ctl, topic: str) -> None:
     assert re.findall(r"(?m)^#.*", printed) == ["## not-joined"]
     linked = re.findall(r"\]\((.+?)\)", printed)
     assert linked and set(linked) <= topics().keys()
+
+
+def test_a_former_page_leads_to_its_section() -> None:
+    """Goal: the name of a merged page still works. How: ask for each, and for one of a section."""
+    for former, page in MERGED.items():
+        assert former not in page_files()
+        assert find(former)[0] == f"{page}/{former}"
+    assert find("docs/failures.md#hooks")[0] == "invocations/hooks"
 
 
 def test_pages_are_listed_and_suggested(ctl: Ctl) -> None:

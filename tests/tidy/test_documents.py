@@ -17,7 +17,7 @@ from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk
 from tests.tidy.sources import ROOT
 
-FOLDERS = ("", "docs/", "docker/", "examples/")
+FOLDERS = ("", "docs/", "docs/contributing/", "docker/", "examples/")
 DOCUMENTS = [
     f"{folder}{path.name}" for folder in FOLDERS for path in sorted((ROOT / folder).glob("*.md"))
 ]
@@ -102,13 +102,14 @@ def test_options_exist(document: str) -> None:
 def test_each_page_is_in_the_index() -> None:
     """Goal: readers find every page. How: the files against the links of the index."""
     index = (ROOT / "docs/README.md").read_text(encoding="utf-8")
-    pages = {path.name for path in (ROOT / "docs").glob("*.md")} - {"README.md"}
+    pages = {page.removeprefix("docs/") for page in DOCUMENTS if page.startswith("docs/")}
+    pages -= {"README.md"}
     assert sorted(page for page in pages if f"]({page})" not in index) == []
 
 
 def test_one_page_compares_releases() -> None:
     """Goal: the manual describes today's product. How: look for our releases on the other pages."""
-    pages = {page for page in DOCUMENTS if page.startswith("docs/")}
+    pages = {page for page in DOCUMENTS if Path(page).parent.name == "docs"}
     pages -= {"docs/upgrading.md", "docs/benchmarks.md"}  # a release may be a figure's baseline
     earlier = re.compile(r"(?i)\b(?:release|runs?|from|than) 0\.\d+\.\d")
     assert sorted(page for page in pages if earlier.search((ROOT / page).read_text("utf-8"))) == []

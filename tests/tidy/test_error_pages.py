@@ -1,4 +1,4 @@
-"""The pages about errors have all errors of the code, and no others."""
+"""The page about errors has all errors of the code, and no others."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ from restate_node.types.execution.scopes import BadScope
 from tests.tidy.error_texts import LEFT_OUT, error_texts, text_of
 from tests.tidy.sources import ROOT, of_package
 
-HTTP: Final = "docs/errors.md"
-START: Final = "docs/start-errors.md"
+PAGE: Final = (ROOT / "docs/errors.md").read_text(encoding="utf-8")
+HTTP, START = PAGE.split("\n## Start errors\n")
 CODE: Final = re.compile(r"\b(?:RT|META)[0-9]{4}\b")
 ADMIN: Final = ("restate_node/roles/admin/", "restate_node/protocol/schema_registration.py")
 MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
@@ -59,7 +59,7 @@ MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
         ),
     ),
 }
-"""Where errors are made, the page that explains them, and their classes."""
+"""Where errors are made, the part of the page that explains them, and their classes."""
 
 
 class Explained(NamedTuple):
@@ -72,7 +72,7 @@ class Explained(NamedTuple):
 def explained(page: str) -> Iterator[Explained]:
     """The texts in the tables of a page that begin with the column `status` or `text`."""
     column = ""
-    for line in (ROOT / page).read_text(encoding="utf-8").splitlines():
+    for line in page.splitlines():
         first, *others = line.strip("| ").split(" | ")
         if not line.startswith("|"):
             column = ""
@@ -102,8 +102,7 @@ def test_every_error_is_explained(folders: tuple[str, ...]) -> None:
     assert sorted(missing) == []
 
 
-@pytest.mark.parametrize("page", [HTTP, START])
-def test_explained_errors_exist(page: str) -> None:
+def test_explained_errors_exist() -> None:
     """Goal: the tables follow the code. How: look for each of their texts in the source."""
     literals = "\0".join(
         text
@@ -111,15 +110,14 @@ def test_explained_errors_exist(page: str) -> None:
         for node in ast.walk(source.tree)
         if isinstance(node, ast.Constant | ast.JoinedStr) and (text := text_of(node))
     )
-    texts = [row.text.strip(LEFT_OUT) for row in explained(page)]
+    texts = [row.text.strip(LEFT_OUT) for row in explained(PAGE)]
     assert [text for text in texts if not _pattern(text).search(literals)] == []
 
 
 def test_every_code_is_explained() -> None:
     """Goal: a code leads to its cause. How: codes in the source against those of the tables."""
     used = {code for source in of_package() for code in CODE.findall(source.text)}
-    page = (ROOT / HTTP).read_text(encoding="utf-8")
-    rows = set(re.findall(rf"^\| `({CODE.pattern})` \|", page, re.MULTILINE))
+    rows = set(re.findall(rf"^\| `({CODE.pattern})` \|", PAGE, re.MULTILINE))
     assert rows == used
 
 

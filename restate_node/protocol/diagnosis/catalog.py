@@ -59,7 +59,7 @@ class Code(Enum):
     NODE_DOWN = (
         "No process listens at the address of a node.",
         "Start the node. If it stops again, its last line says why; see "
-        "[Start errors](start-errors.md). "
+        "[Start errors](errors.md#start-errors). "
         "[Retire](cluster.md#replacing-a-node-that-is-gone) a node that will not return.",
     )
     NODE_UNRESPONSIVE = (
@@ -100,7 +100,8 @@ class Code(Enum):
     )
     RECORD_NOT_APPLIED = (
         "A replica cannot apply a record of its log. This is a defect of the server.",
-        "Report it. Only [this partition](repair.md#a-stuck-partition) stops, and it continues "
+        "[Report it](errors.md#reporting-a-defect). "
+        "Only [this partition](repair.md#a-stuck-partition) stops, and it continues "
         "with a release that has the correction.",
     )
     REPLICAS_DIFFER = (
@@ -245,7 +246,7 @@ class Code(Enum):
     HOOK_UNUSABLE = (
         "A service or `default-on-failure` names a hook that cannot be called.",
         "Register the hook, or correct its name. Until then no event is sent; see "
-        "[Failures](failures.md).",
+        "[Failures](invocations.md#failures).",
     )
     REPOSITORY_FAILS = (
         "Workers cannot read or write the repository of snapshots.",
