@@ -113,6 +113,7 @@ def keep_the_loop_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog_pace, "LARGE_UNITS", SMALL_UNITS)
     monkeypatch.setattr(backlog_pace, "BUSY_S_MIN", 0.0)
     monkeypatch.setattr(backlog_pace, "PORTION_S_MAX", 3600.0)
+    monkeypatch.setattr(backlog_pace, "OVER_AFTER_S", 5.0)
 
 
 def commands(world: World) -> list[object]:
