@@ -64,6 +64,9 @@ class _Loop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._now_s()
 
+    def add_signal_handler(self, sig: Any, callback: Any, *args: Any) -> None:
+        """Signals keep their usual effect: the node would outlast its benchmark."""
+
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:
         """A thread would bring back real time."""
         done = self.create_future()
