@@ -80,7 +80,7 @@ def test_a_file_may_name_brokers_and_group(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("bootstrap.servers=b\ngroup.id=g\nclient.id=c")
     given = ["t=S/h", "--properties-file", str(tmp_path / "file"), "-Xclient.id=d", "--group=h"]
     expected = {"bootstrap.servers": "b", "group.id": "h", "client.id": "d"}
-    assert _parse(given).properties == expected
+    assert _parse(given).settings.properties == expected
     with pytest.raises(SystemExit, match="2"):
         _parse(["t=S/h", "--group=g"])
 
