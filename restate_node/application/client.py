@@ -8,7 +8,7 @@ ticket also works for workflows, and for handlers that keep no outcome.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
@@ -47,8 +47,10 @@ class IngressAnswer:
 class LinkedIngress:
     """Makes requests to the ingress of the node."""
 
-    def __init__(self, link: KeptLink) -> None:
+    def __init__(self, link: KeptLink, draw: Callable[[int], bytes] = os.urandom) -> None:
+        """`draw` returns so many random bytes."""
         self._link = link
+        self._draw = draw
         self._count = 0
         self._series = b""
 
@@ -70,7 +72,7 @@ class LinkedIngress:
         return IngressAnswer(answer.status, answer.body)
 
     def _new_ticket(self) -> str:
-        drawn = os.urandom(TICKET_BYTES)
+        drawn = self._draw(TICKET_BYTES)
         if self._count % SERIES_CALLS == 0:
             self._series = drawn[:SERIES_BYTES]
         self._count += 1

@@ -67,7 +67,7 @@ class KeptLink:
         self._context = copy_context()
         self._context.run(CARRIER.set, self)
         self._state = Watch[LinkConnection | _Unlinked](_Unlinked())
-        self._links: set[LinkConnection] = set()
+        self._links: dict[LinkConnection, None] = {}
         """The open ones. A link from which the process has moved stays while its attempts run."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._attempts = handlers and Attempts(handlers, self, self._report_slots)
@@ -226,10 +226,10 @@ class KeptLink:
 
         def forget() -> None:
             watching.cancel()
-            self._links.discard(link)
+            self._links.pop(link, None)
             self._unlink(link)
 
-        self._links.add(link)
+        self._links[link] = None
         link.at_close.append(forget)
         try:
             with suppress(StreamBroken):

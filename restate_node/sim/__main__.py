@@ -1,4 +1,4 @@
-"""`python -m restate_node.sim [cluster|restoring|hosts|streams|diagnosis|all]`: runs seeds.
+"""`python -m restate_node.sim [SIMULATOR|all]`: runs seeds.
 
     --seed 7 --verbose           one run, one line per event
     --seeds 1-50                 many runs, two at a time

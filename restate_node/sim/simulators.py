@@ -16,6 +16,7 @@ from restate_node.sim.hosts import run as hosts
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.restoring import run as restoring
 from restate_node.sim.run import Report, RunOptions, run_seed
+from restate_node.sim.workers import run as workers
 
 RIGHT_SHARE_MIN: Final = 0.9
 """Of the seeds, so many must have the right cause first in the diagnosis."""
@@ -118,6 +119,15 @@ def _hosts(options: RunOptions, sink: Sink | None) -> SeedResult:
     return SeedResult(options.seed, summary, outcome.findings)
 
 
+def _workers(options: RunOptions, sink: Sink | None) -> SeedResult:
+    outcome = workers.run_seed(options.seed, _bug("workers", options), sink)
+    summary = (
+        f"{outcome.faults} faults, {outcome.calls} calls, {outcome.unanswered} with 503, "
+        f"trace {outcome.trace_hash[:12]}"
+    )
+    return SeedResult(options.seed, summary, outcome.findings)
+
+
 def _diagnosis(options: RunOptions, sink: Sink | None) -> SeedResult:
     """A wrong cause is no finding, since a few of them are allowed."""
     outcome = run_trial(options.seed, sink)
@@ -150,6 +160,7 @@ SIMULATORS: Final[Mapping[str, Simulator]] = {
     "restoring": Simulator(_restoring, "backups"),
     "hosts": Simulator(_hosts, "hosts"),
     "streams": Simulator(_streams, "streams"),
+    "workers": Simulator(_workers, "workers"),
     "diagnosis": Simulator(_diagnosis, conclude=_conclude_diagnosis),
 }
 

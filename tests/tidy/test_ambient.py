@@ -52,7 +52,6 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
     "restate_node/application/cluster_dialer.py": "in an application: it shuffles addresses",
     "restate_node/application/node.py": "in an application: it draws the number of a batch",
-    "restate_node/application/client.py": "in an application: it draws the tickets of calls",
 }
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")

@@ -21,6 +21,7 @@ from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.options.backup import BackupOptions
 from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.workers import WorkersOptions
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 
@@ -51,6 +52,7 @@ class SiteOptions:
     restore_from: str | None = None
     members: Mapping[str, tuple[str, int]] = field(default_factory=dict[str, tuple[str, int]])
     """As in `WorldOptions`."""
+    workers: WorkersOptions = field(default_factory=WorkersOptions)
 
 
 class Site:
@@ -69,6 +71,7 @@ class Site:
                 plain,
                 backup=options.backup,
                 restore_from=options.restore_from,
+                workers=options.workers,
                 worker=replace(plain.worker, scrub_interval_ms=0, verify_interval_ms=0),
                 log_server=replace(plain.log_server, scrub_interval_ms=0),
             )

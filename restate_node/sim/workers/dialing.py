@@ -1,0 +1,94 @@
+"""Both ends of the workers' port on the simulated network. They replace the code with sockets:
+`node.serving.workers_port` and `application.cluster_dialer`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from restate_node import __version__
+from restate_node.application.cluster_dialer import CONNECT_S_MAX, JOIN_S_MAX, ClusterDialer
+from restate_node.application.dialer import LinkOwner, accepted, encoded
+from restate_node.application.errors import NotNow
+from restate_node.node.linking.link_guest import LinkGuest
+from restate_node.node.linking.port import WorkersPort
+from restate_node.node.node import Node
+from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
+from restate_node.runtime.link.requests import ask
+from restate_node.runtime.link.stream import StreamBroken
+from restate_node.runtime.ports import Unreachable
+from restate_node.runtime.simulated.hosts import Incarnation
+from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.pipes import SimPipe, accept_links, dial
+from restate_node.runtime.tasks import TaskKind
+from restate_node.types.link import JOIN, PING_S, SILENT_S_MAX, Joining
+
+WORKERS_ADDRESS: Final = "192.0.2.1"
+"""Where a node sees all workers come from."""
+
+
+def open_port(node: Node, life: Incarnation, network: SimNetwork) -> WorkersPort:
+    """Call it in the process of a node that is ready."""
+    port = WorkersPort(node)
+    node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
+    transport = network.transport(life, _address(life.host))
+    accept_links(transport, lambda: LinkGuest(port, WORKERS_ADDRESS).link)
+    return port
+
+
+class SimDialer:
+    """A `Dialer` that joins the first of its nodes that admits it."""
+
+    first_patience_s = patience_s = ClusterDialer.patience_s
+    pause_s = 0.1
+
+    def __init__(
+        self,
+        network: SimNetwork,
+        life: Incarnation,
+        nodes: Sequence[str],
+        application: str,
+        token: str | None = None,
+    ) -> None:
+        self._transport = network.transport(life, _address(life.host))
+        self._nodes = nodes
+        self._joining = encoded(Joining(__version__, application, life.host))
+        self._headers = [] if token is None else [("authorization", f"Bearer {token}")]
+        self.pipes: dict[LinkConnection, SimPipe] = {}
+        """Of the open links."""
+
+    async def join(self, owner: LinkOwner) -> tuple[LinkConnection, int]:
+        """See `Dialer`."""
+        for node in self._nodes:
+            with suppress(Unreachable, TimeoutError, NotNow, StreamBroken):
+                return await self._join_at(node, owner.new_link()), 0
+        raise NotNow("no node admits this process")
+
+    async def watch(self, link: LinkConnection) -> None:
+        """See `Dialer`."""
+        while link.is_open and link.count_silence() * PING_S < SILENT_S_MAX:
+            self.pipes[link].write(PING_FRAME)
+            await asyncio.sleep(PING_S)
+        link.close()
+
+    def report_loss(self, reason: str | None) -> None:
+        """Nothing: the trace of the network has it."""
+
+    async def _join_at(self, node: str, link: LinkConnection) -> LinkConnection:
+        async with asyncio.timeout(CONNECT_S_MAX):
+            self.pipes[link] = await dial(self._transport, _address(node), link)
+        link.at_close.append(lambda: self.pipes.pop(link))
+        try:
+            async with asyncio.timeout(JOIN_S_MAX):
+                accepted(await ask(link, "POST", JOIN, self._headers, self._joining))
+        except BaseException:
+            link.close()
+            raise
+        return link
+
+
+def _address(host: str) -> str:
+    return f"http://{host}:9072/"

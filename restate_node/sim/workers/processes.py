@@ -1,0 +1,72 @@
+"""The processes of an application on simulated machines. Each has the product's `KeptLink`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from restate_node.application.attempts import Handlers
+from restate_node.application.client import LinkedIngress
+from restate_node.application.errors import EmbeddingError
+from restate_node.application.kept_link import KeptLink
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.sim.workers.dialing import SimDialer
+from restate_node.sim.workers.shop import Shop
+from restate_node.sim.world import World
+from restate_node.types.link import CHECK_HEADER, INVOCATION_HEADER, Offer
+
+APPLICATION: Final = "shop"
+STOP_TIMEOUT_S: Final = 1.0
+SLOTS: Final = (1, 1, 2, 3, None)
+
+
+class ShopProcess:
+    """One life of a worker. Without a version, the process only calls."""
+
+    def __init__(
+        self, world: World, host: str, shop: Shop, version: str | None, rng: Random
+    ) -> None:
+        self._loop = world.loop
+        self._found: Callable[[str], None] = world.on_finding
+        self.life = world.loop.boot(host)
+        nodes = rng.sample(world.hosts, len(world.hosts))
+        self._dialer = SimDialer(world.network, self.life, nodes, APPLICATION)
+        self._offer = Offer(version, rng.choice(SLOTS), STOP_TIMEOUT_S)
+        handlers = version and Handlers(shop.application(self._check_slots), self._offer)
+        self._link = self.life.context.copy().run(KeptLink, self._dialer, handlers or None)
+        self.ingress = LinkedIngress(self._link, rng.randbytes)
+        self.is_linked = False
+        self._main = world.loop.spawn(self.life, self._live(), "main")
+
+    async def stop(self) -> None:
+        """SIGTERM. Returns when the process has ended."""
+        self._main.cancel()
+        await asyncio.wait([self._main])
+        self._loop.kill(self.life)
+
+    async def _live(self) -> None:
+        try:
+            await self._link.open()
+            self.is_linked = True
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await self._link.leave()
+        except EmbeddingError as error:
+            self._found(f"{self.life!r} has ended by itself: {error}")
+        finally:
+            await self._link.close()
+
+    def _check_slots(self, running: int) -> None:
+        """The process would let a surplus attempt wait. So the links are counted, too."""
+        sent = max(map(_attempts_on, self._dialer.pipes), default=0)
+        if (slots := self._offer.slots) is not None and max(running, sent) > slots:
+            text = f"{self.life!r} has {slots} slots, runs {running} attempts, and has got {sent}"
+            self._found(f"K1 violated: {text}")
+
+
+def _attempts_on(link: LinkConnection) -> int:
+    names = (dict(stream.head[2]) for stream in link.served.values())
+    return sum(INVOCATION_HEADER in one and CHECK_HEADER not in one for one in names)

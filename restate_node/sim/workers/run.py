@@ -1,0 +1,241 @@
+"""One seed: three nodes, four workers and two callers, which all meet faults.
+
+    orderly stops of workers and a node ─▶ faults, and often a release ─▶ healing ─▶ idle: check
+
+K1  a worker never gets or runs more attempts than it has slots, across all leaders
+K2  a call is one invocation, also if a new link repeats it; an accepted one is booked once
+K3  the orderly stop of a worker or a node uses no retry, and fails no call
+K4  a release with the same steps runs no step in a check, and finds no misfit
+K5  after healing, all calls end, and only the newest version stays
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.injection import carry_out
+from restate_node.sim.faults.links import plan_cut
+from restate_node.sim.faults.nemesis import plan
+from restate_node.sim.history.timeline import Sink
+from restate_node.sim.restoring.bank import idle_stores
+from restate_node.sim.restoring.site import NotReached, Site, SiteOptions, until
+from restate_node.sim.restoring.stage import StagedRun
+from restate_node.sim.running import run_to_end
+from restate_node.sim.workers.dialing import open_port
+from restate_node.sim.workers.processes import ShopProcess
+from restate_node.sim.workers.shop import FRAGILE, ORDERS, Shop
+from restate_node.sim.world import NodeLife
+from restate_node.types.options.backup import BackupOptions
+from restate_node.types.options.workers import WorkersOptions
+
+NODES: Final = ("n1", "n2", "n3")
+WORKERS: Final = ("w1", "w2", "w3", "w4")
+CALLERS: Final = ("c1", "c2")
+COPIES: Final = 2
+PARTITIONS: Final = 4
+BUDGET: Final = Budget(seconds=20.0, down_seconds_max=15.0)
+OPTIONS: Final = WorkersOptions(move_after_ms=3000)
+ABSENT_SECONDS: Final = (0.1, 1.0, 4.0, 14.0)
+"""The longest outlasts the silence that a link may have."""
+CALM_SECONDS_MAX: Final = 3.0
+CALL_PAUSE_SECONDS: Final = 0.3
+RELEASE_PROBABILITY: Final = 0.6
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of a run. Without findings, all invariants hold."""
+
+    findings: tuple[str, ...]
+    calls: int
+    unanswered: int
+    """The calls that got 503, because their partition had no leader or no room."""
+    faults: int
+    trace_hash: str
+
+
+class _WorkersRun(StagedRun):
+    """Each machine of the application has one task that strikes it, so its faults never overlap."""
+
+    progress_code = "K5"
+
+    def __init__(self, loop: SimLoop, sink: Sink | None) -> None:
+        super().__init__(loop, sink)
+        options = SiteOptions(NODES, PARTITIONS, BackupOptions(), workers=OPTIONS)
+        self._site = Site(loop, options, self._recorder, self.findings.append)
+        self._world = self._site.world
+        self._world.on_life = self._open_port
+        self.shop = Shop(self.clock, loop.streams.stream("shop"), self.findings.append)
+        self._processes: dict[str, ShopProcess] = {}
+        self._calls: list[asyncio.Task[None]] = []
+        self._version = "v1"
+        self._has_unproven = False
+        self.fault_count = 0
+
+    def substitutions(self) -> Sequence[Substitution]:
+        """None: frequent trims would only cost time here."""
+        return ()
+
+    def logged(self, who: str, level: str, text: str) -> None:
+        """A move that cannot be proven pauses its invocation until the old version returns."""
+        if text.startswith("invocation paused"):
+            self._has_unproven = True
+            if "is not proven to fit" not in text:
+                self.findings.append(f"K4 violated: {text}")
+        super().logged(who, "excused" if self._world.is_excused(who) else level, text)
+
+    async def play(self) -> None:
+        self._site.start()
+        await until(lambda: self._site.has_replicas(COPIES), "the cluster starts")
+        for host in (*WORKERS, *CALLERS):
+            self._start(host)
+        await until(lambda: all(one.is_linked for one in self._processes.values()), "all join")
+        await until(lambda: all(self._versions()), "all nodes know the application")
+        await self._under_load(FRAGILE, self._stop_in_order)
+        await until(lambda: not self.shop.has_open_calls, "the calls end after orderly stops")
+        await self._under_load(ORDERS, self._make_trouble)
+        await self._settle()
+        self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
+
+    def _open_port(self, life: NodeLife) -> None:
+        open_port(life.node, life.incarnation, self._world.network)
+
+    def _start(self, host: str, version: str | None = None) -> None:
+        version = None if host in CALLERS else version or self._version
+        rng = self.loop.streams.stream(f"process/{host}")
+        self._processes[host] = ShopProcess(self._world, host, self.shop, version, rng)
+
+    def _versions(self) -> list[int]:
+        """How many each node knows."""
+        return [len(life.node.cache.schema.value.deployments) for life in self._world.lives]
+
+    def _note(self, fault: str) -> None:
+        self.fault_count += 1
+        self.timeline.add(self.loop.time(), "nemesis", "fault", fault)
+
+    async def _under_load(self, service: str, work: Callable[[], Awaitable[None]]) -> None:
+        async def keep_calling() -> None:
+            rng = self.loop.streams.stream("calls")
+            while True:
+                caller = self._processes[rng.choice(CALLERS)]
+                call = self.shop.call(caller.ingress, service)
+                self._calls.append(self.loop.spawn(caller.life, call, "call"))
+                await asyncio.sleep(rng.expovariate(1 / CALL_PAUSE_SECONDS))
+
+        calling = asyncio.ensure_future(keep_calling())
+        try:
+            await work()
+        finally:
+            calling.cancel()
+
+    # ------------------------------------------------------------ orderly stops
+
+    async def _stop_in_order(self) -> None:
+        async def later(stop: Callable[[], Awaitable[None]]) -> None:
+            await asyncio.sleep(self.rng.uniform(1, 2 * CALM_SECONDS_MAX))
+            await stop()
+
+        stops = [partial(self._replace, host) for host in WORKERS]
+        await asyncio.gather(*map(later, [*stops, self._restart_node]))
+
+    async def _replace(self, host: str) -> None:
+        self._note(f"{host} stops, and starts with {self._version}")
+        await self._processes[host].stop()
+        self._start(host)
+
+    async def _restart_node(self) -> None:
+        life = self.rng.choice(self._world.lives)
+        self._note(f"{life.host} stops")
+        self._world.excuse(life.host, True)
+        life.incarnation.context.copy().run(life.node.tasks.request_shutdown, "SIGTERM")
+        await until(lambda: not life.incarnation.alive, f"{life.host} stops")
+        self._world.excuse(life.host, False)
+        await until(lambda: self._site.has_replicas(COPIES), f"{life.host} returns")
+
+    # ------------------------------------------------------------ faults
+
+    async def _make_trouble(self) -> None:
+        rng = self.loop.streams.stream("nemesis")
+        faults = (*plan(rng, NODES, BUDGET), *plan_cut(rng, NODES, BUDGET))
+        self.fault_count += len(faults)
+        if rng.random() < RELEASE_PROBABILITY:
+            self._version = "v2"
+        await asyncio.gather(
+            carry_out(faults, self._world, self._recorder),
+            *map(self._trouble_machine, (*WORKERS, *CALLERS)),
+        )
+        self._world.heal()
+
+    async def _trouble_machine(self, host: str) -> None:
+        """A worker ends at least once, and so gets the new version."""
+        rng = self.loop.streams.stream(f"nemesis/{host}")
+        faults = [rng.choice((self._freeze, self._cut, self._cut, self._reset)), self._reset]
+        if host in WORKERS:
+            faults[1] = rng.choice((self._leave, *(partial(self._end, death) for death in Death)))
+        for fault in rng.sample(faults, len(faults)):
+            await asyncio.sleep(rng.uniform(0, CALM_SECONDS_MAX))
+            await fault(host, rng.choice(ABSENT_SECONDS))
+
+    async def _leave(self, host: str, seconds: float) -> None:
+        self._note(f"{host} stops, back after {seconds}s")
+        await self._processes[host].stop()
+        await asyncio.sleep(seconds)
+        self._start(host)
+
+    async def _end(self, death: Death, host: str, seconds: float) -> None:
+        self._note(f"{host} {death.value}, back after {seconds}s")
+        self.loop.kill(self._processes[host].life, death)
+        await asyncio.sleep(seconds)
+        self._start(host)
+
+    async def _freeze(self, host: str, seconds: float) -> None:
+        self._note(f"{host} frozen for {seconds}s")
+        self.loop.pause(life := self._processes[host].life)
+        await asyncio.sleep(seconds)
+        self.loop.resume(life)
+
+    async def _cut(self, host: str, seconds: float) -> None:
+        nodes = self.rng.sample(NODES, self.rng.randint(2, len(NODES)))
+        self._note(f"{host} cut off from {nodes} for {seconds}s")
+        for node in nodes:
+            self._world.network.cut(host, node)
+        await asyncio.sleep(seconds)
+        for node in nodes:
+            self._world.network.uncut(host, node)
+
+    async def _reset(self, host: str, seconds: float) -> None:
+        self._note(f"the connections of {host} break")
+        for node in NODES:
+            self._world.network.reset(host, node)
+        await asyncio.sleep(seconds)
+
+    # ------------------------------------------------------------ the end
+
+    async def _settle(self) -> None:
+        def is_settled() -> bool:
+            return not self.shop.has_open_calls and self._versions() == [1] * len(NODES)
+
+        with suppress(NotReached):
+            await until(lambda: is_settled() or self._has_unproven, "")
+        if self._has_unproven:
+            self._start("old", "v1")
+            await idle_stores(self._site)
+            await self._processes["old"].stop()
+        await until(is_settled, "all calls end, and only the newest version stays")
+
+
+def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
+    """A whole run."""
+    run = run_to_end(lambda loop: _WorkersRun(loop, sink), seed, bug)
+    orders, trace_hash = run.shop.orders.values(), run.loop.log.digest()
+    unanswered = sum(not order.is_accepted for order in orders)
+    return Outcome(run.first_findings(), len(orders), unanswered, run.fault_count, trace_hash)

@@ -1,0 +1,146 @@
+"""The application of a run, and what its workers and callers observe.
+
+    caller ─▶ Orders/run or Fragile/run ─ a step ─ call ─▶ Ledger/book ─ [sleep] ─▶ its name
+
+Callers use no idempotency key and never retry, so only the link can repeat a call. `Fragile` has
+one attempt: the first failure ends its invocation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from random import Random
+from typing import Final
+
+from restate_node.application.client import LinkedIngress
+from restate_node.application.errors import EmbeddingError
+from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.tables import TableReader
+from restate_node.runtime.asgi import AsgiApplication
+from restate_node.runtime.simulated.hosts import SimClock
+from restate_node.runtime.simulated.services import ServiceCall
+from restate_node.sim.workers.application import application_of
+from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
+from restate_node.types.link import CHECK_HEADER
+
+ORDERS: Final = "Orders"
+FRAGILE: Final = "Fragile"
+LEDGERS: Final = 8
+STEP_SECONDS: Final = (0.0, 0.0, 0.05, 0.3, 0.3, 2.5)
+"""The longest outlasts the time that a worker has to stop."""
+SLEEPS_MS: Final = (0, 0, 0, 400, 8000)
+_RUN: Final = {"ty": "SERVICE", "handlers": [{"name": "run"}]}
+_SERVICES: Final = (
+    {"name": ORDERS, **_RUN},
+    {"name": FRAGILE, **_RUN, "retryPolicyMaxAttempts": 1, "retryPolicyOnMaxAttempts": "KILL"},
+    {"name": "Ledger", "ty": "VIRTUAL_OBJECT", "handlers": [{"name": "book"}]},
+)
+
+
+@dataclass(slots=True)
+class Order:
+    """One call, and the invocations that workers have seen for it."""
+
+    name: str
+    is_open: bool = True
+    is_accepted: bool = False
+    invocations: set[str] = field(default_factory=set[str])
+
+
+class Shop:
+    """It outlives all processes."""
+
+    def __init__(self, clock: SimClock, rng: Random, found: Callable[[str], None]) -> None:
+        self._clock = clock
+        self._rng = rng
+        self._found = found
+        self.orders: dict[str, Order] = {}
+
+    # ------------------------------------------------------------ workers
+
+    def application(self, on_attempt: Callable[[int], None]) -> AsgiApplication:
+        """The code of one process. `on_attempt` gets how many attempts run, as each begins."""
+        running = 0
+
+        async def invoke(call: ServiceCall) -> None:
+            nonlocal running
+            is_check = CHECK_HEADER in dict(call.head.headers)
+            run = partial(self._run, is_check=is_check)
+            handlers: dict[str, Handler] = {f"{ORDERS}/run": run, f"{FRAGILE}/run": run}
+            handlers["Ledger/book"] = self._book
+            if is_check:
+                return await served(handlers, lambda *_: None)(call)
+            on_attempt(running := running + 1)
+            try:
+                await served(handlers, self._broken)(call)
+            finally:
+                running -= 1
+
+        return application_of(_SERVICES, invoke)
+
+    async def _run(self, ctx: Conversation, *, is_check: bool) -> bytes:
+        name, ledger, step_seconds, sleep_ms = json.loads(ctx.argument)
+
+        async def step() -> bytes:
+            if is_check:
+                self._found(f"K4 violated: a check has run the step of {name}")
+            await asyncio.sleep(step_seconds)
+            return b""
+
+        self.orders[name].invocations.add(ctx.invocation)
+        await ctx.run(step)
+        await ctx.call("Ledger", "book", ledger, name.encode())
+        if sleep_ms:
+            await ctx.sleep(self._clock.unix_ms() + sleep_ms)
+        return name.encode()
+
+    async def _book(self, ctx: Conversation) -> bytes:
+        name = ctx.argument.decode()
+        ctx.set(name, (await ctx.get(name) or b"") + b"|")
+        return b""
+
+    def _broken(self, invocation: str, reason: str) -> None:
+        self._found(f"K2 violated: the journal of {invocation} is broken: {reason}")
+
+    # ------------------------------------------------------------ callers
+
+    async def call(self, ingress: LinkedIngress, service: str) -> None:
+        """Make a new order, in the process of a caller."""
+        rng, order = self._rng, Order(f"order-{len(self.orders)}")
+        self.orders[order.name] = order
+        is_sent = service == ORDERS and rng.random() < 0.3
+        ledger, sleep_ms = f"l{rng.randrange(LEDGERS)}", rng.choice(SLEEPS_MS)
+        body = json.dumps([order.name, ledger, rng.choice(STEP_SECONDS), sleep_ms]).encode()
+        path = f"/{service}/run{'/send' * is_sent}"
+        try:
+            answer = await ingress.request("POST", path, {"content-type": "application/json"}, body)
+            status, text = answer.status_code, answer.text
+        except EmbeddingError as error:
+            status, text = 0, str(error)
+        order.is_open = False
+        order.is_accepted = status == HTTPStatus.ACCEPTED or (status, text) == (200, order.name)
+        if not order.is_accepted and service == FRAGILE:
+            self._found(f"K3 violated: {order.name} has ended with {status} {text}")
+        elif not order.is_accepted and status != HTTPStatus.SERVICE_UNAVAILABLE:
+            self._found(f"K2 violated: {order.name} has ended with {status} {text}")
+
+    @property
+    def has_open_calls(self) -> bool:
+        return any(order.is_open for order in self.orders.values())
+
+    def wrong_bookings(self, stores: Sequence[TableReader]) -> Iterator[str]:
+        """Of an idle cluster. An order that was answered with 503 may be missing."""
+        booked = Counter[str]()
+        for entry in (entry for store in stores for entry in tables.all_state(store)):
+            booked[entry.name] += len(entry.value)
+        for name, order in self.orders.items():
+            if len(order.invocations) > 1:
+                yield f"K2 violated: {name} has become {', '.join(sorted(order.invocations))}"
+            elif not order.is_accepted <= booked[name] <= 1:
+                yield f"K2 violated: {name} is booked {booked[name]} times"

@@ -1,0 +1,33 @@
+"""Workers that dial in keep their invariants under faults, and the planted bugs are found."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from restate_node.sim.mutants.workers import MUTANTS
+from restate_node.sim.workers.run import run_seed
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_seed_holds_and_decides_everything() -> None:
+    """Goal: K1 to K5, and one trace. Method: a run here, and one with other hashes of strings."""
+    outcome = run_seed(1)
+    assert outcome.findings == () and outcome.calls > 50 and outcome.faults > 15
+    command = [sys.executable, "-m", "restate_node.sim", "workers", "--seed", "1"]
+    printed = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": "7"}, text=True)
+    assert f"trace {outcome.trace_hash[:12]}" in printed
+
+
+@pytest.mark.parametrize(
+    ("mutant", "code"),
+    [("relay-takes-no-slot", "K1"), ("node-ignores-ticket", "K2"), ("leaving-is-failing", "K3")],
+)
+def test_the_planted_bug_is_found(mutant: str, code: str) -> None:
+    """Goal: each by its own invariant. Method: seeds until one fails."""
+    outcomes = (run_seed(seed, MUTANTS[mutant].substitutions) for seed in range(1, 11))
+    assert any(line.startswith(code) for outcome in outcomes for line in outcome.findings)
