@@ -75,7 +75,7 @@ class Shop:
             handlers: dict[str, Handler] = {f"{ORDERS}/run": run, f"{FRAGILE}/run": run}
             handlers["Ledger/book"] = self._book
             if is_check:
-                return await served(handlers, lambda *_: None)(call)
+                return await served(handlers, lambda _invocation, _reason: None)(call)
             on_attempt(running := running + 1)
             try:
                 await served(handlers, self._broken)(call)
