@@ -28,6 +28,7 @@ WORKERS, KILLS, CLIENTS = 4, 20, 8
 ORDERS_OF_AN_ITEM, IN_STOCK = 5, 10
 WITHIN_S = 180.0
 STARTED = "Application startup complete"
+DELIVERY = {"name": "delivery", "every": "1s", "target": "Stock/lamp/take", "body": -1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +95,10 @@ async def kill_under_load(shop: Shop) -> int:
         nonlocal count
         while not is_over:
             number, count = count, count + 1
-            await shop.order(str(number), f"item-{number // ORDERS_OF_AN_ITEM}", price(number))
-            await shop.reaches(str(number), "paid")
+            await shop.order(
+                f"small-{number}", f"item-{number // ORDERS_OF_AN_ITEM}", price(number)
+            )
+            await shop.reaches(f"small-{number}", "paid")
 
     async with asyncio.TaskGroup() as group:
         for _ in range(CLIENTS):
@@ -118,33 +121,41 @@ async def kill_under_load(shop: Shop) -> int:
 
 async def test_the_shop_survives_kills_and_grows(shop: Shop) -> None:
     """Goal: nothing is lost or doubled, and the directory becomes a cluster. Method: four workers
-    and twenty kills; then count stock and payments. Paste the manual's walk, and approve an order
-    that has waited all the time, through the third node.
+    and twenty kills; then count stock and payments. Paste the manual's walk, which approves an
+    order that has waited all the time. A schedule of the embedded node must go on, too.
     """
     async with shop.served(f"--workers={WORKERS}", "--timeout-worker-healthcheck=20") as uvicorn:
-        await shop.order("large", "sofa", 90_000)
+        await shop.order("4711", "sofa", 90_000)
         count = await kill_under_load(shop)
         query = "select value_utf8 from state where service_name = 'Stock'"
         rows = (await fetch(shop.page, "POST", "/query", {"query": query}))["rows"]
         assert sum(IN_STOCK - int(row["value_utf8"]) for row in rows) == count + 1
-        await shop.reaches("large", "waits for approval")
+        await shop.reaches("4711", "waits for approval")
+        assert await fetch(shop.page, "POST", "/schedules", DELIVERY)
         uvicorn.terminate()
         await node_has_ended(shop.data)
     # A step may run again after a kill, but then with the same payment id.
     payments = set(re.findall(r"payment (\S+): charged (\d+) cents", shop.printed()))
     assert sorted(int(cents) for _, cents in payments) == sorted(map(price, range(count)))
 
-    named = ["19080", *(f"1{kind}00{node}" for kind in "123" for node in "123")]
+    named = ["8000", *(f"1{kind}00{node}" for kind in "1234" for node in "123")]
     ports = dict(zip(named, free_ports(len(named)), strict=True))
     walk = section((ROOT / "docs/embedded.md").read_text("utf-8"), "Growing into a cluster")
     with terminal(shop.directory) as shell:
         shell.paste(f". {sys.prefix}/bin/activate")
         for paste in pastes(with_ports(walk, ports)):
             perform(shell, paste)
-        third = ports["13003"]
-        assert await fetch(third, "POST", "/Order/large/decide", True)
-        assert await fetch(third, "GET", "/restate/workflow/Order/large/attach")
-        assert await fetch(third, "POST", "/Order/large/status") == "paid"
+
+        async def lamps() -> int:
+            found = {"query": f"{query} and service_key = 'lamp'"}
+            rows = (await fetch(ports["12003"], "POST", "/query", found))["rows"]
+            return int(rows[0]["value_utf8"]) if rows else IN_STOCK
+
+        async def has_more(before: int = await lamps()) -> bool:
+            return await lamps() > before
+
+        await until(has_more, WITHIN_S)
+    (shop.directory / "web.py.old").replace(shop.directory / "web.py")
     async with shop.served() as uvicorn:
         assert await asyncio.wait_for(uvicorn.wait(), WITHIN_S) != 0
     assert "has grown into a cluster (embedded, second, third)" in shop.printed()
