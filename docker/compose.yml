@@ -3,6 +3,7 @@
 #   docker compose -f docker/compose.yml up --build --wait
 #
 # Any one node may fail. Each has all five roles, which is the default of a node.
+# compose.workers.yml adds workers that dial in.
 
 x-environment: &environment
   RESTATE_CLUSTER_NAME: "restate-cluster"

@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: node, port: 5122, targetPort: node}
 ---
-# For clients: the nodes that are ready.
+# For clients and workers: the nodes that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,3 +20,4 @@ spec:
   ports:
     - {name: ingress, port: 8080, targetPort: ingress}
     - {name: admin, port: 9070, targetPort: admin}
+    - {name: workers, port: 9072, targetPort: workers}

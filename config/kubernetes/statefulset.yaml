@@ -56,10 +56,14 @@ spec:
             - name: RESTATE_CLUSTER_SECRET
               valueFrom:
                 secretKeyRef: {name: restate, key: cluster-secret}
+            # Not in node.toml: during an update, pods of releases before 0.5.0 read that, too.
+            - name: RESTATE_WORKERS__BIND_PORT
+              value: "9072"
           ports:
             - {name: ingress, containerPort: 8080}
             - {name: admin, containerPort: 9070}
             - {name: node, containerPort: 5122}
+            - {name: workers, containerPort: 9072}
           startupProbe:
             tcpSocket: {port: node}
             periodSeconds: 2

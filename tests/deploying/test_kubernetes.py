@@ -45,6 +45,7 @@ POD = SET["template"]["spec"]
 [CONTAINER] = POD["containers"]
 CORES = CONTAINER["resources"]["requests"]["cpu"]
 FILES = OBJECTS["ConfigMap", "restate"]["data"]
+[WORKERS] = read("workers.yaml")
 NAMES = [f"restate-{number}" for number in range(SET["replicas"])]
 
 
@@ -84,6 +85,7 @@ def test_the_parts_fit() -> None:
         "node": options.bind_port,
         "admin": options.admin.bind_port,
         "ingress": options.ingress.bind_port,
+        "workers": options.workers.bind_port,
     }
     addresses = [f"http://{name}.{SET['serviceName']}:5122/" for name in NAMES]
     assert [*options.metadata_client.addresses] == addresses
@@ -144,7 +146,7 @@ class Pod:
 
     def __init__(self, directory: Path, name: str, stack: ExitStack) -> None:
         self.name, self.root, self._stack = name, directory / name, stack
-        self.ports = dict(zip(("node", "admin", "ingress"), free_ports(3), strict=True))
+        self.ports = dict(zip(("node", "admin", "ingress", "workers"), free_ports(4), strict=True))
 
     def local(self, text: str, pods: Sequence[Pod]) -> str:
         for pod in pods:
@@ -168,6 +170,7 @@ class Pod:
             "RESTATE_BIND_PORT": str(self.ports["node"]),
             "RESTATE_ADMIN__BIND_PORT": str(self.ports["admin"]),
             "RESTATE_INGRESS__BIND_PORT": str(self.ports["ingress"]),
+            "RESTATE_WORKERS__BIND_PORT": str(self.ports["workers"]),
         }
         command = ["restate-node", *(self.local(word, pods) for word in CONTAINER["args"])]
         self.process = start(self._stack, command, self.root / "log", self.environment)
@@ -197,6 +200,23 @@ def start(
     return process
 
 
+def start_worker(stack: ExitStack, directory: Path, node: Pod) -> None:
+    """The entry point of the shop's image, with the arguments of its Deployment."""
+    entry_point = (ROOT / "docker/Dockerfile.shop").read_text().partition("ENTRYPOINT")[2]
+    [container] = WORKERS["spec"]["template"]["spec"]["containers"]
+    ports = {
+        one["targetPort"]: one["port"] for one in OBJECTS["Service", "restate"]["spec"]["ports"]
+    }
+    service, local = f"restate.restate:{ports['workers']}", f"{HOST}:{node.ports['workers']}"
+    mount = container["volumeMounts"][0]["mountPath"]
+    flags = [
+        one.replace(service, local).replace(mount, str(directory)) for one in container["args"]
+    ]
+    (directory / "token").write_text(token("serve"))
+    command = ["restate-node", *json.loads(entry_point)[1:], *flags]
+    start(stack, command, directory / "worker.log", {"PYTHONPATH": str(ROOT / "examples/shop")})
+
+
 @pytest.mark.process
 def test_three_pods(tmp_path: Path) -> None:
     """Goal: the manifests' arguments, variables and probes work. How: the steps of the manual, and
@@ -210,10 +230,12 @@ def test_three_pods(tmp_path: Path) -> None:
             pod.wait_for("startupProbe")
             assert pod.passes("livenessProbe") and not pod.passes("readinessProbe")
         pods[0].ctl("provision", "--yes")
+        start_worker(stack, tmp_path, pods[1])
         for pod in pods:
             pod.wait_for("readinessProbe")
             assert http(f"http://{HOST}:{pod.ports['admin']}/deployments")[0] == 401
         eventually(lambda: pods[1].ctl("status").count("Member") == 3, WITHIN_S, "three members")
+        eventually(lambda: "shop" in pods[1].ctl("workers"), WITHIN_S, "the worker serves")
         pods[0].process.terminate()
         assert pods[0].process.wait(POD["terminationGracePeriodSeconds"]) == 0
         assert not pods[0].passes("livenessProbe") and pods[1].passes("readinessProbe")
@@ -277,6 +299,7 @@ def test_an_api_server_accepts_the_manifests(kubectl: list[str]) -> None:
     for words in (
         "create namespace restate",
         "label namespace restate pod-security.kubernetes.io/warn=restricted",
+        f"apply --validate=strict --namespace=restate --filename={FOLDER / 'workers.yaml'}",
         f"apply --validate=strict -k {FOLDER}",
     ):
         done = run([*kubectl, *words.split(maxsplit=3)])
