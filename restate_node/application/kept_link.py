@@ -3,7 +3,8 @@
     join ─▶ offer the handlers ─▶ linked ─▶ the link is lost, or the node asks to move ─▶ join …
                                      └────▶ leave: the attempts suspend ─▶ close
 
-Invariant: a request is repeated only on a new link, and unchanged. The caller makes that safe.
+Invariant: a request is repeated only on a new link, unchanged, and only while the cluster
+still knows its outcome. The caller makes that safe.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Any, Final
 
 from restate_node.application.attempts import Attempts, Handlers
@@ -30,6 +32,7 @@ from restate_node.types.link import (
     LEFT,
     MOVE,
     OWN_PATHS,
+    PING_S,
     SERVE,
     SLOTS,
     TICKET_BYTES,
@@ -40,6 +43,11 @@ FAILED_PAUSE_S: Final = 2.0
 STORED_S_MAX: Final = 3.0
 """After the last attempt, for the node to store its result and to answer the leave."""
 CANCELLED_S_MAX: Final = 1.0
+REPEAT_S_MAX: Final = 55.0
+"""After the last sign of a node. The cluster keeps the outcome of a call without retention for a
+minute. Later, the call would run again.
+"""
+UNANSWERED: Final = "the link was lost before the answer: check whether the request was done"
 CLOSED: Final = "the node is closed: use it only within its `with` block"
 OTHER_LOOP: Final = (
     "the node was opened on another event loop, or before a fork: open it where it is used, or use "
@@ -94,20 +102,23 @@ class KeptLink:
         if asyncio.get_running_loop() is not self.loop:
             raise EmbeddingError(OTHER_LOOP)
         link = self._state.value
+        if not (isinstance(link, LinkConnection) and link.is_open):
+            link = await self._next_link()
+        known_s, repeated_s = self.loop.time(), -inf  # An outcome is not older than `known_s`.
         while True:
-            if not (isinstance(link, LinkConnection) and link.is_open):
-                link = await self._next_link()
             stream = link.open(method, path, headers)
             with suppress(StreamBroken):
                 return await finish_request(stream, body)
             if link.is_open and stream.reason != LEFT:
                 raise EmbeddingError("the node has broken off its answer: see its log")
             if not may_repeat:
-                raise EmbeddingError(
-                    "the link was lost before the answer: check whether the request was done"
-                )
+                raise EmbeddingError(UNANSWERED)
+            if link.heard_s > repeated_s + PING_S:  # Otherwise that node may not have got it.
+                known_s = max(known_s, link.heard_s)
             self._unlink(link)
-            link = self._state.value
+            link, repeated_s = await self._next_link(), self.loop.time()
+            if method != "GET" and repeated_s - known_s > REPEAT_S_MAX:
+                raise EmbeddingError(UNANSWERED)
 
     async def open_get(self, path: str, headers: Sequence[tuple[str, str]]) -> LinkStream:
         """Ask the ingress for a response that the caller reads, and then aborts. Raises

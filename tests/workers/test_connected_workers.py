@@ -296,3 +296,32 @@ def test_strangers_are_closed(sent: bytes) -> None:
         await until(lambda: not guest.link.is_open, 0.1 if sent else 7)
 
     run(story)
+
+
+@pytest.mark.parametrize(("cut_s", "is_repeated"), [(45, True), (68, False)])
+def test_a_call_is_not_repeated_when_its_outcome_may_be_gone(cut_s: int, is_repeated: bool) -> None:
+    """Goal: it never runs twice. Method: a handler keeps no outcome, and ends while its caller is
+    cut off for so long.
+    """
+    forgetful, runs = restate.Service("Forgetful", idempotency_retention=timedelta(0)), []
+
+    @forgetful.handler()
+    async def count(ctx: restate.Context) -> int:
+        runs.append(ctx.request().id)
+        await asyncio.sleep(1)
+        return len(runs)
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster()
+        await world.connect(restate.app([forgetful]))
+        caller = await world.connect(None)
+        open_call = call(caller, "/Forgetful/count")
+        await until(lambda: runs)
+        world.network.cut(caller.life.host, "node-1")
+        await asyncio.sleep(cut_s)
+        world.network.heal()
+        (result,) = await asyncio.gather(open_call, return_exceptions=True)
+        assert len(runs) == 1
+        assert result == 1 if is_repeated else "check whether the request was done" in str(result)
+
+    run(story)

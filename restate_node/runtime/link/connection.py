@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
+from math import inf
 from struct import Struct
 from typing import Final, Protocol, cast
 
@@ -53,6 +54,10 @@ class LinkConnection(asyncio.Protocol):
         self._incomplete = b""
         self._opened_count = 0
         self._silences = 0
+        self.heard_s = inf
+        """When `count_silence` has last found that something has arrived. Without it, the kernel
+        reports a loss at once.
+        """
         self._owes_pong = False
         self.payload_bytes_max = PAYLOAD_BYTES_MAX
         self.asked: dict[int, LinkStream] = {}
@@ -84,6 +89,8 @@ class LinkConnection(asyncio.Protocol):
         """How many calls in a row, with this one, have found that nothing has arrived. A caller
         whose own loop was blocked has not called, so it does not accuse the other side.
         """
+        if not self._silences:
+            self.heard_s = self._loop.time()
         self._silences += 1
         return self._silences - 1
 
