@@ -19,7 +19,7 @@ from restate_node.workers.relay import RemoteWorkers
 def relay_takes_no_slot(
     claim: Original, workers: RemoteWorkers, wanted: Wanted, on_change: OnChange
 ) -> object:
-    """Only the leaders at a worker's own node count its slots (K1)."""
+    """Only the leaders at a worker's own node count its slots; see K1."""
     return claim(workers, wanted._replace(needs_slot=False), on_change)
 
 
@@ -27,7 +27,7 @@ def relay_takes_no_slot(
 def node_ignores_ticket(
     call: Original, apis: LinkApis, scope: Scope, ticket: bytes, stream: LinkStream
 ) -> object:
-    """A node draws the id of a call itself, so a repeated call is a second invocation (K2)."""
+    """A node draws the id of a call itself, so a repeated call is a second invocation; see K2."""
     return call(apis, scope, apis.node.ports.rng.randbytes(len(ticket)), stream)
 
 
@@ -35,7 +35,7 @@ def node_ignores_ticket(
 def leaving_is_failing(
     _: Original, address: EndpointAddress, cause: FailureCause, detail: str
 ) -> ExchangeBroken:
-    """An attempt that an orderly stop breaks off has failed (K3)."""
+    """An attempt that an orderly stop breaks off has failed; see K3."""
     blamed = FailureCause.CLOSED if cause is FailureCause.LEFT else cause
     return ExchangeBroken(address, blamed, detail)
 
