@@ -14,7 +14,7 @@ import threading
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from typing import Any, TypeVar
 
 from restate_node.application.blocking_client import BlockingClient
@@ -105,7 +105,7 @@ class BlockingNode:
         every: timedelta | None = None,
         key: str | None = None,
         arg: object = None,
-        time_zone: str | None = None,
+        time_zone: str | tzinfo | None = None,
         overlap: Overlap | None = None,
         catch_up: CatchUp = "last",
     ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import AsyncGenerator
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
 
@@ -13,7 +13,14 @@ from restate_node.application.client import IngressAnswer, LinkedIngress
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.kept_link import KeptLink
-from restate_node.application.schedules import CatchUp, Handler, Overlap, call_of, interval_of
+from restate_node.application.schedules import (
+    CatchUp,
+    Handler,
+    Overlap,
+    call_of,
+    interval_of,
+    zone_of,
+)
 from restate_node.application.streams.reading import read_stream
 from restate_node.runtime.terminal import visible
 from restate_node.types.link import ADMIN, IDLE, METRICS
@@ -117,7 +124,7 @@ class EmbeddedNode:
         every: timedelta | None = None,
         key: str | None = None,
         arg: object = None,
-        time_zone: str | None = None,
+        time_zone: str | tzinfo | None = None,
         overlap: Overlap | None = None,
         catch_up: CatchUp = "last",
     ) -> None:
@@ -126,7 +133,7 @@ class EmbeddedNode:
         """
         if arg is not None and getattr(self.client, "journal_codec", None) is not None:
             raise EmbeddingError("the codec of the application cannot encode arg=: leave it out")
-        rule = {"cron": cron, "every": interval_of(every), "time_zone": time_zone}
+        rule = {"cron": cron, "every": interval_of(every), "time_zone": zone_of(time_zone)}
         given = {"name": name, **rule, "overlap": overlap, "catch_up": catch_up}
         definition = {field: value for field, value in given.items() if value is not None}
         definition |= call_of(handler, key, arg)
@@ -156,7 +163,10 @@ def _segment(text: object) -> str:
 
 
 def _json(document: object) -> bytes:
-    return b"" if document is None else json.dumps(document).encode()
+    try:
+        return b"" if document is None else json.dumps(document).encode()
+    except (TypeError, ValueError) as error:
+        raise EmbeddingError(f"an argument cannot be sent as JSON ({error}): change it") from None
 
 
 def _blamed(answer: IngressAnswer) -> IngressAnswer:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
+from datetime import UTC, timedelta, timezone, tzinfo
 from typing import Any, Literal, TypeAlias
 
 from restate_node.application.errors import EmbeddingError
@@ -25,6 +25,8 @@ def call_of(handler: Handler, key: str | None, arg: object) -> dict[str, object]
         service, name, serialize = described
     else:
         raise EmbeddingError(f"{handler!r} is not a handler: give its function, or 'Service/name'")
+    if not isinstance(key, str | None):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise EmbeddingError(f"key={key!r} is not text: give it as a str")
     target = "/".join([service, *([] if key is None else [key]), name])
     if arg is None:
         return {"target": target}
@@ -41,3 +43,14 @@ def interval_of(every: object) -> str | None:
     if not isinstance(every, timedelta):
         raise EmbeddingError(f"every={every!r} is not a duration: give a timedelta")
     return f"{every // timedelta(milliseconds=1)}ms"
+
+
+def zone_of(time_zone: object) -> object:
+    """The field `time_zone`. The zones of `zoneinfo` and `pytz` print as their names. Raises
+    EmbeddingError.
+    """
+    if not isinstance(time_zone, timezone):
+        return str(time_zone) if isinstance(time_zone, tzinfo) else time_zone
+    if time_zone != UTC:
+        raise EmbeddingError(f"time_zone={time_zone} is an offset: give a zone, such as Asia/Tokyo")
+    return "UTC"

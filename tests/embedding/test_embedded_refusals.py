@@ -6,9 +6,12 @@ import asyncio
 import fcntl
 import json
 import socket
+from datetime import UTC, timedelta, timezone
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
+from zoneinfo import ZoneInfo
 
 import pytest
 import restate
@@ -117,3 +120,23 @@ async def fetched(port: int, path: str) -> Any:
             return json.load(response)
 
     return await asyncio.to_thread(fetch)
+
+
+@pytest.mark.process
+async def test_values_that_json_lacks(directory: Path) -> None:
+    """Goal: a zone may be an object, and other such values get one clear error. Method: tables."""
+    async with restate_node.embedded(new_app(), directory) as node:
+        schedule = partial(node.schedule, "s", handlers.add, cron="0 3 * * *", key="k", arg="x")
+        for zone, name in [(ZoneInfo("Europe/Berlin"), "Europe/Berlin"), (UTC, "UTC")]:
+            await schedule(time_zone=zone)
+            assert (await node.admin("GET", "/schedules/s"))["time_zone"] == name
+        wrong: list[tuple[Any, str]] = [
+            (partial(schedule, time_zone=timezone(timedelta(hours=1), "CET")), "is an offset"),
+            (partial(schedule, key=7), "key=7 is not text"),
+            (partial(schedule, cron={3}), "cannot be sent as JSON"),
+            (partial(node.admin, "POST", "/query", {"query": b""}), "cannot be sent as JSON"),
+            (partial(node.request, "POST", "/Echo/say", {1}), "cannot be sent as JSON"),
+        ]
+        for call, expected in wrong:
+            with pytest.raises(EmbeddingError, match=expected):
+                await call()
