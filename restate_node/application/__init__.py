@@ -21,6 +21,7 @@ The handlers:
 
     attempts         runs them within the limit, and ends them in order
     loop_hooks       follows their threads and tasks
+    step_threads     runs their plain steps, in the blocking form
     program_end      stops them at SIGTERM, and before Python closes its thread pools
     sources          digests of their code, which tell versions apart; `loaded_code` checks them
     tracing          passes the caller's OpenTelemetry context on

@@ -11,14 +11,17 @@ longer knows, and waits for a free slot itself in case the node has not heard of
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import contextmanager, nullcontext
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from restate_node.application.loop_hooks import CURRENT, Attempt, StepThreads
+from restate_node.application.errors import EmbeddingError
+from restate_node.application.loop_hooks import CURRENT, Attempt
 from restate_node.application.node_log import logger
 from restate_node.application.quiet_checks import quiet_if_check
+from restate_node.application.step_threads import CALLS_MAX, StepThreads
 from restate_node.application.tracing import continue_trace
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.asgi_calls import request_scope
@@ -31,6 +34,10 @@ from restate_node.types.link import CHECK_HEADER, INVOCATION_HEADER, LEFT, WAITI
 END_POLL_S: Final = 0.05
 RESULT_S_MAX: Final = 1.0
 """After the thread of a step has ended, for its result to reach the node."""
+NO_ROOM: Final = (
+    "a handler cannot wait for node.client here, because the callee might get no {}: call "
+    "through ctx"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +74,8 @@ class Attempts:
         self._in_slots: dict[Attempt, None] = {}
         self._lingering: set[Attempt] = set()
         """Only their threads still run."""
+        self._callers: list[Attempt] = []
+        """The attempt of each open call of `node.client`."""
         self._ends = Waiters()
         self._is_ending = False
 
@@ -88,6 +97,26 @@ class Attempts:
         context = self._tasks.new_context()
         context.run(CURRENT.set, attempt)
         self._running[attempt] = self._tasks.spawn(self._run(attempt, headers), context)
+
+    @contextmanager
+    def calling(self) -> Generator[None]:
+        """Wait for the result of a call within the block. The node does not know that an attempt
+        waits here, so some slot and thread must stay for the callee. Raises EmbeddingError.
+        """
+        attempt = CURRENT.get()
+        if attempt is None or attempt not in self._in_slots:
+            yield
+            return
+        if self._limit and len({attempt, *self._callers}) >= self._limit:
+            raise EmbeddingError(NO_ROOM.format(f"slot of concurrency={self._limit}"))
+        if self._threads and len(self._callers) >= CALLS_MAX:
+            raise EmbeddingError(NO_ROOM.format("thread"))
+        self._callers.append(attempt)
+        try:
+            with self._threads.with_one_more() if self._threads else nullcontext():
+                yield
+        finally:
+            self._callers.remove(attempt)
 
     async def end(self, *, waits_for_threads: bool) -> None:
         """Take no further attempt, and give the running ones their time to end."""

@@ -51,6 +51,7 @@ class LinkedIngress:
         """`draw` returns so many random bytes."""
         self._link = link
         self._draw = draw
+        self.calling = link.calling
         self._count = 0
         self._series = b""
 
@@ -92,6 +93,6 @@ def _check_head(path: str, fields: Mapping[str, str]) -> None:
 async def sdk_client(ingress: LinkedIngress, application: object) -> RestateClient:
     """The client, with the application's codec for values. Raises EmbeddingError."""
     try:
-        return await python_sdk.new_client(ingress, application)
+        return await python_sdk.new_client(ingress, application, ingress.calling)
     except python_sdk.UnusableSdk as error:
         raise EmbeddingError(str(error)) from error

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
 from math import inf
@@ -119,6 +119,10 @@ class KeptLink:
             link, repeated_s = await self._next_link(), self.loop.time()
             if method != "GET" and repeated_s - known_s > REPEAT_S_MAX:
                 raise EmbeddingError(UNANSWERED)
+
+    def calling(self) -> AbstractContextManager[None]:
+        """See `Attempts`."""
+        return self._attempts.calling() if self._attempts else nullcontext()
 
     async def open_get(self, path: str, headers: Sequence[tuple[str, str]]) -> LinkStream:
         """Ask the ingress for a response that the caller reads, and then aborts. Raises

@@ -9,12 +9,11 @@ A context variable says which attempt the caller belongs to.
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import threading
 import traceback
 from collections.abc import Callable, Coroutine, Generator
-from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Executor, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -24,37 +23,12 @@ from restate_node.application.node_log import logger
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
 
-THREADS_MIN: Final = min(32, (os.cpu_count() or 1) + 4)
-"""As in the pool of a loop."""
-
 
 class HandlerExit(RuntimeError):
     """Takes the place of a `SystemExit` that a handler has raised."""
 
     def __init__(self, error: SystemExit) -> None:
         super().__init__(f"the handler has called sys.exit({error.code!r})")
-
-
-class StepThreads(ThreadPoolExecutor):
-    """A pool for steps. It goes on after Python has closed all pools at the end of a program."""
-
-    def __init__(self, attempts_max: int | None) -> None:
-        super().__init__(max(THREADS_MIN, attempts_max or 0), "restate_node step")
-
-    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        with suppress(RuntimeError):
-            return super().submit(fn, *args, **kwargs)
-        result = Future[Any]()
-
-        def run() -> None:
-            if result.set_running_or_notify_cancel():
-                try:
-                    result.set_result(fn(*args, **kwargs))
-                except BaseException as error:
-                    result.set_exception(error)
-
-        threading.Thread(target=run, name="restate_node step", daemon=True).start()
-        return result
 
 
 class Attempt:

@@ -14,6 +14,7 @@ import re
 import sys
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, partial, wraps
@@ -88,9 +89,12 @@ def prepare() -> str | None:
     return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={oldest}'"
 
 
-async def new_client(http: object, application: object) -> Any:
+async def new_client(
+    http: object, application: object, calling: Callable[[], AbstractContextManager[None]]
+) -> Any:
     """The SDK's `RestateClient`, with the application's codec for values. It calls
-    `http.post(path, headers=…, content=…)`. Includes `prepare`. Raises UnusableSdk.
+    `http.post(path, headers=…, content=…)`, and does so within `calling` unless that is a send.
+    Includes `prepare`. Raises UnusableSdk.
     """
     try:
         import_module("restate")
@@ -103,9 +107,18 @@ async def new_client(http: object, application: object) -> Any:
         ) from error
     codec = getattr(_endpoint_of(application), "journal_value_codec", None)
     if codec is None:
-        return client(_Escaping(http))  # Before 1.0.5 there are no codecs, and no argument for one.
-    codec = codec if hasattr(codec, "encode") else await codec()
-    return client(_Escaping(http), journal_codec=codec)
+        made = client(_Escaping(http))  # Before 1.0.5 there are no codecs, and no argument for one.
+    else:
+        codec = codec if hasattr(codec, "encode") else await codec()
+        made = client(_Escaping(http), journal_codec=codec)
+    plain_post = made.post
+
+    async def post(*arguments: object, **named: object) -> Any:
+        with nullcontext() if named.get("send", True) else calling():
+            return await plain_post(*arguments, **named)
+
+    made.post = post
+    return made
 
 
 def handler_functions(application: object) -> list[Function]:

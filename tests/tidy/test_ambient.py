@@ -67,6 +67,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/application/cluster_dialer.py": "in an application: names and TLS block",
     "restate_node/application/local_dialer.py": "in an application: it starts the node",
     "restate_node/application/loop_hooks.py": "the SDK runs plain steps in threads",
+    "restate_node/application/step_threads.py": "the SDK runs plain steps in threads",
     "restate_node/application/node_thread.py": "an application without a loop gets one",
     "restate_node/application/program_end.py": "only the main thread can handle signals",
     "restate_node/application/worker_program.py": "a step in a thread must not hold up its end",

@@ -1,0 +1,83 @@
+"""Steps that wait for `node.client`, as shared code of an application does."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+
+import pytest
+import restate
+
+import restate_node
+from restate_node.application.step_threads import THREADS_MIN, StepThreads
+from restate_node.embedding import BlockingNode, EmbeddingError
+
+WAIT_S_MAX = 60
+
+
+def new_app(nodes: list[BlockingNode], callers: int) -> object:
+    """So many steps of `outer` send to `inner`, wait for each other, and then call it."""
+    nested, together = restate.Service("Nested"), threading.Barrier(callers)
+
+    @nested.handler()
+    async def inner(ctx: restate.Context) -> str:
+        return await ctx.run_typed("answer", lambda: "answered")
+
+    def call() -> str:
+        nodes[0].client.service_send(inner, None)
+        together.wait(WAIT_S_MAX)
+        try:
+            return nodes[0].client.service_call(inner, None)
+        except EmbeddingError as error:
+            return str(error)
+
+    @nested.handler()
+    async def outer(ctx: restate.Context) -> str:
+        return await ctx.run_typed("call", call)
+
+    return restate.app([nested])
+
+
+@pytest.mark.process
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("concurrency", "callers", "refused"),
+    [(None, THREADS_MIN, 0), (1, 1, 1), (2, 1, 0)],
+    ids=["all threads", "the last slot", "a slot is left"],
+)
+def test_callers_leave_room(
+    directory: Path, concurrency: int | None, callers: int, refused: int
+) -> None:
+    """Goal: no deadlock. Method: steps in all threads, or in all slots, call a further step."""
+    nodes: list[BlockingNode] = []
+    app = new_app(nodes, callers)
+    with restate_node.embedded(app, directory, concurrency=concurrency) as node:
+        nodes.append(node)
+        sent = [
+            node.client.generic_send("Nested", "outer", b"", idempotency_key=str(key)).invocation_id
+            for key in range(callers)
+        ]
+        node.idle(WAIT_S_MAX)
+        answers = [node.request("GET", f"/restate/invocation/{one}/attach") for one in sent]
+    assert answers.count("answered") == callers - refused
+    assert sum("no slot of concurrency=1: call through ctx" in one for one in answers) == refused
+
+
+def test_a_further_thread_is_only_lent() -> None:
+    """Goal: the pool keeps its size. Method: fill it, and queue a step during and after a call."""
+    pool, gate = StepThreads(None), threading.Event()
+    try:
+        for _ in range(THREADS_MIN):
+            pool.submit(gate.wait, WAIT_S_MAX)
+        begun, lent_gate = threading.Event(), threading.Event()
+        lent = pool.submit(lambda: (begun.set(), lent_gate.wait(WAIT_S_MAX)))
+        with pool.with_one_more():
+            assert begun.wait(WAIT_S_MAX)
+        late = pool.submit(gate.is_set)
+        lent_gate.set()
+        lent.result(WAIT_S_MAX)
+    finally:
+        gate.set()
+    assert late.result(WAIT_S_MAX)
+    pool.shutdown()
+    assert pool.submit(str, "after the end").result(WAIT_S_MAX) == "after the end"
