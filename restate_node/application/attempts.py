@@ -11,8 +11,8 @@ longer knows, and waits for a free slot itself in case the node has not heard of
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Generator
-from contextlib import contextmanager, nullcontext
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import asynccontextmanager, nullcontext
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
@@ -34,6 +34,7 @@ from restate_node.types.link import CHECK_HEADER, INVOCATION_HEADER, LEFT, WAITI
 END_POLL_S: Final = 0.05
 RESULT_S_MAX: Final = 1.0
 """After the thread of a step has ended, for its result to reach the node."""
+ENDED_IN_CALL: Final = "the process ends, and the call goes on without this step: call through ctx"
 NO_ROOM: Final = (
     "a handler cannot wait for node.client here, because the callee might get no {}: call "
     "through ctx"
@@ -74,8 +75,8 @@ class Attempts:
         self._in_slots: dict[Attempt, None] = {}
         self._lingering: set[Attempt] = set()
         """Only their threads still run."""
-        self._callers: list[Attempt] = []
-        """The attempt of each open call of `node.client`."""
+        self._calls: dict[asyncio.Timeout, Attempt] = {}
+        """The open ones of `node.client`, by what can end their wait."""
         self._ends = Waiters()
         self._is_ending = False
 
@@ -98,8 +99,8 @@ class Attempts:
         context.run(CURRENT.set, attempt)
         self._running[attempt] = self._tasks.spawn(self._run(attempt, headers), context)
 
-    @contextmanager
-    def calling(self) -> Generator[None]:
+    @asynccontextmanager
+    async def calling(self) -> AsyncGenerator[None]:
         """Wait for the result of a call within the block. The node does not know that an attempt
         waits here, so some slot and thread must stay for the callee. Raises EmbeddingError.
         """
@@ -107,16 +108,22 @@ class Attempts:
         if attempt is None or attempt not in self._in_slots:
             yield
             return
-        if self._limit and len({attempt, *self._callers}) >= self._limit:
+        if self._limit and len({attempt, *self._calls.values()}) >= self._limit:
             raise EmbeddingError(NO_ROOM.format(f"slot of concurrency={self._limit}"))
-        if self._threads and len(self._callers) >= CALLS_MAX:
+        if self._threads and len(self._calls) >= CALLS_MAX:
             raise EmbeddingError(NO_ROOM.format("thread"))
-        self._callers.append(attempt)
+        wait = asyncio.timeout(None)
         try:
             with self._threads.with_one_more() if self._threads else nullcontext():
-                yield
+                async with wait:
+                    self._calls[wait] = attempt
+                    yield
+        except TimeoutError:
+            if not wait.expired():
+                raise
+            raise EmbeddingError(ENDED_IN_CALL) from None
         finally:
-            self._callers.remove(attempt)
+            self._calls.pop(wait, None)
 
     async def end(self, *, waits_for_threads: bool) -> None:
         """Take no further attempt, and give the running ones their time to end."""
@@ -125,6 +132,7 @@ class Attempts:
         now_s = asyncio.get_running_loop().time
         in_threads: dict[Attempt, float] = {}
         while asked := [one for one in self._running if not one.stream.is_over]:
+            self._end_calls_of_threads()
             for attempt in asked:
                 if attempt.thread_count and waits_for_threads:
                     if attempt not in in_threads:
@@ -141,6 +149,12 @@ class Attempts:
     def close(self) -> None:
         if self._threads is not None:
             self._threads.shutdown(wait=False)
+
+    def _end_calls_of_threads(self) -> None:
+        """Their callees may need this process, which takes no further attempt."""
+        for wait, attempt in self._calls.items():
+            if attempt.thread_count and not wait.expired():
+                wait.reschedule(0)
 
     def _give_up(self, attempt: Attempt, *, even_in_thread: bool) -> None:
         """The end of the process, which follows at once, ends an attempt that is in a thread."""

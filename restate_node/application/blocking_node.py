@@ -21,6 +21,7 @@ from restate_node.application.blocking_client import BlockingClient
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.kept_link import CLOSED
+from restate_node.application.loop_hooks import CURRENT
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_thread import NodeThread
 from restate_node.application.opening import Opening
@@ -132,14 +133,18 @@ class BlockingNode:
         """Run no further handlers in this process. Idempotent."""
         self._is_closed = True
         with suppress(KeyError):
-            self._threads.pop(os.getpid()).close()
+            self._threads[os.getpid()].close()
+            del self._threads[os.getpid()]
 
     def thread(self) -> NodeThread:
         """The thread of this process, which is started if needed. Raises EmbeddingError."""
         pid = os.getpid()
         with self._locks.setdefault(pid, threading.Lock()):
             if self._is_closed:
-                raise EmbeddingError(CLOSED)
+                attempt, closing = CURRENT.get(), self._threads.get(pid)
+                if attempt is None or not attempt.has_task or closing is None:
+                    raise EmbeddingError(CLOSED)
+                return closing  # `close` waits for this step, which may still send.
             if pid not in self._threads or not self._threads[pid].is_alive:
                 self._threads[pid] = NodeThread(self._opening)
             return self._threads[pid]

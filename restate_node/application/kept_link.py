@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
 from math import inf
@@ -120,7 +120,7 @@ class KeptLink:
             if method != "GET" and repeated_s - known_s > REPEAT_S_MAX:
                 raise EmbeddingError(UNANSWERED)
 
-    def calling(self) -> AbstractContextManager[None]:
+    def calling(self) -> AbstractAsyncContextManager[None]:
         """See `Attempts`."""
         return self._attempts.calling() if self._attempts else nullcontext()
 

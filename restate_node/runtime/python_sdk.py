@@ -14,7 +14,7 @@ import re
 import sys
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, partial, wraps
@@ -90,7 +90,7 @@ def prepare() -> str | None:
 
 
 async def new_client(
-    http: object, application: object, calling: Callable[[], AbstractContextManager[None]]
+    http: object, application: object, calling: Callable[[], AbstractAsyncContextManager[None]]
 ) -> Any:
     """The SDK's `RestateClient`, with the application's codec for values. It calls
     `http.post(path, headers=…, content=…)`, and does so within `calling` unless that is a send.
@@ -114,7 +114,7 @@ async def new_client(
     plain_post = made.post
 
     async def post(*arguments: object, **named: object) -> Any:
-        with nullcontext() if named.get("send", True) else calling():
+        async with nullcontext() if named.get("send", True) else calling():
             return await plain_post(*arguments, **named)
 
     made.post = post

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
+from contextvars import Context
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -61,6 +64,39 @@ def test_callers_leave_room(
         answers = [node.request("GET", f"/restate/invocation/{one}/attach") for one in sent]
     assert answers.count("answered") == callers - refused
     assert sum("no slot of concurrency=1: call through ctx" in one for one in answers) == refused
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_a_step_uses_the_client_while_the_block_ends(directory: Path) -> None:
+    """Goal: it can send, and its call does not hold up the end. Method: the step waits until its
+    block refuses other threads, and then calls a handler that no process will run.
+    """
+    late, begun, seen = restate.Service("Late"), threading.Event(), list[str]()
+
+    @late.handler()
+    async def callee(ctx: restate.Context) -> None:
+        await ctx.sleep(timedelta(days=1))
+
+    def step() -> None:
+        begun.set()
+        with suppress(EmbeddingError):
+            while True:
+                Context().run(node.metrics)
+        seen.append(node.client.service_send(callee, None).invocation_id)
+        try:
+            node.client.service_call(callee, None)
+        except EmbeddingError as error:
+            seen.append(str(error))
+
+    @late.handler()
+    async def caller(ctx: restate.Context) -> None:
+        await ctx.run_typed("step", step)
+
+    with restate_node.embedded(restate.app([late]), directory, stop_timeout_s=0.2) as node:
+        node.client.service_send(caller, None)
+        assert begun.wait(WAIT_S_MAX)
+    assert seen[0].startswith("inv_") and seen[1].startswith("the process ends")
 
 
 def test_a_further_thread_is_only_lent() -> None:
