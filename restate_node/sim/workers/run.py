@@ -52,7 +52,7 @@ RELEASE_PROBABILITY: Final = 0.6
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class WorkersOutcome:
     """The result of a run. Without findings, all invariants hold."""
 
     findings: tuple[str, ...]
@@ -233,9 +233,13 @@ class _WorkersRun(StagedRun):
         await until(is_settled, "all calls end, and only the newest version stays")
 
 
-def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
+def run_seed(
+    seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None
+) -> WorkersOutcome:
     """A whole run."""
     run = run_to_end(lambda loop: _WorkersRun(loop, sink), seed, bug)
     orders, trace_hash = run.shop.orders.values(), run.loop.log.digest()
     unanswered = sum(not order.is_accepted for order in orders)
-    return Outcome(run.first_findings(), len(orders), unanswered, run.fault_count, trace_hash)
+    return WorkersOutcome(
+        run.first_findings(), len(orders), unanswered, run.fault_count, trace_hash
+    )
