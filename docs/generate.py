@@ -5,7 +5,7 @@
     types/introspection.py, types/cluster_tables.py ─▶ sql-tables.md   every column
     restatectl       ─▶ restatectl.md    every command
     protocol/diagnosis/catalog.py ─▶ troubleshooting.md   every finding
-    sim/checkers     ─▶ simulation.md    the table of invariants, between two marks
+    sim/checkers     ─▶ contributing/simulation.md   the table of invariants, between two marks
 
 A test compares the pages with what this makes.
 """
@@ -121,14 +121,15 @@ INVARIANTS: Final = re.compile(r"(?<=<!-- invariants -->\n).*(?=<!-- end of inva
 
 def pages() -> dict[str, str]:
     """Name and text of each page."""
-    simulation = (DOCS / "simulation.md").read_text(encoding="utf-8")
+    simulation = (DOCS / "contributing/simulation.md").read_text(encoding="utf-8")
+    invariants = "\n".join(_invariants()) + "\n"
     return {
         "options.md": "\n".join(_options()) + "\n",
         "metrics.md": "\n".join(_metrics()) + "\n",
         "sql-tables.md": "\n".join(_tables()) + "\n",
         "restatectl.md": "\n".join(_commands()) + "\n",
         "troubleshooting.md": "\n".join(_findings()) + "\n",
-        "simulation.md": INVARIANTS.sub(lambda _: "\n".join(_invariants()) + "\n", simulation),
+        "contributing/simulation.md": INVARIANTS.sub(lambda _: invariants, simulation),
     }
 
 

@@ -16,6 +16,7 @@ MANUAL: Final = Path(__file__).parent.with_name("manual")
 SUGGESTIONS_MAX: Final = 5
 MERGED: Final = {
     "failures": "invocations",
+    "kubernetes": "production",
     "large-clusters": "production",
     "start-errors": "errors",
 }

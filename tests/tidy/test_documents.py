@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from docs.generate import GENERATED
 from restate_node.ctl.app import build_app
 from restate_node.node.config.keys import known_keys, known_tables
 from restate_node.runtime.tasks import TaskKind
@@ -21,6 +22,7 @@ FOLDERS = ("", "docs/", "docs/contributing/", "docker/", "examples/")
 DOCUMENTS = [
     f"{folder}{path.name}" for folder in FOLDERS for path in sorted((ROOT / folder).glob("*.md"))
 ]
+MANUAL_WORDS_MAX = 45_000
 TABLES = ("admin", "bifrost", "ingress", "log-server", "metadata-client", "networking", "worker")
 TARGET = re.compile(r"^([a-z][a-z-]*):", re.MULTILINE)
 COMMAND = re.compile(r"```(?:sh|console)\n.*?```|`[^`\n]*`", re.DOTALL)
@@ -105,6 +107,14 @@ def test_each_page_is_in_the_index() -> None:
     pages = {page.removeprefix("docs/") for page in DOCUMENTS if page.startswith("docs/")}
     pages -= {"README.md"}
     assert sorted(page for page in pages if f"]({page})" not in index) == []
+
+
+def test_the_manual_stays_short() -> None:
+    """Goal: a user can read all of it. How: count as `wc -w` does, without the generated pages and
+    those for contributors.
+    """
+    pages = [path.read_text(encoding="utf-8") for path in (ROOT / "docs").glob("*.md")]
+    assert sum(len(page.split()) for page in pages if GENERATED not in page) < MANUAL_WORDS_MAX
 
 
 def test_one_page_compares_releases() -> None:
