@@ -47,3 +47,7 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
 check_distributions(installed())
 keep_former_paths(__name__)
+if "restate" in sys.modules:  # A service over HTTP calls nothing of ours before its first step.
+    from restate_node.runtime import python_sdk as _python_sdk
+
+    _python_sdk.follow_steps()

@@ -29,6 +29,8 @@ LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions.
 _CONTEXTS: Final = "restate.server_context"
 _STEP: Final = "create_run_coroutine"
 _PROBE: Final = ContextVar[object]("probe")
+_NUMBERS: Final = "restate_node_step_numbers"
+"""The attribute of an attempt's state machine with the number of each step, by its handle."""
 _IN_URLS: Final = "%/?:@!$&'()*+,;="
 
 Function: TypeAlias = Callable[..., Any]
@@ -63,6 +65,17 @@ class Serdes:
         return getattr(self.output, "model", None)
 
 
+@dataclass(slots=True)
+class _FollowedStep:
+    """A step that runs. `machine` is that of its attempt, and None after its end."""
+
+    machine: object
+    handle: int
+
+
+_RUNNING: Final = ContextVar[_FollowedStep | None]("step", default=None)
+
+
 @dataclass(frozen=True, slots=True)
 class _Escaping:
     """Older releases leave it to their HTTP library to escape the keys in a path."""
@@ -77,6 +90,7 @@ def prepare() -> str | None:
     """Call this before an application gets requests. Returns one line with the remedy, if this
     process has loaded an SDK from before `OLDEST`.
     """
+    follow_steps()
     release = _loaded_release()
     if release is None:
         return None
@@ -148,10 +162,30 @@ def terminal_error(message: str, status: int) -> Exception:
     return import_module("restate").TerminalError(message, status)
 
 
+def follow_steps() -> None:
+    """Number the steps of the attempts that begin from now on, if the SDK is loaded. It does not
+    tell a step its position in the journal.
+    """
+    machine = getattr(sys.modules.get("restate.vm"), "VMWrapper", None)
+    context = getattr(sys.modules.get(_CONTEXTS), "ServerInvocationContext", None)
+    if hasattr(machine, "sys_run") and hasattr(context, _STEP):
+        _follow_steps(machine, context)
+
+
+def step_number(context: object) -> int | None:
+    """How many steps the handler has begun before the one that the caller runs in. None outside of
+    steps, and if `follow_steps` has not seen them all.
+    """
+    step = _followed_step(context)
+    return None if step is None else getattr(step.machine, _NUMBERS, {}).get(step.handle)
+
+
 def running_step(context: object) -> str | None:
     """Identifies the step that the caller runs in, alike in all attempts. None outside of steps.
-    Empty if that is not known, as in a task that a step has started.
+    Empty if that is not known, as in a task of a step that began before `follow_steps`.
     """
+    if (followed := _followed_step(context)) is not None:
+        return str(followed.handle)
     for frame in _stack(inspect.currentframe()):
         if _is_frame_of(frame, "enter"):
             return None
@@ -199,6 +233,40 @@ def database_wait() -> tuple[object, str] | None:
     except ImportError:
         return None
     return (database, "_settled") if hasattr(database, "_settled") else None
+
+
+@cache
+def _follow_steps(machines: Any, contexts: Any) -> None:
+    create, add_step, run_step = machines.__init__, machines.sys_run, getattr(contexts, _STEP)
+
+    @wraps(create)
+    def create_counting(machine: object, *arguments: Any, **named: Any) -> None:
+        create(machine, *arguments, **named)
+        if not named.get("explicit_recovery"):  # Such an attempt skips the steps of earlier ones.
+            setattr(machine, _NUMBERS, {})
+
+    @wraps(add_step)
+    def add_counted(machine: object, *arguments: Any, **named: Any) -> Any:
+        step = add_step(machine, *arguments, **named)
+        if (numbers := getattr(machine, _NUMBERS, None)) is not None:
+            numbers[getattr(step, "handle", step)] = len(numbers)
+        return step
+
+    @wraps(run_step)
+    async def run_followed(context: Any, handle: int, *arguments: Any, **named: Any) -> Any:
+        _RUNNING.set(step := _FollowedStep(context.vm, handle))  # Each step has a task of its own.
+        try:
+            return await run_step(context, handle, *arguments, **named)
+        finally:
+            step.machine = None
+
+    machines.__init__, machines.sys_run = create_counting, add_counted
+    setattr(contexts, _STEP, run_followed)
+
+
+def _followed_step(context: object) -> _FollowedStep | None:
+    step, machine = _RUNNING.get(), getattr(context, "vm", None)
+    return step if step is not None and machine is not None and step.machine is machine else None
 
 
 def _tasks_of(context: object) -> list[Any]:

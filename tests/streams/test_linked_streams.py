@@ -147,6 +147,35 @@ def test_a_restart_keeps_the_text_of_its_steps(target: str) -> None:
     run(story)
 
 
+def test_a_restart_within_steps_side_by_side() -> None:
+    """Goal: a kept step keeps only its own text. Method: the dropped step has ended before it."""
+    service, words = restate.Service("Both"), iter("xab")
+
+    @service.handler()
+    async def ask(ctx: restate.Context, _: str) -> None:
+        async def tell(part: str, pause_s: float) -> None:
+            await asyncio.sleep(pause_s)
+            async with restate_node.stream(ctx, part) as out:
+                await out.write(next(words))
+
+        slow = ctx.run_typed("slow", tell, part="slow", pause_s=1)
+        await restate.gather(slow, ctx.run_typed("quick", tell, part=str(len(ids)), pause_s=0))
+
+    ids: list[str] = []
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster()
+        caller = await world.connect(restate.app([service]))
+        first = await send(caller, "Both/ask", "")
+        assert text_of(await read(caller, first)) == {"0": "x", "slow": "a"}
+        ids.append(first)
+        path = f"/invocations/{first}/restart-as-new?from=1"
+        second = (await caller.run(caller.node.admin("PATCH", path)))["new_invocation_id"]
+        assert text_of(await read(caller, second)) == {"slow": "a", "1": "b"}
+
+    run(story)
+
+
 def test_a_stream_without_retention_stays_for_a_minute() -> None:
     """Goal: readers get its end, and then no row is left. Method: count the rows."""
 

@@ -15,6 +15,7 @@ import restate as sdk
 import restate_node
 from restate_node.embedding import StreamEvent
 from restate_node.protocol.invocation import stream_writers
+from restate_node.runtime import python_sdk
 from restate_node.testing import NotFound, NotPossible
 from restate_node.types.streams import CHUNK_BYTES_MAX
 from tests.streams.readers import all_of, text_of
@@ -27,7 +28,7 @@ class Script:
 
     def __init__(self, ctx: sdk.Context, runs: Counter[str]) -> None:
         self.ctx = ctx
-        self._runs = runs
+        self.runs = runs
 
     def step(self, name: str, *attempts: str, part: str = "answer", **options: Any) -> Any:
         """An attempt is words. `!` fails and `.` waits, within the block or after `|`."""
@@ -39,8 +40,8 @@ class Script:
                 await (asyncio.sleep(1) if word == "." else out.write(word))
 
         async def run() -> None:
-            within, _, after = attempts[min(self._runs[name], len(attempts) - 1)].partition("|")
-            self._runs[name] += 1
+            within, _, after = attempts[min(self.runs[name], len(attempts) - 1)].partition("|")
+            self.runs[name] += 1
             async with restate_node.stream(self.ctx, part) as out:
                 await act(within, out)
             await act(after, None)
@@ -93,6 +94,37 @@ async def whole_before_another_result(script: Script) -> None:
     await sdk.gather(script.step("late", "x | . . . !", "b"), script.step("other", ". a"))
 
 
+async def silent_retry_after_another_result(script: Script) -> None:
+    await script.step("before", "a")
+    script.ctx.awakeable()  # It has a handle in the SDK, and no entry in the journal.
+    await script.ctx.sleep(timedelta(days=1))
+    early, other = script.step("early", "x | . . . !", ""), script.step("other", ". b")
+    await sdk.gather(early, other, script.step("late", "y | . . . . !", "", part="late"))
+    await script.step("next", "!", "c")
+
+
+async def in_tasks_and_threads_side_by_side(script: Script) -> None:
+    runs = script.runs
+
+    async def write(word: str) -> None:
+        async with restate_node.stream(script.ctx, "answer") as out:
+            await out.write(word)
+
+    async def in_task() -> None:
+        runs["task"] += 1
+        if runs["task"] == 1:
+            await asyncio.create_task(write("x"))
+            await asyncio.sleep(3)
+            raise ValueError("planned")
+
+    def in_thread() -> None:
+        with restate_node.stream(script.ctx, "thread") as out:
+            out.write("t")
+
+    steps = script.ctx.run_typed("task", in_task), script.ctx.run_typed("thread", in_thread)
+    await sdk.gather(*steps, script.step("other", ". a"))
+
+
 async def beside_a_long_step(script: Script) -> None:
     async def answer() -> None:
         await script.step("first", "a")
@@ -140,6 +172,8 @@ TEXTS = {
     one_name_twice: {"answer": "abcd", "tool": "t"},
     side_by_side: {"slow": "a", "quick": "bc"},
     whole_before_another_result: {"answer": "ab"},
+    silent_retry_after_another_result: {"answer": "abc"},
+    in_tasks_and_threads_side_by_side: {"answer": "a", "thread": "t"},
     beside_a_long_step: {"answer": "ab"},
     outside_of_steps: {"notes": "12", "answer": "a"},
     with_a_timeout: {"answer": "a"},
@@ -161,6 +195,13 @@ async def test_all_readers_end_with_the_same_text(restate, body: Any) -> None:
     for count, event in enumerate(live, 1):
         rest = await all_of(call.stream(after=event.id))
         assert text_of(live[:count] + rest) == TEXTS[body], event
+
+
+async def test_a_step_without_a_number_replaces_its_text(restate, monkeypatch) -> None:
+    """Goal: the name of a step is enough if its retry writes. Method: no step knows its number."""
+    monkeypatch.setattr(python_sdk, "step_number", lambda _: None)
+    await restate.register(app_of(whole_before_another_result))
+    assert text_of(await all_of((await restate.send("Agent/ask")).stream())) == {"answer": "ab"}
 
 
 async def test_a_reader_sees_a_retry(restate) -> None:

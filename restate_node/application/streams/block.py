@@ -26,6 +26,7 @@ def stream(ctx: Any, part: str) -> StreamBlock:
     if not is_name(part):
         limit = f"1 to {NAME_CHARACTERS_MAX} printable characters"
         raise python_sdk.terminal_error(f"the name of a part needs {limit}", 400)
+    python_sdk.follow_steps()
     return StreamBlock(ctx, part)
 
 
@@ -105,7 +106,8 @@ class StreamBlock:
         step = python_sdk.running_step(self._ctx)
         self._is_outside_steps = step is None
         self.carrier = given or HttpCarrier(address, python_sdk.loop_of_steps(self._ctx))
-        self._passage = Passage(self.carrier, address, self._part, step)
+        number = python_sdk.step_number(self._ctx)
+        self._passage = Passage(self.carrier, address, self._part, step, number)
 
     async def _end(self, raised: type[BaseException] | None) -> None:
         """Text before an exception counts, too, if that exception becomes the step's result."""

@@ -56,13 +56,16 @@ class Passage:
     TerminalError if the stream is full.
     """
 
-    def __init__(self, carrier: Carrier, address: str, part: str, step: str | None) -> None:
-        """`step` is as `python_sdk.running_step` returns it."""
+    def __init__(
+        self, carrier: Carrier, address: str, part: str, step: str | None, number: int | None
+    ) -> None:
+        """`step` and `number` are as `running_step` and `step_number` of `python_sdk` return."""
         self._carrier = carrier
         self._path = address[address.rfind(ADDRESSES) :]
         self._host = urlsplit(address).netloc
         fields = {"part": part, "writer": str(next(_numbers)), "step": step or ""}
-        self._fields = json.dumps(fields | {"replayed": step is None}).encode().removesuffix(b"}")
+        position = {"stepNumber": number, "replayed": step is None}
+        self._fields = json.dumps(fields | position).encode().removesuffix(b"}")
         self._sequence = 0
         self._gathered: list[bytes] = []
         self._gathered_bytes = 0

@@ -1,13 +1,14 @@
 """Decides which text of a stream counts (P17).
 
-    draft ─ its last write ─▶ whole ─ the next result of a step ─▶ kept
+    draft ─ its last write ─▶ whole ─ the result of its step ─▶ kept
       └─────────────────────────┴─ the next attempt, or an end without output ─▶ taken back
 
 The leader writes chunks and results to the log in one order, and a writer ends before its step
 does. So a step with a result has its whole passage, and that passage is kept in the same record.
 
-Results do not name passages. So if steps run side by side, the result of one may keep the whole
-draft of another, which may still fail. When that step writes to its part again, it replaces it.
+A passage has the number of its step. If its writer does not know that, the next result keeps it.
+That may be the result of another step, while its own may still fail. When that step writes to its
+part again, it replaces the passage.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from restate_node.protocol.partition.invocation_table import (
     read_invocation,
     write_invocation,
 )
-from restate_node.protocol.partition.journal_table import JournalRow
+from restate_node.protocol.partition.journal_table import JournalRow, read_entry
 from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.stops import marked
 from restate_node.protocol.partition.stream_table import STREAM, Passage, StreamHead
 from restate_node.protocol.partition.tables import Mutation, TableReader
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.journal import CompletionId, Entry, MessageType
 from restate_node.types.execution.kept_parts import KeptText
 from restate_node.types.execution.stream_rows import Chunks, Reset, StreamWrite, size_of
 
@@ -42,7 +43,9 @@ KEPT_TEXT_BYTES_MAX: Final = 256 * 1024
 def add(machine: Machine, invocation: RawInvocationId, write: StreamWrite) -> None:
     """Add a write to the draft of its writer."""
     head, key = table.read_head(machine.rows, invocation), table.draft_key(invocation, write.writer)
-    draft = table.read_passage(machine.rows, key) or Passage(write.part, write.step, head.length)
+    draft = table.read_passage(machine.rows, key) or Passage(
+        write.part, write.step, head.length, step_number=write.step_number
+    )
     if write.chunks:
         if not head.length:
             _mark(machine, invocation)
@@ -58,9 +61,16 @@ def add(machine: Machine, invocation: RawInvocationId, write: StreamWrite) -> No
         machine.put(table.write_passage(key, None), whole)
 
 
-def keep_whole_drafts(machine: Machine, invocation: RawInvocationId, entry: int) -> None:
-    """A step has its result, at this index of the journal."""
-    for key, draft in table.whole_drafts(machine.rows, invocation).items():
+def keep_whole_drafts(
+    machine: Machine, invocation: RawInvocationId, result: Entry, entry: int
+) -> None:
+    """A step gets this result, at this index of the journal."""
+    drafts = table.whole_drafts(machine.rows, invocation)
+    has_numbers = any(draft.step_number is not None for draft in drafts.values())
+    number = _number_of_step(machine, invocation, result, entry) if has_numbers else None
+    for key, draft in drafts.items():
+        if draft.step_number not in (None, number):
+            continue
         head = table.read_head(machine.rows, invocation)
         grown = replace(head, kept_bytes=head.kept_bytes + draft.size_bytes)
         machine.put(
@@ -68,6 +78,27 @@ def keep_whole_drafts(machine: Machine, invocation: RawInvocationId, entry: int)
             table.write_passage(table.kept_key(invocation, draft), replace(draft, entry=entry)),
             table.write_head(invocation, grown),
         )
+
+
+def _number_of_step(
+    machine: Machine, invocation: RawInvocationId, result: Entry, entries: int
+) -> int | None:
+    """How many steps precede that of the result, in a journal with so many entries."""
+    head, codec = table.read_head(machine.rows, invocation), machine.codec
+    steps = head.steps + sum(1 for _ in _steps(machine, invocation, range(head.entries, entries)))
+    machine.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
+    identity = codec.notification_id(result)
+    for count, step in enumerate(_steps(machine, invocation, reversed(range(entries))), 1):
+        if identity in map(CompletionId, codec.completions(step)):
+            return steps - count
+    return None
+
+
+def _steps(
+    machine: Machine, invocation: RawInvocationId, indexes: Iterable[int]
+) -> Iterator[Entry]:
+    entries = (read_entry(machine.rows, invocation, index) for index in indexes)
+    return (one for one in entries if one is not None and one.kind == MessageType.RUN_COMMAND)
 
 
 def take_back(machine: Machine, invocation: RawInvocationId, gone: dict[bytes, Passage]) -> None:
@@ -83,11 +114,13 @@ def take_back(machine: Machine, invocation: RawInvocationId, gone: dict[bytes, P
     rests: dict[str, int] = {}
     for other in (*kept, *table.drafts(rows, invocation).values()):
         rests[other.part] = min(other.first, rests.get(other.part, other.first))
-    length = table.read_head(rows, invocation).length
+    head = table.read_head(rows, invocation)
+    length = head.length
     for part in dict.fromkeys(passage.part for passage in gone.values()):
         machine.put(table.write_row(invocation, length, Reset(part, rests.get(part))))
         length += 1
-    machine.put(table.write_head(invocation, StreamHead(length, _size_of(kept))))
+    head = replace(head, length=length, kept_bytes=_size_of(kept))
+    machine.put(table.write_head(invocation, head))
     machine.effects.append(StreamGrew(invocation))
 
 
@@ -128,7 +161,7 @@ def restore_text(machine: Machine, invocation: RawInvocationId, text: Iterable[K
 def _kept_rows(
     rows: TableReader, invocation: RawInvocationId, journal: list[JournalRow]
 ) -> Iterator[Mutation]:
-    """A passage belongs to the result that has kept it, or to a later one."""
+    """A passage belongs to the result that has kept it. Without a number, maybe to a later one."""
     results = [
         (row.index, new_index)
         for new_index, row in enumerate(journal)
@@ -138,6 +171,7 @@ def _kept_rows(
         passage.first: replace(passage, entry=results[position][1])
         for passage in table.kept_passages(rows, invocation).values()
         if (position := bisect_left(results, (passage.entry, 0))) < len(results)
+        and (passage.step_number is None or results[position][0] == passage.entry)
     }
     if not kept:
         return

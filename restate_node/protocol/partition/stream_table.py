@@ -40,6 +40,9 @@ class StreamHead(msgspec.Struct, frozen=True, array_like=True):
 
     length: int = 0
     kept_bytes: int = 0
+    entries: int = 0
+    steps: int = 0
+    """The first `entries` of the journal begin so many steps. So no entry is counted twice."""
 
 
 class Passage(msgspec.Struct, frozen=True, array_like=True):
@@ -51,6 +54,8 @@ class Passage(msgspec.Struct, frozen=True, array_like=True):
     size_bytes: int = 0
     entry: int = 0
     """Once it is kept: the index of the step's result in the journal."""
+    step_number: int | None = None
+    """See `StreamWrite`."""
 
 
 _encode = msgspec.msgpack.Encoder().encode

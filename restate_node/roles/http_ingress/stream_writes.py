@@ -1,7 +1,7 @@
 """The writes to a stream, as they come over HTTP or over a link.
 
     POST <address of the attempt>
-    {"part", "writer", "sequence", "chunks"?, "end"?, "step"?, "replayed"?}  ─▶ 204
+    {"part", "writer", "sequence", "chunks"?, "end"?, "step"?, "stepNumber"?, "replayed"?}  ─▶ 204
 
 The address is the only credential: its secret is known to the attempt and to its leader.
 """
@@ -9,7 +9,7 @@ The address is the only credential: its secret is known to the attempt and to it
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Annotated, Final, assert_never
+from typing import Annotated, Final, TypeAlias, assert_never
 
 import msgspec
 
@@ -28,15 +28,18 @@ from restate_node.types.streams import (
     is_name,
 )
 
+_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
-class _Written(msgspec.Struct):
+
+class _Written(msgspec.Struct, rename="camel"):
     part: str
     writer: str
-    sequence: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+    sequence: _Count
     chunks: Annotated[list[msgspec.Raw], msgspec.Meta(max_length=WRITE_CHUNKS_MAX)] = []
     end: bool = False
     step: str = ""
     replayed: bool = False
+    step_number: _Count | None = None
 
 
 _decoder: Final = msgspec.json.Decoder(_Written)
@@ -82,7 +85,7 @@ def _parse(body: bytes) -> StreamWrite:
         raise Refused(413, f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it")
     if b"\n" in body or b"\r" in body:
         chunks = tuple(map(on_one_line, chunks))
-    flags = given.end, given.step, given.replayed
+    flags = given.end, given.step, given.replayed, given.step_number
     return StreamWrite(given.part, given.writer, given.sequence, chunks, *flags)
 
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation.stream_writers import StreamWriters
+from restate_node.protocol.partition import passages
 from restate_node.roles.worker.invoker import run
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
+from restate_node.types.execution.stream_rows import StreamWrite
 
 
 @mutant(run.InvocationRun, "_drop_drafts")
@@ -28,6 +32,18 @@ def repeated_write_counts(_: Original, *_arguments: object) -> None:
     """A write that is repeated after a lost answer goes to the log again (P17)."""
 
 
-MUTANTS: Final = {
-    bug.name: bug for bug in (new_run_keeps_drafts, stale_attempt_writes, repeated_write_counts)
-}
+@mutant(passages, "add")
+def any_result_keeps_text(
+    inner: Original, machine: object, invocation: object, write: StreamWrite
+) -> None:
+    """The result of a step also keeps the text of the steps beside it (P17)."""
+    inner(machine, invocation, replace(write, step_number=None))
+
+
+_BUGS: Final = (
+    new_run_keeps_drafts,
+    stale_attempt_writes,
+    repeated_write_counts,
+    any_result_keeps_text,
+)
+MUTANTS: Final = {bug.name: bug for bug in _BUGS}

@@ -1,9 +1,9 @@
 """Steps that write to streams, and readers that move from node to node.
 
-    Story/tell     step: part a │ step: part b │ may suspend │ step: part a again
+    Story/tell     step: part a │ steps side by side: b, c, d │ may suspend │ step: part a again
 
-Each attempt of a step writes other words, or none, and returns them. It may fail at any word, and
-still write afterwards. Writes go through any node, and some are repeated.
+Each attempt of a step writes other words, or none, and returns them. It may fail at any word or
+after its last write, and still write afterwards. Writes go through any node, and some are repeated.
 """
 
 from __future__ import annotations
@@ -32,11 +32,19 @@ from restate_node.sim.history.streams import StreamRead
 from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles, served
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife, World
-from restate_node.types.execution.invocations import RawInvocationId, id_text, parse_id_text
+from restate_node.types.execution.invocations import (
+    RawInvocationId,
+    Success,
+    id_text,
+    parse_id_text,
+)
+from restate_node.types.execution.journal import CompletionId, MessageType
 from restate_node.types.streams import STREAM_HEADER, EventParser, StreamEvent
+from restate_node.wire.pb import service_protocol_pb2 as pb
 
-PARTS: Final = ("a", "b", "a")
-STUMBLE_PROBABILITY: Final = 0.06
+STAGES: Final = ("a", "bcd", "a")
+"""The parts of the steps that run side by side."""
+STUMBLE_PROBABILITY: Final = 0.04
 REPEAT_PROBABILITY: Final = 0.15
 LEAVE_PROBABILITY: Final = 0.15
 """That a reader loses its connection after an event."""
@@ -81,31 +89,55 @@ class Stories:
 
     async def _tell(self, address: str, ctx: Conversation) -> bytes:
         output: list[tuple[str, str]] = []
-        for part in PARTS:
-            output.append((part, (await ctx.run(partial(self._step, address, part))).decode()))
-            if part == "b":
+        for parts in STAGES:
+            texts = await self._side_by_side(address, ctx, parts, len(output))
+            output += zip(parts, texts, strict=True)
+            if len(parts) > 1:
                 await ctx.sleep(self._now_ms() + self._rng.choice(SLEEPS_MS))
         result = json.dumps(output)
         self._recorder.add(HandlerReturned(self._recorder.now(), ctx.invocation, result))
         return result.encode()
 
-    async def _step(self, address: str, part: str) -> bytes:
+    async def _side_by_side(
+        self, address: str, ctx: Conversation, parts: str, first: int
+    ) -> list[str]:
+        """The texts of the steps with the numbers from `first` on."""
+        steps = [CompletionId(ctx.next_completion()) for _ in parts]
+        for step in steps:
+            command = pb.RunCommandMessage(result_completion_id=step.number, name="step")
+            ctx.command(MessageType.RUN_COMMAND, command)
+        tasks = [
+            asyncio.ensure_future(ctx.execute(step, partial(self._step, address, part, number)))
+            for number, (step, part) in enumerate(zip(steps, parts, strict=True), first)
+        ]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+        outcomes = await ctx.results(*steps)
+        return [outcome.value.decode() for outcome in outcomes if isinstance(outcome, Success)]
+
+    async def _step(self, address: str, part: str, step_number: int) -> bytes:
+        """Only steps that run side by side need their number, so the others often omit it."""
+        is_numbered = part != "a" or self._rng.random() < 0.5
+        step = {"stepNumber": step_number} if is_numbered else {}
         writer, count = str(self._recorder.next_number()), self._rng.choice((0, 1, 2, 3))
         batches = [[f"{writer}.{number}", " "] for number in range(count)]
         for sequence, chunks in enumerate([*batches, []] if batches else []):
             write = {"part": part, "writer": writer, "sequence": sequence, "chunks": chunks}
-            if not await self._post(address, write | {"end": not chunks}):
+            if not await self._post(address, write | step | {"end": not chunks}):
                 raise Stumbles("the write has failed")
             await pause(self._rng, WORD_SECONDS)
             if self._rng.random() < STUMBLE_PROBABILITY:
-                self._stale.append(asyncio.ensure_future(self._write_late(address, part)))
+                self._stale.append(asyncio.ensure_future(self._write_late(address, part, step)))
                 raise Stumbles("stumbled")
         return "".join(chunk for chunks in batches for chunk in chunks).encode()
 
-    async def _write_late(self, address: str, part: str) -> bool:
+    async def _write_late(self, address: str, part: str, step: Mapping[str, int]) -> bool:
         await pause(self._rng, 2 * WORD_SECONDS)
         write = {"part": part, "writer": "late", "sequence": 0, "chunks": ["late "], "end": True}
-        return await self._post(address, write)
+        return await self._post(address, {**write, **step})
 
     async def _post(self, address: str, write: Mapping[str, object]) -> bool:
         """False if the write is refused, or no node answers."""

@@ -53,6 +53,7 @@ CHANGING: Final = (
     MessageType.GET_EAGER_STATE_KEYS_COMMAND,
 )
 """Commands whose content depends on the time of writing. The content in the journal is valid."""
+Work = Callable[[], bytes | Awaitable[bytes]]
 
 
 class Suspends(Exception):
@@ -115,8 +116,7 @@ class Conversation:
         self._proposed: dict[int, bytes] = {}
         """Results of side effects that the server has not acknowledged."""
         self._queues: dict[str, deque[Outcome | None]] = {}
-        """Named signals that the handler has not consumed. The first of each name is in `_known`.
-        """
+        """Named signals that are not consumed yet. The first of each name is in `_known`."""
         self._callees: dict[CompletionId, str] = {}
         self._keys: dict[CompletionId, list[str]] = {}
         self._acks_due: set[int] = set()
@@ -209,24 +209,29 @@ class Conversation:
 
     # ------------------------------------------------------------ what handlers do
 
-    async def run(self, work: Callable[[], bytes | Awaitable[bytes]], name: str = "step") -> bytes:
+    async def run(self, work: Work, name: str = "step") -> bytes:
         """Run a side effect and store its result."""
         number = self.next_completion()
         message = pb.RunCommandMessage(result_completion_id=number, name=name)
         self.command(MessageType.RUN_COMMAND, message)
-        if CompletionId(number) not in self._known:
-            try:
-                value = made if isinstance(made := work(), bytes) else await made
-            except Hangs:
-                raise Suspends(CompletionId(number)) from None
-            proposal = pb.ProposeRunCompletionMessage(result_completion_id=number, value=value)
-            payload, flags = proposal.SerializeToString(), 0
-            if self.version >= 7:
-                self._proposed[number], flags = value, REQUESTED_ACK
-            self._call.send(encode_frame(MessageType.PROPOSE_RUN_COMPLETION, payload, flags))
-        outcome = await self.result(CompletionId(number))
+        await self.execute(step := CompletionId(number), work)
+        outcome = await self.result(step)
         assert isinstance(outcome, Success)
         return outcome.value
+
+    async def execute(self, step: CompletionId, work: Work) -> None:
+        """Propose the result of a side effect, unless the journal has one."""
+        if step in self._known:
+            return
+        try:
+            value = made if isinstance(made := work(), bytes) else await made
+        except Hangs:
+            raise Suspends(step) from None
+        proposal = pb.ProposeRunCompletionMessage(result_completion_id=step.number, value=value)
+        payload, flags = proposal.SerializeToString(), 0
+        if self.version >= 7:
+            self._proposed[step.number], flags = value, REQUESTED_ACK
+        self._call.send(encode_frame(MessageType.PROPOSE_RUN_COMPLETION, payload, flags))
 
     async def sleep(self, until_ms: int) -> int:
         """Sleep until this time. A replayed sleep ends at its original time, which is returned."""

@@ -32,6 +32,8 @@ class StreamWrite(msgspec.Struct, frozen=True, array_like=True):
     """The same in each attempt, and for no other step. Empty if the writer does not know it."""
     is_replayed: bool = False
     """The writer is outside of all steps, so each attempt writes its passage again."""
+    step_number: int | None = None
+    """The number of steps before its own in the journal, if the writer knows it."""
 
 
 class Chunks(msgspec.Struct, frozen=True, array_like=True, tag=0):

@@ -93,7 +93,7 @@ def _add(
     entry = Entry(proposed.kind, proposed.payload)
     if is_notification(entry.kind):
         if type(record) is MarkedRecord and entry.kind == MessageType.RUN_COMPLETION:
-            keep_whole_drafts(machine, invocation, record.entries)
+            keep_whole_drafts(machine, invocation, entry, record.entries)
         return _add_completion(machine, invocation, record, entry, notifications)
     index = record.entries
     machine.put(write_entry(invocation, index, entry, machine.now_ms))
