@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from types import SimpleNamespace
+
+import pytest
 
 import restate_node
 from restate_node.protocol.backup.split import Split, children_of
 from restate_node.protocol.partition.stream_table import STREAM, read_head
 from restate_node.protocol.partition.tables import rows_of
 from restate_node.protocol.partition.transaction import Transaction
+from restate_node.roles.http_ingress import stream_writes
 from restate_node.roles.http_ingress.paths import (
     IdempotentCall,
     InvocationPath,
@@ -61,6 +65,16 @@ def test_kept_text_has_the_format_of_streams() -> None:
     """Goal: an older release stops at the record, and says why. Method: its first byte."""
     carried = wal.CarryOver(raw_id(1, 1), raw_id(2, 2), 0, KeptText(()))
     assert encode_record(wal.Envelope(None, 2, carried))[0] == Format.FIFTH
+
+
+@pytest.mark.parametrize(
+    "text", ["\ud83d", "\ude00", "\ude00\ud83d😀\ude00", "\\ud83d\ude00", "\\\ud83d\\", "😀"]
+)
+def test_half_an_emoji_is_a_chunk(text: str) -> None:
+    """Goal: readers get it as JavaScript has written it. Method: halves, pairs and backslashes."""
+    body = json.dumps({"part": "😀", "writer": "w", "sequence": 0, "chunks": [text]})
+    parsed = stream_writes._parse(body.encode())
+    assert (parsed.part, parsed.chunks) == ("😀", (json.dumps(text).encode(),))
 
 
 def test_a_stream_by_idempotency_key() -> None:

@@ -152,6 +152,25 @@ async def with_a_timeout(script: Script) -> None:
     await script.step("next", "!", "")
 
 
+async def nested_blocks(script: Script) -> None:
+    async def ask() -> None:
+        async with restate_node.stream(script.ctx, "answer") as outer:
+            for words in ("abc", "def"):
+                await outer.write(words[0])
+                async with restate_node.stream(script.ctx, "answer") as inner:
+                    await inner.write(words[1])
+                    await inner.write(words[2])
+                    await outer.write(" ")
+
+    await script.ctx.run_typed("ask", ask)
+
+
+async def fallback(script: Script) -> None:
+    with suppress(sdk.TerminalError):
+        await script.step("ask", "x !", "a !", max_attempts=2)
+    await script.step("fallback", "b", part="fallback")
+
+
 async def in_threads(script: Script) -> None:
     words = ["x", "a"]
 
@@ -177,6 +196,8 @@ TEXTS = {
     beside_a_long_step: {"answer": "ab"},
     outside_of_steps: {"notes": "12", "answer": "a"},
     with_a_timeout: {"answer": "a"},
+    nested_blocks: {"answer": "abc def "},
+    fallback: {"answer": "a", "fallback": "b"},
     in_threads: {"answer": "xbc"},
 }
 
@@ -267,6 +288,7 @@ async def test_a_stop_in_the_middle(restate, stop: str, text: dict[str, str]) ->
     ("chunks", "count", "error"),
     [
         (["a\n\nevent: end\r\n", "<b>\u2028é", {"n": [1, None]}, 2**70, None, ""], 6, None),
+        (["\ud83d", "\ude00", {"\ud83d": "\\\ud83d"}], 3, None),
         (["\n" * CHUNK_BYTES_MAX], 1, None),
         (list(range(3000)), 3000, None),
         (["a", "é" * CHUNK_BYTES_MAX], 1, "a chunk is larger than 65536 bytes"),
@@ -274,7 +296,7 @@ async def test_a_stop_in_the_middle(restate, stop: str, text: dict[str, str]) ->
         ([float("nan")], 0, "a chunk must be text or JSON"),
         (["x" * CHUNK_BYTES_MAX] * 6, 3, "the stream is full"),
     ],
-    ids=["any", "largest", "many", "too large", "bytes", "nan", "full"],
+    ids=["any", "half an emoji", "largest", "many", "too large", "bytes", "nan", "full"],
 )
 async def test_chunks_and_limits(
     restate, monkeypatch, chunks: list[Any], count: int, error: str | None

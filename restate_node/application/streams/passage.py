@@ -5,7 +5,7 @@
 All writers of a process have the same ticks, so that their requests share the node's fsync.
 
 Invariants: one request is open at a time, and it is repeated unchanged. After `end`, the log has
-all chunks before any later result of the attempt.
+all chunks before any later result of the attempt. The blocks of one step write to a part in order.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Final
 from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
 
 from restate_node.application.errors import StreamError
 from restate_node.application.streams.carriers import Carrier
@@ -34,21 +35,28 @@ PAUSE_S: Final = 0.1
 _PASSING: Final = (408, 429, 502, 503, 504)
 
 _numbers: Final = count()
+_latest: Final[WeakValueDictionary[tuple[str, str, str | None], Passage]] = WeakValueDictionary()
+"""The passage that has written last, by address, part and step."""
 _encode: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
 
 def encode_chunk(chunk: object) -> bytes:
     """The chunk as JSON. Raises TerminalError: a retry would write the same."""
     try:
-        encoded = _encode(chunk).encode()
+        encoded = _bytes_of(_encode(chunk))
     except (TypeError, ValueError, RecursionError) as error:
         raise python_sdk.terminal_error(f"a chunk must be text or JSON: {error}", 400) from None
     if len(encoded) > CHUNK_BYTES_MAX and not (
-        isinstance(chunk, str) and len(chunk.encode()) <= CHUNK_BYTES_MAX
+        isinstance(chunk, str) and len(_bytes_of(chunk)) <= CHUNK_BYTES_MAX
     ):
         text = f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it"
         raise python_sdk.terminal_error(text, 413)
     return encoded
+
+
+def _bytes_of(text: str) -> bytes:
+    """A model may divide an emoji between two chunks. Each half becomes an escape of JSON."""
+    return text.encode(errors="backslashreplace")
 
 
 class Passage:
@@ -66,9 +74,12 @@ class Passage:
         fields = {"part": part, "writer": str(next(_numbers)), "step": step or ""}
         position = {"stepNumber": number, "replayed": step is None}
         self._fields = json.dumps(fields | position).encode().removesuffix(b"}")
+        self._key = address, part, step
         self._sequence = 0
         self._gathered: list[bytes] = []
         self._gathered_bytes = 0
+        self._due_s = 0.0
+        """The tick after the first gathered chunk. It may pass while a request is open."""
         self._sending: asyncio.Task[None] | None = None
         self._tick: asyncio.TimerHandle | None = None
         self._error: Exception | None = None
@@ -77,10 +88,17 @@ class Passage:
 
     async def write(self, chunk: bytes) -> None:
         """Add a chunk. This waits for the first one, and while a full request cannot leave."""
+        if (latest := _latest.get(self._key)) is not self:
+            if latest is not None:
+                await latest.send_gathered()
+            _latest[self._key] = self
         while self._is_full and self._error is None:
             await self._flush()
         if self._error is not None:
             raise self._error
+        if not self._gathered:
+            now_s = asyncio.get_running_loop().time()
+            self._due_s = now_s + TICK_S - now_s % TICK_S
         self._gathered.append(chunk)
         self._gathered_bytes += len(chunk)
         if not self._sequence and self._sending is None:
@@ -88,6 +106,13 @@ class Passage:
             self._raise_error()
         elif self._tick is None and self._sending is None:
             self._set_tick()
+
+    async def send_gathered(self) -> None:
+        """Wait until the node has the chunks so far. An error stays for this passage's writer."""
+        if self._sending is not None:
+            await asyncio.wait([self._sending])
+        if self._gathered and self._error is None:
+            await asyncio.wait([self._sending or self._begin_sending()])
 
     async def end(self) -> None:
         """Send the rest, and tell the node that the passage is whole."""
@@ -124,7 +149,7 @@ class Passage:
 
     def _set_tick(self) -> None:
         loop = asyncio.get_running_loop()
-        self._tick = loop.call_later(TICK_S - loop.time() % TICK_S, self._begin_sending)
+        self._tick = loop.call_later(max(0.0, self._due_s - loop.time()), self._begin_sending)
 
     def _cancel_tick(self) -> None:
         if self._tick is not None:

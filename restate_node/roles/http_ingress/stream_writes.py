@@ -8,6 +8,7 @@ The address is the only credential: its secret is known to the attempt and to it
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import Annotated, Final, TypeAlias, assert_never
 
@@ -43,6 +44,13 @@ class _Written(msgspec.Struct, rename="camel"):
 
 
 _decoder: Final = msgspec.json.Decoder(_Written)
+_HALF: Final = re.compile(
+    rb"\\(?:(?=ud[89ab][0-9a-f]{2}(?!\\ud[c-f]))|(?<!\\ud[89ab]..\\)(?=ud[c-f][0-9a-f]{2}))",
+    re.IGNORECASE,
+)
+"""The backslash in the escape of half a surrogate pair."""
+_MASK, _BACKSLASH = b"\xff", b"\xfe"
+"""UTF-8 has neither."""
 
 
 async def submit_write(
@@ -74,19 +82,25 @@ async def submit_write(
 
 def _parse(body: bytes) -> StreamWrite:
     try:
-        given = _decoder.decode(body.decode())
+        body.decode()
+        given = _decoder.decode(_with_masked_halves(body))
     except UNDECODABLE as error:
         raise Refused(400, f"the body is not a write: {error}") from None
     if not (is_name(given.part) and is_name(given.writer) and is_name(given.step or given.part)):
         text = f"part, writer and step need 1 to {NAME_CHARACTERS_MAX} printable characters"
         raise Refused(400, text)
-    chunks = tuple(map(bytes, given.chunks))
+    chunks = tuple(bytes(chunk).replace(_MASK, b"\\") for chunk in given.chunks)
     if len(body) > CHUNK_BYTES_MAX and any(map(_is_too_large, chunks)):
         raise Refused(413, f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it")
     if b"\n" in body or b"\r" in body:
         chunks = tuple(map(on_one_line, chunks))
     flags = given.end, given.step, given.replayed, given.step_number
     return StreamWrite(given.part, given.writer, given.sequence, chunks, *flags)
+
+
+def _with_masked_halves(body: bytes) -> bytes:
+    """A model may divide an emoji between two chunks. That is JSON, but msgspec rejects it."""
+    return _HALF.sub(_MASK, body.replace(b"\\\\", _BACKSLASH)).replace(_BACKSLASH, b"\\\\")
 
 
 def _is_too_large(chunk: bytes) -> bool:

@@ -1,0 +1,46 @@
+"""When the chunks of a writer leave, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from restate_node import testing
+from restate_node.application.streams.passage import TICK_S, Passage, encode_chunk
+from restate_node.runtime.link.requests import LinkResponse
+
+
+class SlowNode:
+    """Each chunk is the time at which it was written."""
+
+    def __init__(self, answer_s: float) -> None:
+        self._answer_s = answer_s
+        self.waits_s: list[float] = []
+
+    async def post(self, path: str, body: bytes) -> LinkResponse:
+        now_s = asyncio.get_running_loop().time()
+        self.waits_s += [now_s - written_s for written_s in json.loads(body)["chunks"]]
+        await asyncio.sleep(self._answer_s)
+        return LinkResponse(204, b"")
+
+    def run_for_thread(self, work: Any) -> None:
+        raise NotImplementedError
+
+
+@pytest.mark.parametrize("answer_s", [0.01, 0.08, 0.16])
+def test_a_chunk_waits_for_a_tick_or_for_an_answer(answer_s: float) -> None:
+    """Goal: it never waits for both in turn. Method: a hundred words a second."""
+    node = SlowNode(answer_s)
+
+    async def write() -> None:
+        passage = Passage(node, "http://node/restate/streams/a/b", "answer", "17", 0)
+        for _ in range(100):
+            await passage.write(encode_chunk(asyncio.get_running_loop().time()))
+            await asyncio.sleep(0.01)
+        await passage.end()
+
+    testing.run(write)
+    assert len(node.waits_s) == 100 and max(node.waits_s) <= max(TICK_S, answer_s) + 0.005
