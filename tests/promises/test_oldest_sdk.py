@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.process]
 FIXTURE_AND_DEV = [
     "testing/test_calls.py",
     "testing/test_sdk_clock.py",
+    "streams/test_text_that_counts.py",
     "dev/test_dev_sessions.py::test_an_hour_of_work",
 ]
 EMBEDDING = """
@@ -67,7 +68,7 @@ def python_with(release: str, directory: Path, *arguments: str | Path) -> str:
 
 
 def test_the_oldest_sdk_works(tmp_path: Path) -> None:
-    """Goal: it works with the fixture and `dev`. Method: tests of each, with it."""
+    """Goal: it works with the fixture, streams and `dev`. Method: tests of each, with it."""
     tests = (ROOT / "tests" / name for name in FIXTURE_AND_DEV)
     assert " passed" in python_with(".".join(map(str, OLDEST)), tmp_path, "-m", "pytest", *tests)
 

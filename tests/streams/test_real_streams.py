@@ -1,4 +1,4 @@
-"""Streams with real nodes: behind nginx, with tokens, and from TypeScript."""
+"""Streams with real nodes: behind nginx, with tokens, from TypeScript, upgraded and restored."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -21,11 +22,13 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.types.streams import EventParser, StreamEvent
+from restate_node.types.streams import NOT_UPGRADED, EventParser, StreamEvent
 from tests.access.guarded_node import ENTRIES, entry, running, token, write_tokens
 from tests.page.shop import WITHIN_S, cluster, register, send
 from tests.ports import HOST, free_ports
-from tests.process.node_processes import eventually, guarded, http
+from tests.process.node_processes import NodeProcess, end, eventually, guarded, http
+from tests.process.released import unpack_release
+from tests.process.test_three_nodes import trio
 from tests.promises.test_typescript_page import node_js
 from tests.streams.readers import text_of
 from tests.tidy.sources import ROOT
@@ -53,6 +56,52 @@ async function* words() {
 const ask = (ctx) => ctx.run("ask", () => stream(ctx, "answer", words()));
 restate.serve({ services: [restate.service({ name: "Teller", handlers: { ask } })], port: PORT });
 """
+SLIM = """
+import asyncio, sys
+from hypercorn.asyncio import serve
+from hypercorn.config import Config
+
+class Slim:
+    def find_spec(self, name, *_):
+        if name.partition(".")[0] not in {*sys.stdlib_module_names, "restate", "restate_node"}:
+            raise ModuleNotFoundError(name, name=name)
+
+sys.meta_path.insert(0, Slim())
+import restate, restate_node
+
+teller, attempts = restate.Service("Teller"), []
+
+@teller.handler()
+async def ask(ctx: restate.Context) -> None:
+    written, stored = asyncio.Event(), asyncio.Event()
+
+    async def fail_late() -> None:
+        if len(attempts) == 1:
+            async with restate_node.stream(ctx, "lost") as out:
+                await out.write("x")
+            written.set()
+            await stored.wait()
+            raise ValueError("planned")
+
+    def tell() -> None:
+        with restate_node.stream(ctx, "answer") as out:
+            out.write("a")
+
+    async def wait() -> None:
+        await written.wait()
+
+    attempts.append(None)
+    late = ctx.run_typed("late", fail_late)
+    await restate.wait_completed(late, ctx.run_typed("other", wait))
+    stored.set()
+    await late
+    await ctx.run_typed("tell", tell)
+
+config = Config()
+config.bind = sys.argv[1:]
+asyncio.run(serve(restate.app([teller]), config))
+"""
+"""A service that can import only the standard library, the SDK and this package."""
 
 
 @contextmanager
@@ -193,3 +242,89 @@ def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
         assert read_on(f"{url}/stream", events)
         assert text_of(events) == {"answer": "attempt 2\ndone"}
         assert json.loads(http(f"{url}/attach")[1]) == "attempt 2\ndone"
+
+
+@contextmanager
+def teller_at(node: NodeProcess) -> Iterator[None]:
+    (port,) = free_ports(1)
+    with process(["python", "-m", "tests.streams.teller_service", str(port)], port):
+        register(node, f"http://{HOST}:{port}")
+        yield
+
+
+def stream_url(node: NodeProcess, invocation: str) -> str:
+    return f"{node.ingress}/restate/invocation/{invocation}/stream"
+
+
+def read_all(node: NodeProcess, invocation: str) -> list[StreamEvent]:
+    events: list[StreamEvent] = []
+    eventually(partial(read_on, stream_url(node, invocation), events), WITHIN_S, "the end", [node])
+    return events
+
+
+def test_a_service_with_only_the_sdk(tmp_path: Path) -> None:
+    """Goal: it needs no other package, and its very first attempt numbers its steps. Method: a step
+    fails after the result of another one, and its retry writes nothing.
+    """
+    (port,) = free_ports(1)
+    service = [sys.executable, "-c", SLIM, f"{HOST}:{port}"]
+    with cluster(tmp_path, 1) as [node], process(service, port):
+        register(node, f"http://{HOST}:{port}")
+        events = read_all(node, send(node, "Teller/ask"))
+    assert (text_of(events), events[-1].data["status"]) == ({"answer": "a"}, "succeeded")
+
+
+def test_streams_begin_with_the_last_upgrade(tmp_path: Path) -> None:
+    """Goal: one line refuses them beside a node of 0.4.0. Method: upgrade three nodes in turn."""
+    nodes, release = trio(tmp_path), unpack_release(tmp_path / "release", "0.4.0")
+
+    def upgrade(node: NodeProcess) -> None:
+        assert node.terminate().code == 0
+        node.release = None
+        node.start().wait_ready()
+
+    try:
+        for node in nodes:
+            node.release = release
+            node.start()
+        first, second, last = [node.wait_ready() for node in nodes]
+        with teller_at(first):
+            upgrade(first)
+            upgrade(second)
+            calls = [send(first, "Teller/ask") for _ in range(12)]
+            status, answer = http(stream_url(first, calls[0]))
+            assert (status, json.loads(answer)["message"]) == (501, NOT_UPGRADED)
+            logs = first.log, second.log
+            eventually(
+                lambda: any(NOT_UPGRADED in log.read_text() for log in logs), WITHIN_S, "a refusal"
+            )
+            upgrade(last)
+            for invocation in calls:
+                assert read_all(last, invocation)[-1].data["status"] == "succeeded"
+            events = read_all(last, send(last, "Teller/ask"))
+            assert text_of(events) == events[-1].data["output"]
+    finally:
+        end(nodes)
+
+
+def test_a_restore_has_the_streams(tmp_path: Path) -> None:
+    """Goal: an ended stream is whole, and an open one goes on. Method: a backup in mid-sentence,
+    restored to more partitions.
+    """
+    url, new = (tmp_path / "backup").as_uri(), NodeProcess(tmp_path, "new")
+    new.keys = ['cluster-name = "shop"', "auto-provision = false"]
+    with cluster(tmp_path, 1, f'backup.destination = "{url}"') as [old], teller_at(old):
+        before = read_all(old, ended := send(old, "Teller/ask"))
+        running = send(old, "Teller/ask")
+        old.ctl_json("backup", "create")
+        old.kill()
+        try:
+            restore = partial(new.start().ctl, "restore", "--from", url, "-n", "4")
+            eventually(lambda: restore().code == 0, WITHIN_S, "the restore", [new])
+            assert new.ctl("release").code == 0
+            assert text_of(read_all(new.wait_ready(), ended)) == text_of(before)
+            events = read_all(new, running)
+            assert text_of(events) == events[-1].data["output"]
+            assert http(f"{stream_url(new, ended)}?last-event-id={before[0].id}")[0] == 409
+        finally:
+            end([new])
