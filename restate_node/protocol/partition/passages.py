@@ -89,7 +89,7 @@ def _number_of_step(
     machine.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
     identity = codec.notification_id(result)
     for count, step in enumerate(_steps(machine, invocation, reversed(range(entries))), 1):
-        if identity in map(CompletionId, codec.completions(step)):
+        if identity in [CompletionId(one) for one in codec.completions(step)]:
             return steps - count
     return None
 
