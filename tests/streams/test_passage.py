@@ -27,7 +27,7 @@ class SlowNode:
         return LinkResponse(204, b"")
 
     def run_for_thread(self, work: Any) -> None:
-        raise NotImplementedError
+        raise AssertionError("the test has no threads")
 
 
 @pytest.mark.parametrize("answer_s", [0.01, 0.08, 0.16])
