@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from contextlib import suppress
 
 
 class Waiters:
@@ -37,7 +36,19 @@ class Waiters:
 
 
 async def wait_at_most(seconds: float, waiting: Awaitable[object]) -> None:
-    """Wait until `waiting` ends or the time is over. The caller checks what has happened."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
+    """Wait until `waiting` ends or the time is over. The caller checks what has happened.
+
+    It also serves a task that cleans up after its cancellation. Before Python 3.11.3, the timeout
+    of such a task raises CancelledError.
+    """
+    task, limit = asyncio.current_task(), asyncio.timeout(seconds)
+    assert task is not None
+    cancellations = task.cancelling()
+    try:
+        async with limit:
             await waiting
+    except TimeoutError:
+        pass
+    except asyncio.CancelledError:
+        if not limit.expired() or task.cancelling() > cancellations:
+            raise
