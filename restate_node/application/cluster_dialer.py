@@ -88,6 +88,10 @@ class ClusterDialer:
         else:
             logger.warning("%s", reason)
 
+    def report_return(self) -> None:
+        """See `Dialer`. A log that shows the loss MUST show this, too."""
+        logger.warning("the link to the cluster is open again")
+
     def _shuffled(self, items: tuple[Result, ...]) -> list[Result]:
         return self._random.sample(items, len(items))
 
@@ -123,7 +127,7 @@ def _explained(error: BaseException, address: NodeAddress, link: LinkConnection)
     if link.is_foreign:
         return EmbeddingError(f"{address} answers in another protocol: {check}")
     if isinstance(error, StreamBroken | TimeoutError):
-        return NotNow(f"{address} does not answer the join: {check}")
+        return NotNow(f"{address} does not answer the join: if its node is not stopping, {check}")
     if isinstance(error, NotNow | EmbeddingError):
         return type(error)(f"{address} refuses this process: {error}")
     return error

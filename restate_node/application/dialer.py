@@ -49,6 +49,10 @@ class Dialer(Protocol):
         """Log that a link is lost; with a reason, that there is still no new one."""
         ...
 
+    def report_return(self) -> None:
+        """Log that a new link has taken the place of a lost one."""
+        ...
+
 
 def encoded(document: Any) -> bytes:
     """A dataclass of `types.link` as the body of a request."""

@@ -211,7 +211,8 @@ class KeptLink:
     async def _keep(self) -> None:
         while True:
             await self._state.until(lambda state: isinstance(state, _Unlinked))
-            if self._state.value == _Unlinked() and not self._links:
+            is_lost = self._state.value != _Unlinked() or not self._links
+            if self._state.value == _Unlinked() and is_lost:
                 self._dialer.report_loss(None)
             try:
                 self._state.set(await self._join(self._dialer.patience_s))
@@ -220,6 +221,9 @@ class KeptLink:
                     logger.error("this process has no node: %s", error)
                 self._state.set(_Unlinked(str(error)))
                 await asyncio.sleep(FAILED_PAUSE_S)
+            else:
+                if is_lost:
+                    self._dialer.report_return()
 
     async def _join(self, patience_s: float) -> LinkConnection:
         """An open link, on which the handlers are offered. Raises EmbeddingError."""

@@ -94,6 +94,10 @@ class LocalDialer:
         if reason is None:
             logger.warning("the embedded node has ended, and is started again")
 
+    def report_return(self) -> None:
+        """See `Dialer`."""
+        logger.info("the embedded node runs again")
+
     def _no_answer(self) -> NotNow:
         return NotNow(f"the node of {self._directory} runs, but does not answer: end its process")
 

@@ -21,6 +21,7 @@ from tests.access.guarded_node import ENTRIES, entry, running, token, wait_for_l
 from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess
 from tests.runtime.authority import Authority
+from tests.waiting import until
 from tests.workers.shop_app import ONE_ATTEMPT, Steps
 
 SHOP = entry("shop", "serve", "invoke", application="shop")
@@ -132,3 +133,11 @@ async def test_a_blocked_loop_and_a_renewed_token(site: Site, tmp_path: Path) ->
         await asyncio.to_thread(wait_for_line, site.node, "tokens reloaded")
         assert await node.client.service_call(block, None) == "done"
     write_tokens(site.node.directory, (*ENTRIES, SHOP, RENEWED))
+
+
+@pytest.mark.process
+async def test_the_log_tells_of_the_return(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    """Goal: its last line is not that of a loss that is over. Method: close the link."""
+    async with site.connect(None) as node:
+        node._link._state.value.close()
+        await until(lambda: "the link to the cluster is open again" in caplog.messages)

@@ -77,6 +77,9 @@ class SimDialer:
     def report_loss(self, reason: str | None) -> None:
         """Nothing: the trace of the network has it."""
 
+    def report_return(self) -> None:
+        """Nothing, as for the loss."""
+
     async def _join_at(self, node: str, link: LinkConnection) -> LinkConnection:
         async with asyncio.timeout(CONNECT_S_MAX):
             self.pipes[link] = await dial(self._transport, _address(node), link)
