@@ -2,6 +2,7 @@
 
     SIGTERM, if the program has no handler    running steps get their time, then the signal acts
     the main thread ends                      attempts end before Python closes its thread pools
+    a handler forks                           SIGTERM ends the child at once, as its parent expects
 
 At its first request, the SDK adds itself to the handler of SIGTERM. If there is none, it takes the
 signal for itself, and the program would no longer end. A program with a handler keeps it.
@@ -15,11 +16,13 @@ import concurrent.futures.thread
 import os
 import signal
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from types import FrameType
+from typing import Any, ClassVar
 
 from restate_node.application.kept_link import KeptLink
+from restate_node.application.loop_hooks import CURRENT
 
 _links: dict[KeptLink, int] = {}
 """The open links, each with its process: a fork must not use those of its parent."""
@@ -38,6 +41,8 @@ def known_to_signals(link: KeptLink) -> Generator[None]:
 class OrderlyEnd:
     """The handler of SIGTERM. A second signal ends the program at once."""
 
+    _latest: ClassVar[OrderlyEnd | None] = None
+
     def __init__(self) -> None:
         self._installed: object = None
         self._is_open = False
@@ -49,19 +54,29 @@ class OrderlyEnd:
             yield
             return
         signal.signal(signal.SIGTERM, self._handle)
-        self._installed = signal.getsignal(signal.SIGTERM)
+        self._installed, OrderlyEnd._latest = signal.getsignal(signal.SIGTERM), self
         try:
             yield
         finally:
-            if _is_main_thread() and signal.getsignal(signal.SIGTERM) is self._installed:
+            if _is_main_thread() and self._is_installed():
                 signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def opened(self) -> None:
         """Note the handler as ours. The SDK may have put its own around it."""
         self._installed, self._is_open = signal.getsignal(signal.SIGTERM), True
 
+    @classmethod
+    def is_inherited_from_attempt(cls) -> bool:
+        """Whether the caller is an attempt, and its fork would inherit this handler."""
+        if cls._latest is None or CURRENT.get() is None:
+            return False
+        return cls._latest._is_installed()
+
+    def _is_installed(self) -> bool:
+        return signal.getsignal(signal.SIGTERM) is self._installed
+
     def _handle(self, number: int, frame: FrameType | None) -> None:
-        if self._is_open and signal.getsignal(signal.SIGTERM) is not self._installed:
+        if self._is_open and not self._is_installed():
             return  # A later handler of the program has passed the signal on, and decides.
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         own = [link for link, pid in list(_links.items()) if pid == os.getpid()]
@@ -79,6 +94,34 @@ class OrderlyEnd:
         end_after_last()
         for leave in leaves:
             leave.add_done_callback(end_after_last)
+
+
+def reset_in_forks(handlers: Mapping[signal.Signals, Any], applies: Callable[[], bool]) -> None:
+    """From now on, a child gets these handlers of signals, if `applies` holds at its fork.
+
+    The signals are blocked meanwhile: Python drops one that reaches a child before its first line.
+    """
+    forking = threading.local()
+
+    def block() -> None:
+        forking.blocked = None
+        if applies():
+            forking.blocked = handlers.keys() - signal.pthread_sigmask(signal.SIG_BLOCK, handlers)
+
+    def unblock() -> None:
+        if forking.blocked:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, forking.blocked)
+
+    def reset() -> None:
+        if forking.blocked is not None:
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
+
+
+reset_in_forks({signal.SIGTERM: signal.SIG_DFL}, OrderlyEnd.is_inherited_from_attempt)
 
 
 def before_pools_close(action: Callable[[], None]) -> None:

@@ -24,6 +24,7 @@ from restate_node.application.cluster_dialer import ClusterDialer
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.kept_link import STORED_S_MAX
 from restate_node.application.node_log import logger
+from restate_node.application.program_end import reset_in_forks
 from restate_node.runtime.real.host.applications import (
     NamedApplication,
     NoApplication,
@@ -103,9 +104,12 @@ def _stop_at_signals(time_s: float) -> None:
         if not task.done():
             task.get_loop().call_soon_threadsafe(task.cancel)
 
-    for number in (signal.SIGINT, signal.SIGTERM):
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, stop)
+    usual = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: signal.SIG_DFL}
+    taken = {one: usual[one] for one in usual if signal.getsignal(one) is not signal.SIG_IGN}
+    for number in taken:
+        signal.signal(number, stop)
+    own_pid = os.getpid()
+    reset_in_forks(taken, lambda: os.getpid() == own_pid)
 
 
 def _with_flags(message: str) -> str:

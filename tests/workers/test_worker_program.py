@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ from tests.ports import free_ports
 from tests.process.node_processes import eventually, http
 
 SHOP = """
-import asyncio, pathlib, restate
+import asyncio, multiprocessing, restate, time
 
 shop = restate.Service("Shop")
 
@@ -30,6 +31,17 @@ async def pack():
 @shop.handler()
 async def order(ctx: restate.Context, number: int) -> None:
     await ctx.run_typed("pack", pack)
+
+def end_a_child():
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[5])
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode
+
+@shop.handler()
+async def fork(ctx: restate.Context, number: int) -> int:
+    return await ctx.run_typed("fork", end_a_child)
 
 app = restate.app([shop])
 """
@@ -88,8 +100,8 @@ def test_bad_flags(flags: list[str], expected: str, capsys: pytest.CaptureFixtur
 @pytest.mark.process
 @pytest.mark.slow
 def test_a_worker_from_its_start_to_its_end(tmp_path: Path) -> None:
-    """Goal: it waits for its node, is listed, and ends its step at SIGTERM; a wrong token ends it.
-    Method: a slim worker starts before the node.
+    """Goal: it waits for its node, is listed, lets a step end its child, and ends its step at
+    SIGTERM; a wrong token ends it. Method: a slim worker starts before the node.
     """
     (port,), steps = free_ports(1), tmp_path / "steps"
     lines = write_tokens(tmp_path, ENTRIES), f"workers.bind-port = {port}", 'auth.mode = "off"'
@@ -103,6 +115,7 @@ def test_a_worker_from_its_start_to_its_end(tmp_path: Path) -> None:
             assert node.ctl_json("workers", "use", "shop", "v1")["version"] == "v1"
             assert node.ctl_json("sql", "select slots from workers") == [{"slots": 2}]
             assert node.ctl_json("deployments", "check", "connect://shop/v1")["misfits"] == []
+            assert json.loads(http(f"{node.ingress}/Shop/fork", b"1")[1]) == -signal.SIGTERM
 
             invocation = json.loads(http(f"{node.ingress}/Shop/order/send", b"1")[1])[
                 "invocationId"
