@@ -9,10 +9,11 @@ Applications import this module, so it MUST need only the standard library.
 
 from __future__ import annotations
 
+import concurrent.futures
 import inspect
 import re
 import sys
-from asyncio import AbstractEventLoop
+from asyncio import AbstractEventLoop, CancelledError, current_task
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import ContextVar
@@ -40,6 +41,13 @@ Patch: TypeAlias = tuple[object, str, Callable[[Any], Any]]
 
 class UnusableSdk(Exception):
     """The SDK is missing, incomplete or too old. The message is one line with the remedy."""
+
+
+class StrayCancellation(RuntimeError):
+    """Takes the place of a `CancelledError` from a handler or step that is not cancelled."""
+
+    def __init__(self) -> None:
+        super().__init__("the code has raised CancelledError, as when it awaits a cancelled task")
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +106,7 @@ def prepare() -> str | None:
     if numbers < (1,):
         _end_empty_output()
     if numbers >= OLDEST:
+        _fail_at_stray_cancellations()
         return None
     oldest = ".".join(map(str, OLDEST))
     return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={oldest}'"
@@ -311,6 +320,40 @@ def _end_empty_output() -> None:
         return take_output(self) or None
 
     machine.take_output = output_or_none
+
+
+@cache
+def _fail_at_stray_cancellations() -> None:
+    """The SDK takes each `CancelledError` for the end of the attempt, and reports nothing. The
+    attempt would keep its slot and its object until a timeout ends it.
+    """
+    contexts: Any = import_module(_CONTEXTS)
+    run_step = getattr(contexts.ServerInvocationContext, _STEP)
+
+    def run_guarded_step(
+        context: object, handle: int, action: Function, *rest: Any, **named: Any
+    ) -> Any:
+        guard = _await_guarded if inspect.iscoroutinefunction(action) else _call_guarded
+        return run_step(context, handle, partial(guard, action), *rest, **named)
+
+    setattr(contexts.ServerInvocationContext, _STEP, run_guarded_step)
+    contexts.invoke_handler = partial(_await_guarded, contexts.invoke_handler)
+
+
+async def _await_guarded(function: Function, /, *arguments: Any, **named: Any) -> Any:
+    try:
+        return await function(*arguments, **named)
+    except CancelledError as error:
+        if (task := current_task()) is None or task.cancelling():
+            raise
+        raise StrayCancellation from error
+
+
+def _call_guarded(function: Function) -> Any:
+    try:
+        return function()
+    except (CancelledError, concurrent.futures.CancelledError) as error:
+        raise StrayCancellation from error
 
 
 def _endpoint_of(application: object) -> Any:

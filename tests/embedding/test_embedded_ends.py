@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
+import multiprocessing
 import os
 import signal
 import sys
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -47,6 +50,72 @@ async def leave(ctx: restate.Context, where: str) -> str:
     if where != "nowhere":
         await ctx.run_typed("exit", exiting_step if where == "task" else lambda: sys.exit(3))
     return "stayed"
+
+
+async def await_cancelled() -> None:
+    (future := asyncio.Future[None]()).cancel()
+    await future
+
+
+def wait_for_cancelled() -> None:
+    (future := concurrent.futures.Future[None]()).cancel()
+    future.result()
+
+
+@jobs.handler()
+async def stray(ctx: restate.Context, where: str) -> None:
+    if where == "handler":
+        await await_cancelled()
+    await ctx.run_typed("stray", await_cancelled if where == "task" else wait_for_cancelled)
+
+
+def end_a_child() -> int | None:
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[5])
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode
+
+
+@jobs.handler()
+async def fork(ctx: restate.Context) -> list[int | None]:
+    return [await ctx.run_typed("fork", end_a_child) for _ in range(5)]
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+async def test_what_handlers_do_to_their_process(directory: Path) -> None:
+    """Goal: a stray `CancelledError` fails its attempt, and a step can end its child at once.
+    Method: wait for a cancelled future in three ways; terminate children that have just started.
+    """
+    async with restate_node.embedded(restate.app([jobs]), directory, concurrency=1) as node:
+        for where in ("handler", "task", "thread"):
+            with pytest.raises(restate.HttpError) as caught:
+                await asyncio.wait_for(node.client.service_call(stray, where), END_S_MAX)
+            assert "has raised CancelledError" in str(caught.value.body)
+        assert await node.client.service_call(fork, None) == [-signal.SIGTERM] * 5
+
+
+async def test_a_cancelled_block_waits_for_its_thread(directory: Path) -> None:
+    """Goal: after Ctrl-C, too, the result is stored. Method: cancel the task of a block without
+    time to stop, during a plain step.
+    """
+    threads.clear()
+    may_end.clear()
+
+    async def serve() -> None:
+        async with restate_node.embedded(restate.app([jobs]), directory, stop_timeout_s=0) as node:
+            await node.client.service_send(export, None, idempotency_key="k")
+            await asyncio.Event().wait()
+
+    serving = asyncio.create_task(serve())
+    await until(lambda: threads)
+    serving.cancel()
+    asyncio.get_running_loop().call_later(0.3, may_end.set)
+    await asyncio.wait([serving])
+    assert serving.cancelled() and may_end.is_set()
+    async with restate_node.embedded(restate.app([jobs]), directory) as node:
+        assert await node.client.service_call(export, None, idempotency_key="k") == "done"
+    assert len(threads) == 1
 
 
 async def test_steps_that_exit_or_outlast_their_block(directory: Path) -> None:
