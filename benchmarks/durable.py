@@ -113,7 +113,7 @@ async def measure_restarts(nodes: LocalNodes, rounds: int, console: Console) -> 
 
 
 async def _calm(nodes: LocalNodes) -> float:
-    """Wait until two looks in a row find little to do; the cores in use then."""
+    """Wait until two polls in a row find little to do; the cores in use then."""
     former = sys.float_info.max
     while True:
         before = processor_seconds(nodes.process_ids)

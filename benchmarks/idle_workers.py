@@ -34,7 +34,7 @@ from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.real.loop import run
-from restate_node.types.link import JOIN, MAGIC, PING_S, SERVE, Joining, Offer
+from restate_node.types.workers.link import JOIN, MAGIC, PING_S, SERVE, Joining, Offer
 
 PARTITIONS: Final = 4
 MANIFEST: Final = {

@@ -41,7 +41,7 @@ from restate_node.runtime.real.loop import run
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
-from restate_node.types.metrics import ATTEMPTS
+from restate_node.types.monitoring.metrics import ATTEMPTS
 from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 

@@ -1,4 +1,5 @@
-"""The Grafana dashboard: a row for each topic of `types.metrics`, and a panel for each metric.
+"""The Grafana dashboard: a row for each topic of `types.monitoring.metrics`, and a panel for each
+metric.
 
 Counters show their rate, gauges their value, and summaries their median and 99th percentile.
 """
@@ -11,8 +12,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-from restate_node.types import metrics
-from restate_node.types.metric import Metric, MetricKind
+from restate_node.types.monitoring import metrics
+from restate_node.types.monitoring.metric import Metric, MetricKind
 
 DASHBOARD: Final = Path(__file__).resolve().parents[1] / "config/grafana/restate-node.json"
 OPEN_ROWS: Final = 4

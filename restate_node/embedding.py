@@ -10,7 +10,7 @@ from restate_node.application.errors import EmbeddingError, StreamError
 from restate_node.application.invocations import InvocationInfo
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.streams.block import BlockingStreamWriter, StreamWriter
-from restate_node.types.streams import StreamEvent
+from restate_node.types.execution.streams import StreamEvent
 
 __all__ = [
     "BlockingClient",

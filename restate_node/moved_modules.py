@@ -24,7 +24,7 @@ MOVED: Final = {
     "ctl.generated_metadata": "ctl.commands.logs.changes",
     "ctl.header_secrets": "ctl.output.header_secrets",
     "ctl.json_patch": "ctl.edits.json_patch",
-    "ctl.link": "ctl.client.link",
+    "ctl.link": "ctl.client.node_client",
     "ctl.loglet_rows": "ctl.output.loglet_rows",
     "ctl.metadata_store": "ctl.edits.metadata_store",
     "ctl.node_states": "ctl.edits.node_states",

@@ -10,7 +10,7 @@ from tests.long_run import ROOT, state_of
 
 
 def test_a_second_run_repeats_only_what_has_not_passed(tmp_path: Path) -> None:
-    """Goal: a run resumes, for one commit. Method: steps that record their starts; one fails and
+    """Goal: a run resumes, for one commit. How: steps that record their starts; one fails and
     one interrupts the runner, until a file exists.
     """
     starts, fixed = tmp_path / "starts", tmp_path / "fixed"
@@ -43,7 +43,7 @@ def test_a_second_run_repeats_only_what_has_not_passed(tmp_path: Path) -> None:
 
 
 def test_each_change_is_another_state(tmp_path: Path) -> None:
-    """Goal: no result counts for code that it did not test. Method: change a repository."""
+    """Goal: no result counts for code that it did not test. How: change a repository."""
     commit = "git add . && git -c user.name=a -c user.email=a@b -c commit.gpgsign=0 commit -qm a"
     changes = [f"git init -q && echo 1 > a && {commit}", "echo 2 > a", "echo 1 > b", commit]
     states: set[str] = set()

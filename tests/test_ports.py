@@ -10,7 +10,7 @@ from tests.tidy.sources import ROOT
 
 
 def test_another_process_cannot_get_our_ports() -> None:
-    """Goal: no collision under xdist. Method: a process that tries only the block that we use."""
+    """Goal: no collision under xdist. How: a process that tries only the block that we use."""
     first, second, third = free_ports(3)
     assert (second, third) == (first + 1, first + 2) and free_ports(1)[0] not in (first, third)
     block = first - first % BLOCK_PORTS

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from inspect import isawaitable
 
 WAIT_S_MAX = 30.0
-LOOK_S = 0.01
+POLL_S = 0.01
 
 
 async def until(condition: Callable[[], object], within_s: float = WAIT_S_MAX) -> float:
@@ -19,5 +19,5 @@ async def until(condition: Callable[[], object], within_s: float = WAIT_S_MAX) -
     began_s = loop.time()
     async with asyncio.timeout(within_s):
         while not (await found if isawaitable(found := condition()) else found):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
     return loop.time() - began_s

@@ -13,7 +13,7 @@ from restate_node.cluster.metadata_errors import MetadataUnavailable, Preconditi
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import DiskOptions, SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata_kv import (
     DoesNotExist,
     MatchesVersion,
     Precondition,

@@ -29,6 +29,7 @@ from restate_node.runtime.real.sockets.front import Front
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -40,7 +41,6 @@ from restate_node.types.ids import (
 from restate_node.types.log.chains import ReplicatedParams
 from restate_node.types.log.offsets import OLDEST_LSN
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 
 LOG: Final = LogId(1)

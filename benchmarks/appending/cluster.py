@@ -48,7 +48,7 @@ from restate_node.types.nodes import NodesConfiguration, StorageState
 BENCHMARK_LOG = LogId(1_000_000)
 """Far above the logs of partitions."""
 READY_WITHIN_S = 60.0
-LOOK_AFTER_S = 0.2
+POLL_AFTER_S = 0.2
 
 
 class ClusterWorld:
@@ -111,7 +111,7 @@ class ClusterWorld:
     async def _wait_for_all(self, node: Node) -> None:
         """Raises WorldFailed when a child ends instead."""
         formed = asyncio.gather(node.ready.until(bool), node.cache.nodes.until(_all_can_store))
-        while not (await asyncio.wait([formed], timeout=LOOK_AFTER_S))[0]:
+        while not (await asyncio.wait([formed], timeout=POLL_AFTER_S))[0]:
             for number, child in self._children.items():
                 if child.poll() is not None:
                     formed.cancel()

@@ -31,6 +31,7 @@ from restate_node.protocol.log.chain import AddLog
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types.cluster.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.types.ids import LogId, SegmentIndex, loglet_id
 from restate_node.types.log.chains import ReplicatedParams, ReplicatedSegment
 from restate_node.types.log.offsets import to_lsn
@@ -38,7 +39,6 @@ from restate_node.types.log.records import RecordBatch
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.log import Append, Appended, AppendStatus
-from restate_node.types.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.types.nodes import StorageState
 from restate_node.types.options.metadata_client import MetadataClientOptions
 

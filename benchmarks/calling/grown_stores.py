@@ -13,18 +13,27 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from benchmarks.calling.sleeping_service import OBJECT
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import (
     INVOCATION,
     InvocationRecord,
     write_invocation,
 )
-from restate_node.protocol.partition.journal_table import write_entry
-from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from, write_message
-from restate_node.protocol.partition.queue_table import first_waiting, write_inbox
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import Mutation, StateOwner, TableReader
-from restate_node.protocol.partition.timer_table import Timer, TimerKind, first_timers, write_timer
+from restate_node.protocol.partition.rows.journal_table import write_entry
+from restate_node.protocol.partition.rows.outbox_table import (
+    OutboxMessage,
+    messages_from,
+    write_message,
+)
+from restate_node.protocol.partition.rows.queue_table import first_waiting, write_inbox
+from restate_node.protocol.partition.rows.tables import Mutation, StateOwner, TableReader
+from restate_node.protocol.partition.rows.timer_table import (
+    Timer,
+    TimerKind,
+    first_timers,
+    write_timer,
+)
 from restate_node.roles.worker.replica.partition_store import (
     FAMILY,
     STORE_OPTIONS,

@@ -17,7 +17,7 @@ from random import Random
 from benchmarks.calling.grown_stores import add_history
 from restate_node.node.node import Node
 from restate_node.node.start_roles import services_of
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.context import LeadershipListeners, WorkerContext
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -30,11 +30,11 @@ from restate_node.roles.worker.snapshots.taking import PartitionSnapshots
 from restate_node.runtime.ports import ObjectStore, StoreBusy
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.watch import Watch
+from restate_node.types.archives.snapshots import RetainedSnapshot
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.partitions import KeyRange, Partition
-from restate_node.types.snapshots import RetainedSnapshot
 
 PARTITION = Partition(PartitionId(1000), LogId(1000), KeyRange(0, (1 << 64) - 1))
 """Far above the partitions of the cluster."""

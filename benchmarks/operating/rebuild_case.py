@@ -38,7 +38,7 @@ FOUND = b"partition store needs a rebuild"
 RECEIVED = b"store received"
 REBUILT = b"partition store rebuilt"
 IN_FLIGHT = 16
-LOOK_S = 0.01
+POLL_S = 0.01
 STEP_WITHIN_S = 900.0
 
 
@@ -119,7 +119,7 @@ class _Rebuilds:
             while event not in (line := log.readline()):
                 if not line:
                     self._nodes.check_lives()
-                    await asyncio.sleep(LOOK_S)
+                    await asyncio.sleep(POLL_S)
         return perf_counter()
 
     @asynccontextmanager

@@ -20,7 +20,7 @@ from benchmarks.operating.figures import ReplicationFigures
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.node.node import Node
 from restate_node.roles.admin.grpc.configuration_message import configuration_message
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.chains import Logs, ReplicatedSegment
 from restate_node.types.log.replication import ReplicationProperty

@@ -22,7 +22,7 @@ import psutil
 from benchmarks.common.measurement import MEGABYTE
 
 TICK_S = 0.005
-LOOK_S = 0.02
+POLL_S = 0.02
 
 
 @dataclass(slots=True)
@@ -81,7 +81,7 @@ class MemoryWatch:
         self._process = psutil.Process(process_id)
         self._before = self._highest = self._process.memory_info().rss
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._look, daemon=True)
+        self._thread = threading.Thread(target=self._poll, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
@@ -92,7 +92,7 @@ class MemoryWatch:
         self._thread.join()
         return (self._highest - self._before) / MEGABYTE
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         with suppress(psutil.Error):
-            while not self._stopped.wait(LOOK_S):
+            while not self._stopped.wait(POLL_S):
                 self._highest = max(self._highest, self._process.memory_info().rss)

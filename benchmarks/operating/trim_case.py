@@ -25,7 +25,7 @@ BATCH_RECORDS = 256
 RECORD_BYTES = 128
 IN_FLIGHT = 32
 WITHIN_S = 60.0
-LOOK_AFTER_S = 1.0
+POLL_AFTER_S = 1.0
 ENOUGH_SHARE = 0.9
 BLOCK_BYTES = 512
 
@@ -42,7 +42,7 @@ async def measure_trim(world: ClusterWorld, records: int) -> TrimFigures:
     trim_s = perf_counter() - started
     reached: float | None = None
     while perf_counter() - started < WITHIN_S:
-        await asyncio.sleep(LOOK_AFTER_S)
+        await asyncio.sleep(POLL_AFTER_S)
         after = await asyncio.to_thread(_disk_bytes, world.directory)
         if reached is None and full - after >= ENOUGH_SHARE * (full - before):
             reached = perf_counter() - started

@@ -11,7 +11,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.runtime.simulated.connection import SimConnection
 from restate_node.runtime.simulated.substitution import Original, Substitution, around
-from restate_node.types.metadata_kv import VersionedValue
+from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.wire.frames import FrameKind, MalformedFrame, decode_frame
 from restate_node.wire.rpc_catalog import METHODS
 

@@ -35,7 +35,7 @@ from restate_node.types.options.node import NodeOptions
 
 ZONES: Final = 3
 REPLICATION: Final = ReplicationProperty.parse("{zone: 2}")
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 PATIENCE_S: Final = 180.0
 QUIET_S: Final = 3.0
 """A cluster has settled when it is whole, and has written no metadata for so long."""
@@ -172,7 +172,7 @@ class ZonedCluster:
         began = written_at = self._loop.time()
         writes, was_led, was_whole = 0, False, False
         while not was_whole or self._loop.time() < written_at + quiet_s:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             now, is_led = self._loop.time(), self._is_led()
             is_whole = is_led and self._has_all_replicas()
             if is_led and not was_led and self._led_at == began:

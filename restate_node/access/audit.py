@@ -19,7 +19,7 @@ from restate_node.protocol.access.refusals import RefusalLines
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 
 logger = structlog.get_logger(__name__)
 

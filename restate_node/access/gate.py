@@ -22,7 +22,7 @@ from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.options.auth import AuthOptions
 from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions

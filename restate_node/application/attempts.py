@@ -29,7 +29,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import answer_with
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.waiters import Waiters, wait_at_most
-from restate_node.types.link import CHECK_HEADER, INVOCATION_HEADER, LEFT, WAITING, Offer
+from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, LEFT, WAITING, Offer
 
 END_POLL_S: Final = 0.05
 RESULT_S_MAX: Final = 1.0

@@ -33,8 +33,8 @@ from restate_node.application.web_servers import (
 )
 from restate_node.installation import Extra
 from restate_node.runtime.asgi_calls import why_no_application
-from restate_node.types.embedding import EmbeddedOptions
-from restate_node.types.link import Offer, why_no_name, why_no_version
+from restate_node.types.workers.embedding import EmbeddedOptions
+from restate_node.types.workers.link import Offer, why_no_name, why_no_version
 
 PORTS: Final = range(1, 65536)
 STOP_TIMEOUT_S: Final = 5.0

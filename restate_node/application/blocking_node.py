@@ -26,7 +26,7 @@ from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_thread import NodeThread
 from restate_node.application.opening import Opening
 from restate_node.application.schedules import CatchUp, Handler, Overlap
-from restate_node.types.streams import StreamEvent
+from restate_node.types.execution.streams import StreamEvent
 
 Result = TypeVar("Result")
 

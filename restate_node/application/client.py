@@ -17,7 +17,7 @@ from restate_node.application.errors import EmbeddingError
 from restate_node.application.kept_link import KeptLink
 from restate_node.application.tracing import trace_headers
 from restate_node.runtime import python_sdk
-from restate_node.types.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
+from restate_node.types.workers.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
 
 if TYPE_CHECKING:
     from restate import RestateClient

@@ -29,7 +29,7 @@ from restate_node.application.socket_pipe import SocketPipe
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
-from restate_node.types.link import JOIN, MAGIC, PING_S, SILENT_S_MAX, TOKEN, Joining
+from restate_node.types.workers.link import JOIN, MAGIC, PING_S, SILENT_S_MAX, TOKEN, Joining
 
 CONNECT_S_MAX: Final = 3.0
 JOIN_S_MAX: Final = 5.0

@@ -11,7 +11,7 @@ from restate_node.application.errors import EmbeddingError, NotNow
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.terminal import visible
-from restate_node.types.link import NOT_NOW
+from restate_node.types.workers.link import NOT_NOW
 
 
 class LinkOwner(Protocol):
@@ -55,7 +55,7 @@ class Dialer(Protocol):
 
 
 def encoded(document: Any) -> bytes:
-    """A dataclass of `types.link` as the body of a request."""
+    """A dataclass of `types.workers.link` as the body of a request."""
     return json.dumps(asdict(document)).encode()
 
 

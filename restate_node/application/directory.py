@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from restate_node.application.errors import EmbeddingError
-from restate_node.types.embedding import NODE_NAME
+from restate_node.types.workers.embedding import NODE_NAME
 
 ROOT: Final = 0
 

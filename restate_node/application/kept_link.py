@@ -27,7 +27,7 @@ from restate_node.runtime.link.requests import LinkResponse, ask, finish_request
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types.link import (
+from restate_node.types.workers.link import (
     LEAVE,
     LEFT,
     MOVE,

@@ -28,7 +28,7 @@ from restate_node.application.socket_pipe import SocketPipe
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
-from restate_node.types.embedding import (
+from restate_node.types.workers.embedding import (
     LINK_SOCKET,
     LOG_FILE,
     NODE_NAME,
@@ -36,7 +36,7 @@ from restate_node.types.embedding import (
     EmbeddedOptions,
     LocalJoining,
 )
-from restate_node.types.link import JOIN
+from restate_node.types.workers.link import JOIN
 
 NODE_PROGRAM: Final = "restate_node.node.embedded"
 STARTS_MAX: Final = 3

@@ -23,8 +23,8 @@ from restate_node.application.schedules import (
 )
 from restate_node.application.streams.reading import read_stream
 from restate_node.runtime.terminal import visible
-from restate_node.types.link import ADMIN, IDLE, METRICS
-from restate_node.types.streams import StreamEvent
+from restate_node.types.execution.streams import StreamEvent
+from restate_node.types.workers.link import ADMIN, IDLE, METRICS
 
 if TYPE_CHECKING:
     from restate import RestateClient

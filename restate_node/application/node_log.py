@@ -10,7 +10,7 @@ from typing import Any, Final
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import StreamBroken
 from restate_node.runtime.terminal import visible
-from restate_node.types.link import LOG
+from restate_node.types.workers.link import LOG
 
 logger = logging.getLogger("restate_node")
 

@@ -30,7 +30,7 @@ from restate_node.application.loaded_code import (
     is_loaded_from,
 )
 from restate_node.runtime import python_sdk
-from restate_node.types.link import OUTDATED
+from restate_node.types.workers.link import OUTDATED
 
 FILES_MAX: Final = 20_000
 """Beyond these, only loaded modules count."""

@@ -1,6 +1,6 @@
 """`restate-node worker`: runs an application that has no program of its own, as a worker.
 
-`node.__main__` calls it. Like all of this package, it MUST need only the standard library and the
+`__main__` calls it. Like all of this package, it MUST need only the standard library and the
 SDK.
 """
 
@@ -32,7 +32,7 @@ from restate_node.runtime.real.host.applications import (
     parse_target,
 )
 from restate_node.runtime.terminal import print_any_text, visible
-from restate_node.types.durations import parse_duration_ms
+from restate_node.types.texts.durations import parse_duration_ms
 
 PROGRAM: Final = "restate-node worker"
 TOKEN_VARIABLE: Final = "RESTATE_AUTH_TOKEN"

@@ -27,7 +27,7 @@ from restate_node.protocol.log.balance import next_move, writer_count
 from restate_node.protocol.log.placement import ReconfigureLog, judge_log
 from restate_node.protocol.log.reasons import log_alternatives, log_inputs
 from restate_node.runtime.watch import Watch, first_change, revisions
-from restate_node.types.decision_events import DECISION_EVENTS_MAX, DecisionEvent
+from restate_node.types.cluster.decision_events import DECISION_EVENTS_MAX, DecisionEvent
 from restate_node.types.ids import LogId, PlainNodeId, plain_text
 from restate_node.types.log.chains import Chain
 
@@ -67,7 +67,7 @@ class AutoImprovement:
         """The changes that this node made to a log, oldest first."""
         return [event for about, event in self.events if about == log]
 
-    def look_after(self, log: LogId) -> None:
+    def maintain(self, log: LogId) -> None:
         """Add a log: this node writes it from now on."""
         self._logs.add(log)
         self._added.touch()

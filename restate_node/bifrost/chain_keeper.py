@@ -24,10 +24,10 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError, PreconditionNotMet
 from restate_node.protocol.log.chain import Edit, EditedLogs, EditOutcome, apply_edits
 from restate_node.types.backoff import pause_after_lost_race_s
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.ids import INVALID_VERSION
 from restate_node.types.log.chains import Logs
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY
 from restate_node.wire.storage_codec import CodecError

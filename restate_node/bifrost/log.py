@@ -74,7 +74,7 @@ from restate_node.types.log.chains import (
 )
 from restate_node.types.log.offsets import LogTail, Lsn, TailState, to_lsn, to_offset
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.timestamps import hlc
+from restate_node.types.texts.timestamps import hlc
 
 logger = structlog.get_logger(__name__)
 

@@ -33,10 +33,10 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.read_cursor import (
     AwaitChain,
     AwaitTail,
-    Gap,
     ReadCursor,
     ReadFrom,
     RecordRun,
+    TrimGap,
 )
 from restate_node.runtime.watch import Watch, first_change, next_change, revisions
 from restate_node.types.backoff import jittered
@@ -51,7 +51,7 @@ COMPLAIN_AFTER_FAILURES: Final = 20
 CLOSE_AFTER_S: Final = 2.0
 """How long a reader waits for writers to record the end of a sealed loglet."""
 
-Delivery: TypeAlias = RecordRun | Gap
+Delivery: TypeAlias = RecordRun | TrimGap
 FindLoglet: TypeAlias = Callable[[ReplicatedSegment | InMemorySegment], Loglet]
 CloseLog: TypeAlias = Callable[[LogId, SegmentIndex], Awaitable[None]]
 """Ends the log after this segment, unless it already has a next one. Raises LogletUnavailable."""
@@ -146,7 +146,7 @@ class LogReader:
                     case AwaitTail():
                         await self._await_tail(cursor, step)
                         self._failures = 0  # or each change of an idle log's segment would add up
-                    case Gap():
+                    case TrimGap():
                         return [step]
                     case AwaitChain():
                         await self._latest.changed(self._latest.revision)

@@ -35,7 +35,7 @@ from restate_node.protocol.log.chain import Edited, MoveSegment, TrimLog
 from restate_node.protocol.log.segment_moves import SegmentMove, next_move
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import first_change, revisions
-from restate_node.types.decision_events import DecisionEvent
+from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.ids import GenerationalNodeId, LogId, loglet_text, nodes_text
 from restate_node.types.log.offsets import LogletOffset, Lsn, to_lsn
 from restate_node.types.messages.gossip import NodeLiveness

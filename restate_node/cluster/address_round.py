@@ -23,10 +23,10 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.forming import AskedAddress
 from restate_node.runtime.ports import Clock, Unreachable
+from restate_node.types.cluster.metadata_kv import NODES_CONFIGURATION_KEY
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.forming import Introduction, Meet, Met, Standing
 from restate_node.types.messages.metadata import KvReply, KvRequest, NotFounded, ReadVersion
-from restate_node.types.metadata_kv import NODES_CONFIGURATION_KEY
 
 ANSWER_S_MAX: Final = 1.0
 """Timeout for one address."""

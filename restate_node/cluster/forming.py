@@ -28,7 +28,7 @@ from restate_node.protocol.forming import (
     Found,
     Join,
     KnownProcess,
-    Look,
+    Poll,
     Wait,
     WrongCluster,
     decide,
@@ -36,7 +36,7 @@ from restate_node.protocol.forming import (
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.forming import Introduction, Meet, Met, Standing
 from restate_node.types.nodes import MetadataServerState, Role
@@ -56,7 +56,7 @@ class Starter(msgspec.Struct, frozen=True):
     name: str
     address: str
     configured: tuple[str, ...]
-    wish: Standing
+    goal: Standing
     """CANDIDATE with auto-provision, otherwise LOOKING."""
     belongs: Callable[[], bool | None]
     """Returns whether its data belongs to a cluster. None while that is unknown."""
@@ -112,7 +112,7 @@ class Forming:
         """How many nodes are known to exist, including this one."""
         return 1 + len(self._known)
 
-    async def look(self) -> Join | Found | Wait | WrongCluster:
+    async def poll(self) -> Join | Found | Wait | WrongCluster:
         """Ask all addresses, and decide. After `Found` the node MUST found the cluster."""
         while True:
             me, started = self._introduction(), self._clock.monotonic()
@@ -122,7 +122,7 @@ class Forming:
             if now - started > ROUND_S_MAX:
                 continue
             known = tuple(self._known.values())
-            step = decide(Look(me, self._wish(), asked, known, self._looking_since, started, now))
+            step = decide(Poll(me, self._goal(), asked, known, self._looking_since, started, now))
             if isinstance(step, Wait) and (objection := self.present_objection()) is not None:
                 step = Wait(objection, step.standing)
             if isinstance(step, Wait):
@@ -177,10 +177,10 @@ class Forming:
             return None
         return "this node restores a backup" if self.is_restoring else self.objection
 
-    def _wish(self) -> Standing:
+    def _goal(self) -> Standing:
         if self.order is not None:
             return Standing.ORDERED
-        return self._starter.wish if self.present_objection() is None else Standing.LOOKING
+        return self._starter.goal if self.present_objection() is None else Standing.LOOKING
 
     def _introduction(self) -> Introduction:
         starter = self._starter

@@ -18,11 +18,11 @@ from typing import Final, NamedTuple
 from restate_node.cluster.chain_changes import ChainChanges
 from restate_node.protocol.handshake import Identity
 from restate_node.runtime.watch import Watch
+from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import INVALID_VERSION, GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.fabric import Peer
-from restate_node.types.metadata import MetadataKind, MetadataVersions
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import PartitionTable
 from restate_node.types.steps import Steps, at_once

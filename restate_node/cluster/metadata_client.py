@@ -39,20 +39,7 @@ from restate_node.cluster.metadata_inquiry import (
 )
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.ports import Clock
-from restate_node.types.ids import Version
-from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.metadata import (
-    Executed,
-    KvReply,
-    KvRequest,
-    LeaderHint,
-    Operation,
-    ReadValue,
-    ReadVersion,
-    ValueFound,
-    VersionFound,
-)
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata_kv import (
     Delete,
     DoesNotExist,
     Done,
@@ -65,6 +52,19 @@ from restate_node.types.metadata_kv import (
     Unconditional,
     VersionedValue,
     request_ids,
+)
+from restate_node.types.ids import Version
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.metadata import (
+    Executed,
+    KvReply,
+    KvRequest,
+    LeaderHint,
+    Operation,
+    ReadValue,
+    ReadVersion,
+    ValueFound,
+    VersionFound,
 )
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.wire.storage_codec import decode_version

@@ -24,9 +24,9 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.cluster.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
-from restate_node.types.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)

@@ -2,7 +2,7 @@
 
     restatectl [options] <noun> <command> [arguments] [options]
 
-    app ──names──▶ commands/<noun> ──session──▶ connection ──link──▶ nodes
+    app ──names──▶ commands/<noun> ──session──▶ connection ────────▶ nodes
                           │
                           └──▶ Report ──▶ text or JSON
 

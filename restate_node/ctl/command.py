@@ -194,7 +194,7 @@ async def _drive(
     body: Callable[..., Awaitable[Report]], settings: Settings, values: Mapping[str, Any]
 ) -> Report:
     from restate_node.ctl.client.connection import Cluster  # gRPC: not before it is needed
-    from restate_node.ctl.client.link import Timeouts
+    from restate_node.ctl.client.node_client import Timeouts
 
     timeouts = Timeouts(settings.connect_timeout_ms, settings.request_timeout_ms)
     async with Cluster(

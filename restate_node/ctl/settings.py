@@ -19,8 +19,8 @@ import typer
 from restate_node.ctl.client.address import DEFAULT_ADDRESS, Address, parse_address, parse_addresses
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.output.times import TimeFormat
-from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.embedding import FABRIC_SOCKET, START_LOCK
+from restate_node.types.cluster.cluster_secret import ClusterSecret
+from restate_node.types.workers.embedding import FABRIC_SOCKET, START_LOCK
 
 ADDRESS_VARIABLE = "RESTATECTL_ADDRESS"
 TLS_CA_VARIABLE = "RESTATECTL_TLS_CA"

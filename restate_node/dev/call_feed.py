@@ -17,11 +17,11 @@ from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
 from restate_node.dev.console import say
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.failure_texts import failure_text, headline
-from restate_node.types.timestamps import moment_text
+from restate_node.types.texts.timestamps import moment_text
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 ROWS_MAX: Final = 200
-"""Of each table in one look. In a burst, only the newest are printed."""
+"""Of each table in one poll. In a burst, only the newest are printed."""
 LATE_MS_MAX: Final = 5000
 """A row becomes visible after the time that it carries, and partitions differ in that delay."""
 TRACEBACKS_MAX: Final = 1000
@@ -74,10 +74,10 @@ class CallFeed:
         """Print until cancelled."""
         while True:
             with suppress(AdminFailed):  # The session reports a node that has ended.
-                await self.look()
-            await asyncio.sleep(LOOK_S)
+                await self.poll()
+            await asyncio.sleep(POLL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Print what is new. Raises AdminFailed; the next call then prints the rest."""
         self._unprinted += await self._ended.read()
         self._unprinted += await self._events.read()

@@ -1,4 +1,4 @@
-"""The command line of `restate-node dev`. `node.__main__` calls it."""
+"""The command line of `restate-node dev`. `__main__` calls it."""
 
 from __future__ import annotations
 

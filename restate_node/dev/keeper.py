@@ -19,7 +19,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
-LOOK_S: Final = 0.01
+POLL_S: Final = 0.01
 EXIT_NOT_STARTED: Final = 127
 EXIT_SIGNALLED: Final = 128
 """As in a shell, the number of the signal is added."""
@@ -51,8 +51,8 @@ def _end_group(group: int, grace_s: float) -> None:
     """Ask the processes to end, and kill those that are left after the time."""
     with suppress(ProcessLookupError, PermissionError):  # macOS raises the second for zombies.
         os.killpg(group, signal.SIGTERM)
-        for _ in range(round(grace_s / LOOK_S)):
-            time.sleep(LOOK_S)
+        for _ in range(round(grace_s / POLL_S)):
+            time.sleep(POLL_S)
             os.killpg(group, 0)
         os.killpg(group, signal.SIGKILL)
 

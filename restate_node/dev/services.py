@@ -17,7 +17,7 @@ from restate_node.dev.process_group import Program
 from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
 
 GRACE_S: Final = 2.0
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 PYTHON_SUFFIXES: Final = (".py",)
 SOURCE_SUFFIXES: Final = (
     *PYTHON_SUFFIXES,
@@ -55,7 +55,7 @@ class Service:
                     return
                 finally:
                     writer.close()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
 
 @contextmanager

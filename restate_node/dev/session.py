@@ -28,9 +28,9 @@ from restate_node.dev.services import Service
 from restate_node.installation import Extra
 from restate_node.runtime.tasks import task_group
 from restate_node.types.execution.selections import Status
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 SILENT_S_MAX: Final = 10.0
 """After this time, the user learns what the session waits for."""
 
@@ -76,7 +76,7 @@ class Session:
                     raise DevError(
                         "the admin API asks for a token: remove [auth] from the options"
                     ) from None
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _restart_at_each_save(self) -> None:
         while True:

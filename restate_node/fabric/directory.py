@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import Protocol
 
 from restate_node.protocol.handshake import Identity
+from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import Peer
-from restate_node.types.metadata import MetadataVersions
 
 
 class Directory(Protocol):

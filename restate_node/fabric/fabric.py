@@ -1,6 +1,6 @@
 """The fabric: one interface for calls to other nodes and to this node.
 
-    call / submit / notify ─▶ LinkPool ─▶ OutgoingConnection ═▶ IncomingConnection ─▶ Router
+    call / submit / notify ─▶ LanePool ─▶ OutgoingConnection ═▶ IncomingConnection ─▶ Router
                    └───────── to this node: Loopback, in the next turn of the loop ────▲
 
 A role does not know whether the role that it calls runs in the same process. So operators can
@@ -22,13 +22,13 @@ from restate_node.fabric.directory import Directory
 from restate_node.fabric.incoming import IncomingConnection
 from restate_node.fabric.loopback import Loopback
 from restate_node.fabric.outgoing import OPENING_TIMEOUT_S, OnReply, PendingCall
-from restate_node.fabric.pool import LinkPool
+from restate_node.fabric.pool import LanePool
 from restate_node.fabric.relay import Relays
 from restate_node.fabric.router import Router
 from restate_node.protocol.secret_proofs import Accepting
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import Ping, Pong, RpcCode, RpcFailure, Swimlane
 from restate_node.wire import rpc_catalog
@@ -61,7 +61,7 @@ class Fabric:
         self._directory = directory
         self._secret = secret
         self._rng = rng
-        self._pool = LinkPool(transport, directory, tasks, rng, secret, opening_timeout_s)
+        self._pool = LanePool(transport, directory, tasks, rng, secret, opening_timeout_s)
         self._loopback = Loopback(self.router)
         self._loop = asyncio.get_running_loop()
         self._incoming: dict[IncomingConnection, None] = {}

@@ -24,7 +24,7 @@ from restate_node.fabric.router import Router
 from restate_node.protocol.handshake import answer
 from restate_node.protocol.secret_proofs import Accepting
 from restate_node.runtime.ports import FrameConnection, FrameLimits
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.messages.fabric import (
     Hello,
     OpenRelay,
@@ -35,7 +35,7 @@ from restate_node.types.messages.fabric import (
     RpcFailure,
     Welcome,
 )
-from restate_node.types.metadata import MetadataVersions
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (
     CODE_OK,
@@ -57,11 +57,11 @@ GREETING_TIMEOUT_S: Final = 5.0
 FRAME_BYTES_MAX: Final = FrameLimits().frame_bytes_max
 """The node sends a failure instead of a larger reply."""
 LARGE_REPLY_BYTES: Final = 1024 * 1024
-LARGE_REPLY_BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
+UNSENT_LARGE_REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 """Above this, the node drops a large reply, and its caller asks again. So a peer that is slow for a
 moment loses only that one.
 """
-REPLY_BACKLOG_BYTES_MAX: Final = LARGE_REPLY_BACKLOG_BYTES_MAX + 2 * FRAME_BYTES_MAX
+UNSENT_REPLY_BYTES_MAX: Final = UNSENT_LARGE_REPLY_BYTES_MAX + 2 * FRAME_BYTES_MAX
 """Above this, the node closes the connection."""
 
 
@@ -167,12 +167,12 @@ class IncomingConnection:
     def _reply(self, rpc_id: int, reply: msgspec.Struct | RpcFailure | None) -> None:
         if rpc_id == 0 or reply is None or self._closed:
             return
-        waiting_bytes = self._connection.backlog_bytes
-        if waiting_bytes > REPLY_BACKLOG_BYTES_MAX:
+        waiting_bytes = self._connection.unsent_bytes
+        if waiting_bytes > UNSENT_REPLY_BYTES_MAX:
             self._hang_up("the peer does not take its answers")
             return
         frame = self._encode(rpc_id, reply)
-        if waiting_bytes > LARGE_REPLY_BACKLOG_BYTES_MAX and len(frame) > LARGE_REPLY_BYTES:
+        if waiting_bytes > UNSENT_LARGE_REPLY_BYTES_MAX and len(frame) > LARGE_REPLY_BYTES:
             text = f"the answer of {len(frame)} bytes is lost: {waiting_bytes} wait for the peer"
             frame = self._encode(rpc_id, RpcFailure(RpcCode.CONNECTION_LOST, text))
         self._connection.send(frame)

@@ -25,8 +25,8 @@ from restate_node.runtime.ports import (
     NoListener,
     Unreachable,
 )
-from restate_node.types.cluster_secret import ClusterSecret
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.cluster.cluster_secret import ClusterSecret
+from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import (
     NodeDown,
@@ -39,7 +39,7 @@ from restate_node.types.messages.fabric import (
     Swimlane,
     Welcome,
 )
-from restate_node.types.metadata import MetadataVersions
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (
     CODE_OK,
@@ -58,7 +58,7 @@ OPENING_TIMEOUT_S: Final = 3.0
 """For connecting and the handshake together."""
 FRAME_BYTES_MAX: Final = FrameLimits().frame_bytes_max
 """A larger request fails with FORBIDDEN: its caller has to split it."""
-BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
+UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
 """Above this, a request fails with OVERLOADED, because the peer or the network is too slow."""
 
 OnReply = Callable[["msgspec.Struct | RpcFailure"], None]
@@ -209,7 +209,7 @@ class OutgoingConnection:
         if frame_bytes > FRAME_BYTES_MAX:
             text = f"a message of {frame_bytes} bytes is above {FRAME_BYTES_MAX}: split it"
             return RpcFailure(RpcCode.FORBIDDEN, text)
-        if self._connection.backlog_bytes > BACKLOG_BYTES_MAX:
+        if self._connection.unsent_bytes > UNSENT_BYTES_MAX:
             return RpcFailure(RpcCode.OVERLOADED, f"{self.peer} does not keep up")
         return None
 

@@ -32,7 +32,7 @@ from restate_node.fabric.sweep import SWEEP_INTERVAL_S
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport, Unreachable
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
-from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure, Swimlane
 from restate_node.wire import rpc_catalog
@@ -49,7 +49,7 @@ _WaitingCall = tuple[msgspec.Struct, PendingCall]
 
 
 @dataclass(slots=True)
-class _PooledLink:
+class _PooledLane:
     connection: OutgoingConnection | None = None
     connecting: asyncio.Task[OutgoingConnection | RpcFailure] | None = None
     through: Destination | None = None
@@ -66,7 +66,7 @@ class _PooledLink:
         return self.connection is not None and self.connection.is_open
 
 
-class LinkPool:
+class LanePool:
     """All outgoing connections of a node."""
 
     def __init__(
@@ -85,7 +85,7 @@ class LinkPool:
         self._secret = secret
         self._opening_timeout_s = opening_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._links = defaultdict[tuple[Destination, Swimlane], _PooledLink](_PooledLink)
+        self._links = defaultdict[tuple[Destination, Swimlane], _PooledLane](_PooledLane)
         self._encoding = rpc_catalog.SharedEncoding()
         self._closed = False
         self._detours: Mapping[PlainNodeId, PlainNodeId] = {}
@@ -176,12 +176,12 @@ class LinkPool:
                 link.connection.close(reason)
         self._links.clear()
 
-    def _connect(self, destination: Destination, lane: Swimlane, link: _PooledLink) -> None:
+    def _connect(self, destination: Destination, lane: Swimlane, link: _PooledLane) -> None:
         if link.connecting:
             return
         link.through = self._third_node(destination, lane)
         name = f"connect {_text(destination)} {lane.name}"
-        opening = self._open_link(destination, lane, link)
+        opening = self._open_lane(destination, lane, link)
         link.connecting = self._tasks.spawn(TaskKind.CONNECTION, name, opening)
         link.connecting.add_done_callback(partial(self._connected, link))
 
@@ -191,7 +191,7 @@ class LinkPool:
         return self._detours.get(destination)
 
     def _connected(
-        self, link: _PooledLink, task: asyncio.Task[OutgoingConnection | RpcFailure]
+        self, link: _PooledLane, task: asyncio.Task[OutgoingConnection | RpcFailure]
     ) -> None:
         """The result of connecting. This is a callback, because a task that is cancelled before it
         starts runs no code.
@@ -216,7 +216,7 @@ class LinkPool:
             for request, call in waiting:
                 result.submit(request, call)
 
-    def _expire(self, link: _PooledLink) -> None:
+    def _expire(self, link: _PooledLane) -> None:
         """Fail the waiting calls whose deadline has passed. They were never sent."""
         now = self._loop.time()
         expired = [call for _, call in link.waiting if call.deadline <= now]
@@ -227,8 +227,8 @@ class LinkPool:
         if link.waiting:
             link.sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
 
-    async def _open_link(
-        self, destination: Destination, lane: Swimlane, link: _PooledLink
+    async def _open_lane(
+        self, destination: Destination, lane: Swimlane, link: _PooledLane
     ) -> OutgoingConnection | RpcFailure:
         """Return a failure instead of raising it. Cancellation closes the connection."""
         try:
@@ -274,7 +274,7 @@ class LinkPool:
         except RpcFailure as failure:
             raise Unreachable(f"no relay through {_text(through)}: {failure.message}") from None
 
-    def _back_off(self, link: _PooledLink, failure: RpcFailure) -> None:
+    def _back_off(self, link: _PooledLane, failure: RpcFailure) -> None:
         link.blocked_until = self._loop.time() + BACKOFF.pause_s(link.failures, self._rng)
         link.failures += 1
         link.last_failure = failure
@@ -284,7 +284,7 @@ class LinkPool:
         self._loop.call_soon(on_reply, type(failure)(failure.code, failure.message))
 
 
-def _abandon(link: _PooledLink) -> list[_WaitingCall]:
+def _abandon(link: _PooledLane) -> list[_WaitingCall]:
     """End a link. Returns the calls that it has not sent."""
     link.is_abandoned = True
     if link.connection is not None:

@@ -27,7 +27,7 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.messages.fabric import OpenRelay, RelayOpened, RpcCode, RpcFailure
 
 RELAYS_MAX: Final = 512
-BACKLOG_BYTES_MAX: Final = 2 * FrameLimits().frame_bytes_max
+UNSENT_BYTES_MAX: Final = 2 * FrameLimits().frame_bytes_max
 """If one side is this far behind the other, the relay ends. Its callers then retry."""
 
 
@@ -74,7 +74,7 @@ class Relay:
             self._target.close(reason)
 
     def _pass(self, frames: Sequence[bytes], receiver: FrameConnection) -> None:
-        if receiver.backlog_bytes > BACKLOG_BYTES_MAX:
+        if receiver.unsent_bytes > UNSENT_BYTES_MAX:
             self.close(f"{receiver.peer} does not keep up with a relay")
             return
         for frame in frames:

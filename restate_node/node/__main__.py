@@ -24,20 +24,10 @@ EXIT_USAGE = 2
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The console script; returns the exit code."""
+    """Run a node, and return the exit code."""
     argv = list(sys.argv[1:] if arguments is None else arguments)
-    if argv[:1] == ["worker"]:
-        from restate_node.application import worker_program
-
-        return worker_program.main(argv[1:])
-    if sys.platform == "win32":
-        return _fail("a node does not run on Windows: use WSL or the container image")
-    if reason := Extra.NODE.why_missing("a node"):
+    if reason := why_no_node():
         return _fail(reason)
-    if argv[:1] == ["dev"]:
-        from restate_node.dev import command
-
-        return command.main(argv[1:])
     ends_with_terminal = hold_hangups()
     from restate_node.node.config.errors import CommandLineError
     from restate_node.node.config.loading import ConfigError, load_config
@@ -67,9 +57,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return code
 
 
+def why_no_node() -> str | None:
+    """Why no node can run in this environment."""
+    if sys.platform == "win32":
+        return "a node does not run on Windows: use WSL or the container image"
+    return Extra.NODE.why_missing("a node")
+
+
 def _why_no_default_name(loaded: LoadedConfig) -> str | None:
     """Beside an embedded node, the name of the host would begin a second, empty cluster."""
-    from restate_node.types.embedding import NODE_NAME, START_LOCK
+    from restate_node.types.workers.embedding import NODE_NAME, START_LOCK
 
     base, name = loaded.options.base_dir, str(loaded.options.node_name)
     if os.path.exists(os.path.join(base, name)):
@@ -151,4 +148,7 @@ def _fail(message: str) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    import runpy
+
+    # Since 0.4.0, `python -m restate_node.node` is the whole program, with its commands.
+    runpy.run_module("restate_node", run_name="__main__", alter_sys=True)

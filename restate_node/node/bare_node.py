@@ -27,8 +27,8 @@ from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
-from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.cluster_secret import secret_of
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_secret import secret_of
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -148,8 +148,8 @@ class BareNode:
     def _build_forming(self) -> Forming:
         name, address = str(self.options.node_name), str(self.options.advertised_address)
         configured = self.options.metadata_client.addresses
-        wish = boot.wish(self.options)
-        starter = Starter(name, address, configured, wish, self.belongs_to_cluster)
+        goal = boot.goal(self.options)
+        starter = Starter(name, address, configured, goal, self.belongs_to_cluster)
         return Forming(starter, self.fabric, self.cache, self.ports.clock, self.ports.stream())
 
     def _plan_stop(self) -> None:

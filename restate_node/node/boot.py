@@ -40,22 +40,22 @@ from restate_node.protocol.joining import (
 )
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.ports import Clock
-from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
-from restate_node.types.messages.forming import Standing
-from restate_node.types.messages.metadata import Executed
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import (
     DoesNotExist,
     Provision,
     Rejected,
     RequestId,
     VersionedValue,
 )
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
+from restate_node.types.messages.forming import Standing
+from restate_node.types.messages.metadata import Executed
 from restate_node.types.nodes import NodesConfiguration, Role
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.timestamps import hlc
+from restate_node.types.texts.timestamps import hlc
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import encode_partition_table
@@ -64,7 +64,7 @@ from restate_node.wire.storage_codec import CodecError, decode_version
 logger = structlog.get_logger(__name__)
 
 REASON_PAUSE_S: Final = 2.0
-"""While the other nodes start, the reason to wait changes with each look."""
+"""While the other nodes start, the reason to wait changes with each poll."""
 FEATURES: Final = ("controlled-idempotent-sharding",)
 
 
@@ -181,7 +181,7 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
     forming, logged, silent_until_s = context.forming, "", 0.0
     now_s = asyncio.get_running_loop().time
     while True:
-        match await forming.look():
+        match await forming.poll():
             case Found():
                 order = forming.order
                 if order is None:
@@ -258,7 +258,7 @@ def _check_still_mine(configuration: NodesConfiguration, me: GenerationalNodeId)
         )
 
 
-def wish(options: NodeOptions) -> Standing:
+def goal(options: NodeOptions) -> Standing:
     """Whether this node provisions a cluster by itself if there is none."""
     founds = options.auto_provision and {Role.ADMIN, Role.METADATA_SERVER} <= set(options.roles)
     return Standing.CANDIDATE if founds else Standing.LOOKING

@@ -23,7 +23,7 @@ from restate_node.protocol.disk_health import DiskJudge, delay_ms
 from restate_node.runtime.ports import StoreError, StoreFull
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import first_change, revisions
-from restate_node.types.hosts import host_of
+from restate_node.types.cluster.hosts import host_of
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.messages.gossip import DiskReport
 

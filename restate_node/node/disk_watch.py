@@ -1,6 +1,6 @@
 """Watches the free space on the disk of this node, and keeps its reserved file.
 
-    every `LOOK_S` ─▶ free space ─▶ protocol.disk_space ─┬▶ `no_room`: ingress, health, controller
+    every `POLL_S` ─▶ free space ─▶ protocol.disk_space ─┬▶ `no_room`: ingress, health, controller
                                                          └▶ reserved file is made or deleted
 
 The reserved file of the former process is deleted first, because databases need space to open.
@@ -19,9 +19,9 @@ from restate_node.runtime.ports import Clock, Disk, StoreError
 
 logger = structlog.get_logger(__name__)
 
-LOOK_S: Final = 0.5
-LOOK_BUSY_S: Final = 0.02
-"""The interval while new work arrives: large calls can fill the last space within `LOOK_S`."""
+POLL_S: Final = 0.5
+POLL_BUSY_S: Final = 0.02
+"""The interval while new work arrives: large calls can fill the last space within `POLL_S`."""
 RESERVED_FILE: Final = "reserved-space"
 MIB: Final = 1024 * 1024
 
@@ -33,18 +33,18 @@ class DiskWatch:
         """Take a first look at the disk. Raises StoreError."""
         self._disk = disk
         self._clock = clock
-        self._looked_s = 0.0
+        self._polled_s = 0.0
         self._reserved_bytes = 0
         self._needed_bytes = 0
         self.has_room = True
         disk.remove_tree(RESERVED_FILE)
-        self._look()
+        self._poll()
 
     def no_room(self) -> str | None:
         """Why this node takes no new work; None while it does."""
-        if self._clock.monotonic() - self._looked_s > LOOK_BUSY_S:
+        if self._clock.monotonic() - self._polled_s > POLL_BUSY_S:
             with suppress(StoreError):  # `run` reports it
-                self._look()
+                self._poll()
         return None if self.has_room else self._reason()
 
     @property
@@ -59,14 +59,14 @@ class DiskWatch:
         """Watch the disk until cancelled. Cancellation leaves the reserved file as it is."""
         while True:
             try:
-                self._look()
+                self._poll()
                 await self._keep_reserve()
             except StoreError as error:
                 logger.debug("disk reservation failed", reason=str(error))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
-    def _look(self) -> None:
-        self._looked_s = self._clock.monotonic()
+    def _poll(self) -> None:
+        self._polled_s = self._clock.monotonic()
         space = self._disk.space()
         room_bytes = space.free_bytes + self._reserved_bytes
         reserve = reserve_bytes(space.size_bytes)

@@ -18,7 +18,7 @@ from restate_node.protocol.cluster_format import binary_version_of
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Disk
 from restate_node.types.data_format import Format, objection
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.texts.decoding import UNDECODABLE
 
 MARKER_FILE: Final = ".cluster-marker"
 STORE_OF_RESTATE: Final = "db/CURRENT"

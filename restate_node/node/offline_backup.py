@@ -28,7 +28,7 @@ from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.host.core_limit import usable_cores
 from restate_node.runtime.real.objects.store import open_url
-from restate_node.types.backups import BackupError, Progress
+from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.messages.backups import Drill, Listing, Verification
 from restate_node.types.options.backup import BackupOptions
 

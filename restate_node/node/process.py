@@ -86,19 +86,19 @@ from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.request_identity import Unsigned
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.runtime.terminal import visible
+from restate_node.types.archives.snapshots import DirectoryDestination, parse_destination
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
 from restate_node.types.nodes import Role
 from restate_node.types.options.choices import ListenMode, LogFormat
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.snapshots import DirectoryDestination, parse_destination
 
 logger = structlog.get_logger(__name__)
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
-LOOK_S: Final = 0.25
-LOOKS_MAX: Final = 240
+POLL_S: Final = 0.25
+POLLS_MAX: Final = 240
 """One minute. Other log lines report partitions that need more time."""
 EXPECTED: Final = (
     BootError,
@@ -440,11 +440,11 @@ async def _caught_up(node: Node) -> Sequence[ProcessorStatus]:
     """
     if node.partitions is None:
         return []
-    for _ in range(LOOKS_MAX):
+    for _ in range(POLLS_MAX):
         statuses = node.partitions.statuses()
         if statuses and all(status.replay_status is ReplayStatus.ACTIVE for status in statuses):
             return statuses
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return []
 
 

@@ -25,7 +25,7 @@ from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOpt
 from restate_node.runtime.summary import WINDOW_S
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.tracing import Tracer
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
 
 logger = structlog.get_logger("restate_node.node.process")

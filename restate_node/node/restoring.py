@@ -34,14 +34,14 @@ from restate_node.roles.worker.replica.partition_store import store_path
 from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.backups import BackupError, Progress, history_name
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.archives.backups import BackupError, Progress, history_name
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.backups import RestoreOrder, RestoreRecord, RestoreSummary
-from restate_node.types.moments import moment_text, parse_moment_ms
 from restate_node.types.nodes import Role
 from restate_node.types.partitions import FIRST_VERSION, PartitionTable
+from restate_node.types.texts.moments import moment_text, parse_moment_ms
 from restate_node.wire import metadata_keys
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.partitions import encode_epoch_metadata, encode_partition_table
@@ -51,9 +51,9 @@ logger = structlog.get_logger(__name__)
 
 DIRECTORY: Final = "restore"
 PLAN_FILE: Final = f"{DIRECTORY}/founding"
-LOOK_S: Final = 2.0
-NODES_LOOK_S: Final = 0.1
-NODES_LOOKS_MAX: Final = 100
+POLL_S: Final = 2.0
+NODES_POLL_S: Final = 0.1
+NODES_POLLS_MAX: Final = 100
 HAS_CLUSTER: Final = (
     "this node belongs to a cluster, and nothing was changed: restore to nodes with empty data "
     "directories that have not provisioned one (--auto-provision=false)"
@@ -111,7 +111,7 @@ class Restorer:
             self._node.forming.objection = objection
             if objection is None:
                 return
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _restore_at_start(self, url: str) -> None:
         node, time = self._node, self._node.options.restore_to_time
@@ -206,10 +206,10 @@ class Restorer:
         listed = len(set(node.options.metadata_client.addresses))
         needed = wanted or node.options.default_replication
         expected = max(needed.copies, min(copies, listed) if wanted is None else 0)
-        for _ in range(NODES_LOOKS_MAX):
+        for _ in range(NODES_POLLS_MAX):
             if node.forming.nodes_known >= expected:
                 break
-            await asyncio.sleep(NODES_LOOK_S)
+            await asyncio.sleep(NODES_POLL_S)
         if needed.copies > (known := node.forming.nodes_known):
             option = "default-replication" if node.options.restore_from else "--replication"
             raise BackupError(
@@ -337,5 +337,5 @@ def _how_to_go_on(url: str) -> str:
 
 async def _log(progress: Progress) -> None:
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         logger.info("restoring", step=progress.step, done=progress.done, total=progress.total)

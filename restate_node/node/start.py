@@ -95,10 +95,10 @@ async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
         node.metadata_server,
     )
     is_new = not node.belongs_to_cluster()
-    looking = restorer.begin()
+    polling = restorer.begin()
     me = await enter_cluster(context)
-    if looking is not None:
-        looking.cancel()
+    if polling is not None:
+        polling.cancel()
     node.fabric.greet_again()
     structlog.contextvars.bind_contextvars(node=str(me))
     name = str(options.node_name)

@@ -41,7 +41,6 @@ from restate_node.roles.log_server.repair import RepairedLogServer
 from restate_node.roles.log_server.row_repair import RowRepair
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import prepare
-from restate_node.roles.worker.backlog_pace import Portions
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.context import BackupContext
@@ -55,16 +54,17 @@ from restate_node.roles.worker.snapshots.repository import (
     RepositoryLayout,
     SnapshotRepository,
 )
+from restate_node.roles.worker.surge_pace import Portions
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskKind
+from restate_node.types.archives.snapshots import BucketDestination, parse_destination
+from restate_node.types.execution.streams import ADDRESSES
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.snapshots import BucketDestination, parse_destination
-from restate_node.types.streams import ADDRESSES
 from restate_node.wire import journal_codec, service_control
 
 logger = structlog.get_logger(__name__)
@@ -150,7 +150,7 @@ def start_worker(
     snapshots = _snapshot_repository(node, membership.clock)
     listeners = LeadershipListeners(
         announce=membership.announce_leadership,
-        on_leader=lambda log_id, _: log.improvement.look_after(log_id),
+        on_leader=lambda log_id, _: log.improvement.maintain(log_id),
         on_follower=partial(_stop_leading, membership, log),
     )
     context = WorkerContext(

@@ -73,12 +73,12 @@ class KnownProcess(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class Poll:
     """The result of one round of questions. All times are seconds of one monotonic clock."""
 
     me: Introduction
     """The introduction that this node sent in this round."""
-    wish: Standing
+    goal: Standing
     """The standing that this node wants: LOOKING, CANDIDATE or ORDERED."""
     asked: Sequence[AskedAddress]
     known: Sequence[KnownProcess]
@@ -121,38 +121,38 @@ class WrongCluster(msgspec.Struct, frozen=True):
 Verdict: TypeAlias = Join | Claim | Found | Wait | WrongCluster
 
 
-def decide(look: Look) -> Verdict:
+def decide(poll: Poll) -> Verdict:
     """Decide what to do after a round."""
-    answers = [each.answer for each in look.asked if each.answer is not None]
+    answers = [each.answer for each in poll.asked if each.answer is not None]
     nodes = [who for who in answers if who.standing is Standing.JOINED]
-    if nodes or look.me.standing is Standing.JOINED:
+    if nodes or poll.me.standing is Standing.JOINED:
         servers = [address for who in nodes for address in who.servers or (who.address,)]
         return Join(tuple(dict.fromkeys(servers)))
-    if look.asked and all(each.is_foreign for each in look.asked):
-        return WrongCluster(f"{look.asked[0].address}: {look.asked[0].problem}")
-    if look.wish is Standing.LOOKING:
-        return Wait(_rival(look) or _not_provisioned(look), Standing.LOOKING)
-    missing = _missing(look)
+    if poll.asked and all(each.is_foreign for each in poll.asked):
+        return WrongCluster(f"{poll.asked[0].address}: {poll.asked[0].problem}")
+    if poll.goal is Standing.LOOKING:
+        return Wait(_rival(poll) or _not_provisioned(poll), Standing.LOOKING)
+    missing = _missing(poll)
     if missing is not None:
         return Wait(missing, Standing.LOOKING)
-    if look.me.standing is not look.wish:
-        return Claim(look.wish)
-    rival = _rival(look)
-    return Found() if rival is None else Wait(rival, look.wish)
+    if poll.me.standing is not poll.goal:
+        return Claim(poll.goal)
+    rival = _rival(poll)
+    return Found() if rival is None else Wait(rival, poll.goal)
 
 
-def _rival(look: Look) -> str | None:
+def _rival(poll: Poll) -> str | None:
     """Describe another node that founds the cluster, or may be about to."""
-    for known in look.known:
+    for known in poll.known:
         who = known.who
         if who.standing is Standing.LOOKING:
             continue
-        if known.in_person and known.at >= look.started:
-            if _precedence(who) < _precedence(look.me):
+        if known.in_person and known.at >= poll.started:
+            if _precedence(who) < _precedence(poll.me):
                 return f"{who.address} provisions the cluster"
         elif who.standing >= Standing.FOUNDING:
             return f"{who.address} has the cluster's metadata and does not answer: start it"
-        elif look.now - known.at < ABSENT_AFTER_S:
+        elif poll.now - known.at < ABSENT_AFTER_S:
             return f"{who.address} was about to provision the cluster and does not answer now"
     return None
 
@@ -162,46 +162,46 @@ def _precedence(who: Introduction) -> tuple[int, str, int]:
     return -who.standing, who.name, who.process
 
 
-def _missing(look: Look) -> str | None:
+def _missing(poll: Poll) -> str | None:
     """Describe a configured address that may belong to a cluster, but does not answer now."""
-    mine = [each for each in look.asked if each.seed is not None and _is_me(look, each)]
-    is_ordered = look.wish is Standing.ORDERED
+    mine = [each for each in poll.asked if each.seed is not None and _is_me(poll, each)]
+    is_ordered = poll.goal is Standing.ORDERED
     if not mine and not is_ordered:
-        return _not_provisioned(look)
+        return _not_provisioned(poll)
     own = -1 if is_ordered else min(each.seed or 0 for each in mine)
-    for each in _silent(look):
+    for each in _silent(poll):
         if (each.seed or 0) <= own:
             return (
                 f"{each.address} may have the cluster's metadata and does not answer "
                 f"({each.problem}): start it, remove it from metadata-client.addresses, or run "
                 "`restatectl provision`"
             )
-        if look.now - each.silent_since < ABSENT_AFTER_S:
+        if poll.now - each.silent_since < ABSENT_AFTER_S:
             return (
                 f"{each.address} does not answer yet ({each.problem}): the cluster is "
                 f"provisioned without it in {ABSENT_AFTER_S:.0f} s"
             )
-    is_alone = len(mine) == len(look.asked) and any(each.is_name for each in mine)
-    if is_alone and look.now - look.looking_since < ABSENT_AFTER_S:
+    is_alone = len(mine) == len(poll.asked) and any(each.is_name for each in mine)
+    if is_alone and poll.now - poll.looking_since < ABSENT_AFTER_S:
         return "metadata-client.addresses name only this node so far"
     return None
 
 
-def _not_provisioned(look: Look) -> str:
+def _not_provisioned(poll: Poll) -> str:
     text = "the cluster is not provisioned yet"
-    for each in look.asked:
+    for each in poll.asked:
         if each.is_foreign:
             return f"{text}, and {each.address} is of another cluster: {each.problem}"
-    for each in _silent(look):
+    for each in _silent(poll):
         return f"{text}, or {each.address} has its metadata and does not answer ({each.problem})"
     return f"{text}: run `restatectl provision`, or set auto-provision on one node"
 
 
-def _silent(look: Look) -> list[AskedAddress]:
+def _silent(poll: Poll) -> list[AskedAddress]:
     """Configured addresses without an answer. A name may have addresses of both IP families, while
     its nodes listen on only one. Then the other family does not count.
     """
-    configured = [each for each in look.asked if each.seed is not None]
+    configured = [each for each in poll.asked if each.seed is not None]
     silent = [each for each in configured if each.answer is None and not each.is_foreign]
     families = {(each.seed, _is_ipv6(each)) for each in configured}
     reached = families - {(each.seed, _is_ipv6(each)) for each in silent}
@@ -212,5 +212,5 @@ def _is_ipv6(each: AskedAddress) -> bool:
     return "[" in each.address
 
 
-def _is_me(look: Look, each: AskedAddress) -> bool:
-    return each.answer is not None and each.answer.process == look.me.process
+def _is_me(poll: Poll, each: AskedAddress) -> bool:
+    return each.answer is not None and each.answer.process == poll.me.process

@@ -16,9 +16,9 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.protocol.cluster_format import cluster_format
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.hosts import host_of
 from restate_node.types.data_format import Feature, format_of, objection
-from restate_node.types.hosts import host_of
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.nodes import (

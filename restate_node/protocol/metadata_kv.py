@@ -24,8 +24,7 @@ from typing import assert_never
 
 import msgspec
 
-from restate_node.types.ids import Version
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata_kv import (
     KEY_BYTES_MAX,
     NODES_CONFIGURATION_KEY,
     VALUE_BYTES_MAX,
@@ -46,6 +45,7 @@ from restate_node.types.metadata_kv import (
     Unconditional,
     VersionedValue,
 )
+from restate_node.types.ids import Version
 from restate_node.types.raft import Index
 
 

@@ -24,7 +24,7 @@ from hmac import compare_digest
 from random import Random
 from typing import Final
 
-from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.messages.fabric import PROTOCOL_VERSION, Hello, Proof, Refused
 
 NONCE_BYTES: Final = 32

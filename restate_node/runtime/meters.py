@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
 from restate_node.runtime.summary import Distribution, Summary
-from restate_node.types.metric import Series
+from restate_node.types.monitoring.metric import Series
 
 Readings: TypeAlias = Iterator[tuple[Series, float | Distribution]]
 

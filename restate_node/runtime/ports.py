@@ -70,7 +70,7 @@ class FrameConnection(Protocol):
         ...
 
     @property
-    def backlog_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """Bytes accepted by `send` that the peer has not taken yet."""
         ...
 

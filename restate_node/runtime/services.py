@@ -166,7 +166,7 @@ class Exchange(Protocol):
         ...
 
     @property
-    def backlog_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """Bytes queued by `send` that the peer's flow control has not let out yet."""
         ...
 

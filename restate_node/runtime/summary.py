@@ -14,7 +14,7 @@ from collections import deque
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from restate_node.types.metric import QUANTILES
+from restate_node.types.monitoring.metric import QUANTILES
 
 WINDOW_S: Final = 15
 WINDOWS: Final = 5

@@ -18,7 +18,7 @@ from random import Random
 from typing import Final
 
 SHARED_NAME: Final = "cluster"
-GAP_SECONDS_MAX: Final = (0.3, 0.3, 3.0)
+PAUSE_SECONDS_MAX: Final = (0.3, 0.3, 3.0)
 
 
 class Lists(Enum):
@@ -62,7 +62,7 @@ def plain(hosts: Sequence[str]) -> Formation:
 def choose(hosts: Sequence[str], rng: Random) -> Formation:
     """The formation of a seed."""
     lists = rng.choice(tuple(Lists))
-    gap = rng.choice(GAP_SECONDS_MAX)
+    gap = rng.choice(PAUSE_SECONDS_MAX)
     order = rng.sample(hosts, len(hosts))
     founders = rng.sample(hosts, rng.choice((1, 1, len(hosts))))
     is_automatic = rng.random() < 0.6

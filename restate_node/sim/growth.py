@@ -12,7 +12,7 @@ from restate_node.sim.history.events import Trimming
 from restate_node.sim.operating.operator import Operator
 from restate_node.sim.world import World
 
-LOOK_SECONDS: Final = 0.1
+POLL_SECONDS: Final = 0.1
 TRIMMED_LOGS_MAX: Final = 5
 """Of many partitions, some have none of the clients' keys, and so nothing to trim."""
 
@@ -24,9 +24,9 @@ async def grow(world: World, operator: Operator) -> None:
     history, partitions = world.recorder.history, set(range(world.options.partitions))
     wanted = min(len(partitions), TRIMMED_LOGS_MAX)
     while len(partitions & {t.log for t in history.of(Trimming)}) < wanted:  # noqa: ASYNC110
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
     for host in others:
         world.start(host)
     while not world.all_ready:  # noqa: ASYNC110 - virtual time
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
     await operator.restore()

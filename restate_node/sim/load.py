@@ -7,7 +7,8 @@ from enum import Enum
 from random import Random
 from typing import Final
 
-from restate_node.protocol.partition import invocation_index, value_table
+from restate_node.protocol.partition import invocation_index
+from restate_node.protocol.partition.rows import value_table
 from restate_node.roles.worker.invoker import attempt, run
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.runtime.simulated.substitution import Substitution, replaced
@@ -154,7 +155,7 @@ def _services(rng: Random) -> SimServiceOptions:
     return SimServiceOptions(
         delay_seconds_max=rng.choice((0.002, 0.005, 0.05)),
         window_bytes=rng.choice((128, 2 * 1024 * 1024)),
-        backlog_bytes_low=64,
+        unsent_bytes_low=64,
         refuse_probability=rng.choice((0.0, 0.0, 0.1)),
         refuse_stream_probability=rng.choice((0.0, 0.0, 0.1)),
         cut_probability=rng.choice((0.0, 0.0, 0.05, 0.2)),

@@ -103,11 +103,11 @@ from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.options.choices import DurabilityMode
 
 BOOT_SECONDS_MAX: Final = 30.0
-LOOK_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.25
 STATUS_SECONDS: Final = 1.0
 SURVEY_SECONDS: Final = 3.0
 STRAIN_SECONDS: Final = 12.0
-CALM_LOOKS: Final = 4
+CALM_POLLS: Final = 4
 """This many checks in a row must find the cluster healthy before the watching ends early."""
 READ_SECONDS_MAX: Final = 30.0
 WRITERS_STOP_SECONDS: Final = 1.0
@@ -251,7 +251,7 @@ class SimulatedRun:
         self._tell_rule()
         if not await self._boot():
             return
-        looking = asyncio.ensure_future(self._look())
+        polling = asyncio.ensure_future(self._poll())
         await self._trouble()
         await self._heal()
         await self._watch()
@@ -259,13 +259,13 @@ class SimulatedRun:
         await asyncio.sleep(WRITERS_STOP_SECONDS)
         await self._settle()
         await self._read_all()
-        await self._look_at_disks()
+        await self._poll_disks()
         self._dump_states()
         await self._be_quiet()
         await self._be_strained()
         await self._cut_a_link()
         await self._fail_a_disk()
-        looking.cancel()
+        polling.cancel()
         self._judge()
 
     def failed(self, error: SimulationFailed) -> None:
@@ -323,7 +323,7 @@ class SimulatedRun:
             rng = self.loop.streams.stream("settling")
             await Settling(self.world, self.stage.book, deadline, rng).settle()
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         """Ask for the status repeatedly, until cancelled."""
         while True:
             await asyncio.sleep(STATUS_SECONDS)
@@ -343,10 +343,10 @@ class SimulatedRun:
         """Wait until the cluster has been healthy for a while, or the deadline of V2 passes."""
         deadline = self.recorder.now() + CAUGHT_UP_SECONDS_MAX
         calm = 0
-        while calm < CALM_LOOKS and self.recorder.now() < deadline:
-            await asyncio.sleep(LOOK_SECONDS)
+        while calm < CALM_POLLS and self.recorder.now() < deadline:
+            await asyncio.sleep(POLL_SECONDS)
             calm = calm + 1 if self._is_well() and await self._is_in_order() else 0
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
         await survey(self.eyes)
         self.recorder.add(Observed(self.recorder.now()))
 
@@ -372,7 +372,7 @@ class SimulatedRun:
         is_moving = seen is not None and any(one.is_moving for one in seen.partitions)
         return not is_moving and not violations(CONTROL_CHECKERS, self.recorder.history)
 
-    async def _look_at_disks(self) -> None:
+    async def _poll_disks(self) -> None:
         """Wait until the nodes have deleted what they do not need, or the deadline of D1 passes."""
 
         def is_tidy() -> bool:
@@ -468,7 +468,7 @@ class SimulatedRun:
         while not condition():
             if self.recorder.now() >= deadline:
                 return False
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
         return True
 
 

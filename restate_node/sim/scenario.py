@@ -62,7 +62,7 @@ class Pace:
 
     flush: float = 2.0
     snapshot_check: float = 0.4
-    repository_look: float = 3.0
+    repository_poll: float = 3.0
     durability: float = 0.8
 
     def substitutions(self) -> list[Substitution]:
@@ -75,7 +75,7 @@ class Pace:
             replaced(buffered_rows, "UNWRITTEN_ROWS_MAX", 192),
             replaced(buffered_rows, "UNWRITTEN_BYTES_MAX", 128 * 1024),
             replaced(snapshots, "CHECK_INTERVAL_S", self.snapshot_check),
-            replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_look),
+            replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_poll),
             replaced(exports, "IDLE_S_MAX", COPY_IDLE_SECONDS),
             replaced(log_trimmer, "PROPOSE_INTERVAL_S", self.durability),
             replaced(log_trimmer, "ROUNDS_PER_TRIM", 1),

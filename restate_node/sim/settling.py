@@ -10,21 +10,21 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from restate_node.protocol.partition.backlog_table import waiting_calls
-from restate_node.protocol.partition.invocation_table import INVOCATION, decode_invocation
-from restate_node.protocol.partition.schedule_table import schedules_from
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import SCAN_ROWS_MAX, rows_of
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.backlog_table import waiting_calls
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, decode_invocation
+from restate_node.protocol.partition.rows.schedule_table import schedules_from
+from restate_node.protocol.partition.rows.tables import SCAN_ROWS_MAX, rows_of
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.sim.history.invocations import InvocationsSettled
-from restate_node.sim.workloads.book import Book, Wish
+from restate_node.sim.workloads.book import Book, PlannedCall
 from restate_node.sim.workloads.meddling import Meddler
 from restate_node.sim.world import World
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.messages.invocations import Control
 from restate_node.types.messages.processors import RunMode
 
-LOOK_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.25
 ORDER_SECONDS_MAX: Final = 2.0
 LAST_WORD: Final = "last word"
 
@@ -52,16 +52,20 @@ class Settling:
 
     async def settle(self) -> None:
         """Complete the promises of workflows. Read the counters when all invocations have ended."""
-        confirmations = [Wish("Signup", "confirm", w, LAST_WORD) for w in self.book.workflows]
-        self.book.wishes.extend(confirmations)
+        confirmations = [
+            PlannedCall("Signup", "confirm", w, LAST_WORD) for w in self.book.workflows
+        ]
+        self.book.planned_calls.extend(confirmations)
         if await self._until(lambda: self._is_answered() and not self._left()):
-            self.book.wishes.extend(Wish("Counter", "tokens", key) for key in self.book.counters)
+            self.book.planned_calls.extend(
+                PlannedCall("Counter", "tokens", key) for key in self.book.counters
+            )
             await self._until(self._is_answered)
         recorder = self.world.recorder
         recorder.add(InvocationsSettled(recorder.now(), tuple(self._left())))
 
     def _is_answered(self) -> bool:
-        return not self.book.wishes and not self.book.open
+        return not self.book.planned_calls and not self.book.open
 
     async def _until(self, condition: Callable[[], bool]) -> bool:
         """Wait for the condition. Meanwhile, operators resume paused invocations one by one."""
@@ -69,7 +73,7 @@ class Settling:
             if self.world.recorder.now() >= self.deadline:
                 return False
             await self._resume_one()
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
         return True
 
     async def _resume_one(self) -> None:

@@ -133,7 +133,7 @@ def _diagnosis(options: RunOptions, sink: Sink | None) -> SeedResult:
     outcome = run_trial(options.seed, sink)
     seen = {
         "wrong cause": outcome.wrong_cause,
-        "red": outcome.red_looks,
+        "red": outcome.red_polls,
         "falsely healthy": outcome.falsely_healthy,
         "false alarm": outcome.false_alarms,
     }

@@ -20,7 +20,7 @@ from restate_node.installation import Extra
 if TYPE_CHECKING:
     from restate_node.testing.applications import Application
     from restate_node.testing.client import Invocation, InvocationStatus
-    from restate_node.testing.embedded import Cluster
+    from restate_node.testing.cluster_handle import Cluster
     from restate_node.testing.errors import (
         DoesNotFit,
         HandlerFailed,
@@ -56,7 +56,7 @@ __all__ = [
 
 _HOMES = {
     "Application": "applications",
-    "Cluster": "embedded",
+    "Cluster": "cluster_handle",
     "Invocation": "client",
     "InvocationStatus": "client",
     "VirtualTime": "virtual_time",

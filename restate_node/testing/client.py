@@ -41,8 +41,6 @@ from restate_node.testing.errors import (
 from restate_node.testing.machines import Machine, Machines
 from restate_node.testing.payloads import JSON, Payloads, json_or_bytes
 from restate_node.testing.schedules import ScheduleClient
-from restate_node.types import introspection as sql
-from restate_node.types.decoding import with_choices
 from restate_node.types.execution.invocations import (
     WORKFLOW_ALREADY_INVOKED,
     Failure,
@@ -60,9 +58,9 @@ from restate_node.types.execution.journal import Entry, SignalIndex
 from restate_node.types.execution.rules import Period
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
 from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
+from restate_node.types.execution.streams import EventParser, StreamEvent
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import SqlTable
 from restate_node.types.messages.invocations import (
     Attached,
     AttachStatus,
@@ -72,15 +70,17 @@ from restate_node.types.messages.invocations import (
     Rows,
 )
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.streams import EventParser, StreamEvent
+from restate_node.types.sql import introspection as sql
+from restate_node.types.sql.introspection import SqlTable
+from restate_node.types.texts.decoding import with_choices
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
 
 Reply = TypeVar("Reply")
 Ask = Callable[[Node], Coroutine[Any, Any, Reply]]
 
-LOOK_S: Final = 0.02
-LOOKS_MAX: Final = 3000
+POLL_S: Final = 0.02
+POLLS_MAX: Final = 3000
 KEPT_MS: Final = 400 * 24 * 3600 * 1000
 """How long outcomes of plain calls are kept. A test may ask late, and repeats its request if a node
 died, also after a jump of time. For workflows and calls with an idempotency key, the services
@@ -345,11 +345,11 @@ class Client:
         """A ready node with the newest services. Others may have been disconnected during the
         registration.
         """
-        for _ in range(LOOKS_MAX):
+        for _ in range(POLLS_MAX):
             ready = [each for each in self._machines.ready if each.name not in avoided]
             if ready:
                 return max(ready, key=_schema_version)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         raise NotPossible("no node is running: start one first")
 
     def _handler(self, node: Node, target: str) -> tuple[ResolvedHandler, str | None]:

@@ -24,7 +24,7 @@ import pytest
 from restate_node.installation import Extra
 
 if TYPE_CHECKING:
-    from restate_node.testing.embedded import Cluster
+    from restate_node.testing.cluster_handle import Cluster
     from restate_node.testing.pytest_runs import TestRun
 
 FIXTURE: Final = "restate"

@@ -25,7 +25,7 @@ from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.tasks import TaskKind
-from restate_node.testing.embedded import Edges
+from restate_node.testing.cluster_handle import Edges
 from restate_node.types.options.node import NodeOptions
 
 LOOPBACK: Final = "127.0.0.1"

@@ -13,13 +13,13 @@ from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
 from restate_node.testing.errors import NotFound, NotPossible
-from restate_node.types.decoding import with_choices
 from restate_node.types.execution.schedule_documents import (
     NewSchedule,
     ScheduleRun,
     ScheduleView,
     revised,
 )
+from restate_node.types.texts.decoding import with_choices
 
 Answer = TypeVar("Answer")
 

@@ -20,7 +20,7 @@ from restate_node.runtime.simulated.streams import Streams
 from restate_node.runtime.simulated.substitution import substituted
 from restate_node.testing import sdk_clock
 from restate_node.testing.asgi import AsgiApplication
-from restate_node.testing.embedded import Cluster, ClusterOptions, Parts
+from restate_node.testing.cluster_handle import Cluster, ClusterOptions, Parts
 from restate_node.testing.machines import (
     Machines,
     OrdinaryProcesses,

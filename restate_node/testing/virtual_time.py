@@ -33,11 +33,11 @@ from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.waiters import Waiters
 from restate_node.testing.waits import Waits, failed_too_often
 
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 MARGIN_S: Final = 0.001
 """Wall clocks have whole milliseconds."""
-IDLE_LOOKS: Final = 5
-STUCK_LOOKS: Final = 60
+IDLE_POLLS: Final = 5
+STUCK_POLLS: Final = 60
 LEAP_MS_MIN: Final = 100
 """Shorter times pass normally."""
 
@@ -66,7 +66,7 @@ class VirtualTime:
         self._is_at_rest = is_at_rest
         self._activity = activity
         self._seen: object = None
-        self._idle_looks = 0
+        self._idle_polls = 0
         self._advancing = 0
         self._alarm: asyncio.TimerHandle | None = None
         self._waiters = Waiters()
@@ -100,7 +100,7 @@ class VirtualTime:
 
     async def idle(self) -> None:
         """Wait until nothing happens without time passing."""
-        self._idle_looks = 0
+        self._idle_polls = 0
         await self._waiters.wait()
 
     # ------------------------------------------------------------ for the cluster
@@ -111,24 +111,24 @@ class VirtualTime:
         """
         while True:
             self._ring()
-            await asyncio.sleep(LOOK_S)
-            self._look()
+            await asyncio.sleep(POLL_S)
+            self._poll()
             if failures := self._give_up():
                 on_stuck(failed_too_often(failures))
-            if self._idle_looks < IDLE_LOOKS:
+            if self._idle_polls < IDLE_POLLS:
                 continue
             if self._waiters:
                 # Tasks that wait for `idle` act before time jumps.
                 self._waiters.wake()
-                self._idle_looks = 0
+                self._idle_polls = 0
                 continue
             if self._advancing:
                 continue
             due_ms = self._due_ms()
             if due_ms is not None:
                 self._leap(due_ms)
-            elif self._idle_looks >= STUCK_LOOKS:
-                self._idle_looks = 0
+            elif self._idle_polls >= STUCK_POLLS:
+                self._idle_polls = 0
                 on_stuck("nothing is running or due, but the test still waits")
 
     def _give_up(self) -> int:
@@ -141,11 +141,11 @@ class VirtualTime:
         self._waits.given_up.update(hopeless)
         return hopeless[0].failures_in_step
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         seen = self._activity()
         is_late = self._waits.are_late(self.unix_ms())
         quiet = seen == self._seen and not is_late and self._is_at_rest()
-        self._idle_looks = self._idle_looks + 1 if quiet else 0
+        self._idle_polls = self._idle_polls + 1 if quiet else 0
         self._seen = seen
 
     def _due_ms(self) -> int | None:
@@ -165,7 +165,7 @@ class VirtualTime:
         self._clock.offset_ms += distance_ms
         self._loop.hasten(self._users, distance_ms / 1000)
         self._ring()
-        self._idle_looks = 0
+        self._idle_polls = 0
 
     def _ring(self) -> None:
         """Wake everything that is due, and set an alarm for what is due before the next check."""
@@ -175,7 +175,7 @@ class VirtualTime:
         now_ms = self.unix_ms()
         self._waits.nudge(now_ms)
         due_ms = self._waits.earliest_ms(now_ms)
-        if due_ms is None or due_ms > now_ms + LOOK_S * 1000:
+        if due_ms is None or due_ms > now_ms + POLL_S * 1000:
             return
         # Without a process: otherwise the alarm would count as a timer of the test that calls
         # `advance`.

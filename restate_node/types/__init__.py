@@ -1,8 +1,15 @@
-"""Nouns: ids, nodes, partitions, records of the log, metrics. Values without behaviour of their
-own; no clock, no random numbers, no input or output.
+"""Nouns: ids, nodes, partitions, their commands, and the data format. Values without behaviour of
+their own; no clock, no random numbers, no input or output.
 
-    log/        positions, records, chains, replication
-    execution/  invocations, journals, deployments, rules, schedules
-    messages/   what nodes and processes send to each other
-    options/    the configuration of a node
+    log/         positions, records, chains, replication
+    execution/   invocations, journals, deployments, rules, schedules, streams
+    cluster/     metadata, configuration, hosts, secrets, tokens
+    workers/     links, tunnels, the embedded node
+    archives/    snapshots and backups
+    messages/    what nodes and processes send to each other
+    options/     the configuration of a node
+    sql/         tables and their columns
+    monitoring/  metrics
+    diagnosis/   facts and findings
+    texts/       ids, times, durations and numbers as text
 """

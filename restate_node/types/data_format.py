@@ -34,14 +34,17 @@ class Feature(Enum):
     """What a format has added. A node writes it only when all nodes know that format."""
 
     LARGE_RECORDS = Format.SECOND, "records and frames above 32 MiB (`types.log.records`)"
-    LARGE_RESULTS = Format.SECOND, "results in rows of their own (`partition.large_results`)"
+    LARGE_RESULTS = Format.SECOND, "results in rows of their own (`partition.rows.large_results`)"
     PIECES = Format.SECOND, "values above 1 MiB in pieces (`types.execution.large_values`)"
     ATTACH_BY_SEED = Format.SECOND, "`AttachInvocation.random_seed`"
     QUEUED_PATCHES = Format.SECOND, "state patches that wait in inboxes (`wal.PatchStateInTurn`)"
     SCOPES = Format.SECOND, "scopes and limit keys (`types.execution.scopes`)"
     FLOW_CONTROL = Format.SECOND, "rules and queues (`protocol.partition.flow`)"
     SCHEDULES = Format.SECOND, "schedules (`types.execution.schedules`)"
-    INGESTION = Format.SECOND, "producers and their backlogs (`protocol.partition.backlog_table`)"
+    INGESTION = (
+        Format.SECOND,
+        "producers and their backlogs (`protocol.partition.rows.backlog_table`)",
+    )
     TRACES = Format.SECOND, "the place of an invocation in a trace"
     SCHEDULE_UPDATES = Format.THIRD, "changes of a schedule in place (`schedules.Update`)"
     DAILY_RATES = Format.THIRD, "rates per day (`types.execution.rules.Period`)"
@@ -50,26 +53,38 @@ class Feature(Enum):
     MOVED_SEGMENTS = Format.THIRD, "ended segments change their nodesets (`log.segment_moves`)"
     DETOURS = Format.THIRD, "probes of links, and calls through a third node (`fabric.relay`)"
     FACTS = Format.THIRD, "nodes report facts for a diagnosis (`types.diagnosis.facts`)"
-    BOOKMARKS = Format.THIRD, "the last record of a producer (`protocol.partition.bookmark_table`)"
+    BOOKMARKS = (
+        Format.THIRD,
+        "the last record of a producer (`protocol.partition.rows.bookmark_table`)",
+    )
     HOLD = Format.THIRD, "a cluster that runs no handlers (`NodesConfiguration.held_since_ms`)"
-    OPERATORS = Format.THIRD, "who has acted on an invocation (`protocol.partition.operations`)"
-    BACKUPS = Format.THIRD, "backups, and clusters that were restored (`types.backups`)"
-    MEMBERS = Format.THIRD, "several nodes on one host count as one copy (`types.hosts`)"
+    OPERATORS = (
+        Format.THIRD,
+        "who has acted on an invocation (`protocol.partition.invocations.operations`)",
+    )
+    BACKUPS = Format.THIRD, "backups, and clusters that were restored (`types.archives.backups`)"
+    MEMBERS = Format.THIRD, "several nodes on one host count as one copy (`types.cluster.hosts`)"
     FAILURE_COUNTS = Format.FOURTH, "counts of failed attempts (`wal.COUNTS`)"
     REPLAYS = Format.FOURTH, "journals are read for replays, and moved (`messages.journals`)"
     READ_COPIES = Format.FOURTH, "leaders read the rows of their copies (`StoreCopy.rows`)"
     LAZY_STATE = Format.FOURTH, "large objects are read lazily (`protocol.invocation.preload`)"
     DRILLS = Format.FOURTH, "leaders hash their rows for a drill (`messages.backups.HashStore`)"
-    HOOKS = Format.FOURTH, "events for the hooks of failures (`protocol.partition.incidents`)"
+    HOOKS = (
+        Format.FOURTH,
+        "events for the hooks of failures (`protocol.partition.invocations.incidents`)",
+    )
     RESTARTS = Format.FOURTH, "links of restarts, and workflows under new keys (`wal.Restart`)"
     PASSED_EVENTS = Format.FIFTH, "events for hooks that go to the caller first (`wal.PassEvent`)"
-    STOPS = Format.FIFTH, "whether an invocation was killed or cancelled (`partition.stops`)"
+    STOPS = (
+        Format.FIFTH,
+        "whether an invocation was killed or cancelled (`partition.invocations.stops`)",
+    )
     BATCHES = Format.FIFTH, "operations that a batch applies once (`wal.OperateInBatch`)"
     OPEN_RESTARTS = Format.FIFTH, "restarts keep open commands, and check state (`kept_journal`)"
     CONNECTED_WORKERS = Format.FIFTH, "deployments at `connect://`, and relays (`workers`)"
     LAST_WAITS = Format.FIFTH, "a record keeps its wait until the next entry (`lifecycle`)"
     STRANDING = Format.FIFTH, "pauses of invocations whose version has no worker (`wal.Strand`)"
-    STREAMS = Format.FIFTH, "streams of invocations (`protocol.partition.stream_table`)"
+    STREAMS = Format.FIFTH, "streams of invocations (`protocol.partition.rows.stream_table`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -28,7 +28,7 @@ from enum import Enum
 from types import MappingProxyType
 from typing import Final
 
-from restate_node.types.hosts import host_of
+from restate_node.types.cluster.hosts import host_of
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.replication import LocationScope
 
@@ -176,7 +176,7 @@ class Node:
 
     @property
     def host(self) -> str:
-        """The failure domain of the scope `node` (`types.hosts`)."""
+        """The failure domain of the scope `node` (`types.cluster.hosts`)."""
         return host_of(self.name)
 
     def has_role(self, role: Role) -> bool:

@@ -15,9 +15,9 @@ from typing import Final, TypeVar
 import msgspec
 import zstandard
 
-from restate_node.types.backups import ArchivedRun, BackupError, DamagedBackup
+from restate_node.types.archives.backups import ArchivedRun, BackupError, DamagedBackup
 from restate_node.types.data_format import Feature, objection
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.texts.decoding import UNDECODABLE
 
 Manifest = TypeVar("Manifest", bound=msgspec.Struct)
 

@@ -16,8 +16,8 @@ from typing import Final
 
 import msgspec
 
+from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.messages.fabric import Hello, Proof, Refused, RpcCode, Welcome
-from restate_node.types.metadata import MetadataVersions
 
 _HEADER = struct.Struct("<BQH16s")
 _VERSIONS = struct.Struct("<4I")

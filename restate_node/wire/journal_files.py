@@ -11,7 +11,6 @@ from typing import Annotated, BinaryIO, Final, Literal
 
 import msgspec
 
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.attempts import (
     PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,
@@ -28,6 +27,7 @@ from restate_node.types.execution.journal import (
 from restate_node.types.execution.replays import JOURNAL_BYTES_MAX, Journal
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.options.settings import HIDDEN
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import service_commands, service_notifications
 from restate_node.wire.journal_texts import CREDENTIALS, describe
 from restate_node.wire.pb import service_protocol_pb2 as pb

@@ -65,7 +65,7 @@ _NO_SPAN: Final = {
 CREDENTIALS: Final = frozenset(("authorization", "proxy-authorization", "cookie"))
 STEP_BYTES: Final = 64 * 1024
 """Bytes of a payload per step. Each byte becomes a number in the text, which takes 35 ns."""
-_GAP: Final = "\0"
+_PLACEHOLDER: Final = "\0"
 """Marks the place of a larger payload. JSON escapes this character everywhere else."""
 _SHORT: Final = {kind: kind.name.title().replace("_", "") for kind in MessageType}
 
@@ -111,7 +111,7 @@ class LargeText(msgspec.Struct, frozen=True):
 
     def steps(self) -> Steps[str]:
         """Write it step by step; returns the text."""
-        first, *behind = _json(self._content).split(_GAP)
+        first, *behind = _json(self._content).split(_PLACEHOLDER)
         parts = [first]
         for octets, text in zip(self._large, behind, strict=True):
             for start in range(0, len(octets.value), STEP_BYTES):
@@ -441,7 +441,7 @@ def _values_in(content: dict[str, Any]) -> Iterator[bytes]:
 
 def _numbers(octets: object) -> list[int] | msgspec.Raw:
     assert isinstance(octets, _Octets), octets
-    return list(octets.value) if len(octets.value) <= STEP_BYTES else msgspec.Raw(_GAP)
+    return list(octets.value) if len(octets.value) <= STEP_BYTES else msgspec.Raw(_PLACEHOLDER)
 
 
 _encode = msgspec.json.Encoder(enc_hook=_numbers).encode

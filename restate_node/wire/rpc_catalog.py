@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from restate_node.types import metadata
+from restate_node.types.cluster import metadata
 from restate_node.types.diagnosis import facts
 from restate_node.types.execution import rules, schedules
 from restate_node.types.messages import (
@@ -108,7 +108,7 @@ METHODS: tuple[Method, ...] = (
     _row(35, fabric.OpenRelay, fabric.RelayOpened, Swimlane.GENERAL),
     _row(36, facts.GetFacts, facts.NodeFacts, Swimlane.GENERAL),
     _row(40, log.Store, log.LogletHeader, Swimlane.APPEND),
-    _row(41, log.Release, None, Swimlane.APPEND),
+    _row(41, log.TailNotice, None, Swimlane.APPEND),
     _row(42, log.Seal, log.LogletHeader, Swimlane.GENERAL),
     _row(43, log.GetLogletInfo, log.LogletInfo, Swimlane.GENERAL),
     _row(44, log.GetRecords, log.Records, Swimlane.READ),

@@ -26,7 +26,6 @@ from typing import Any, Generic, Literal, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from restate_node.types.durations import duration_text, parse_duration_ms
 from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.execution.handler_durations import (
     read_durations,
@@ -54,6 +53,7 @@ from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.types.steps import Steps, at_once, mapped, pause_if_large
+from restate_node.types.texts.durations import duration_text, parse_duration_ms
 from restate_node.wire.storage_codec import (
     U32,
     U63,

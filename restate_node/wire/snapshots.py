@@ -22,11 +22,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from restate_node.types.data_format import Format
-from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.log.offsets import Lsn
-from restate_node.types.partitions import KeyRange
-from restate_node.types.snapshots import (
+from restate_node.types.archives.snapshots import (
     LatestSnapshot,
     RetainedSnapshot,
     SnapshotFile,
@@ -34,6 +30,10 @@ from restate_node.types.snapshots import (
     SnapshotMetadata,
     SnapshotOwner,
 )
+from restate_node.types.data_format import Format
+from restate_node.types.ids import LogId, PartitionId
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.partitions import KeyRange
 from restate_node.wire.storage_codec import U16, U32, U63, CodecError, built, u64
 
 MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024

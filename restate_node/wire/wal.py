@@ -18,13 +18,13 @@ from typing import Any, Final, get_args
 import msgspec
 
 from restate_node.types.data_format import Feature, Format, objection
-from restate_node.types.decoding import is_newer
 from restate_node.types.execution.invocations import Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.kept_parts import KeptText
 from restate_node.types.execution.schedules import Update
 from restate_node.types.messages.invocations import Control
 from restate_node.types.partitions import PARTITIONS_MAX
+from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
     COUNTS,
     PRODUCER_ID_BYTES,

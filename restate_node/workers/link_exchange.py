@@ -17,7 +17,7 @@ from restate_node.runtime.services import (
     RequestHead,
     ResponseHead,
 )
-from restate_node.types.link import LEFT
+from restate_node.types.workers.link import LEFT
 
 RELEASED: Final = "released"
 """The reason of a reset after which the node wants nothing more, and nothing has gone wrong."""
@@ -58,8 +58,8 @@ class LinkExchange:
         self.send, self.drained, self.finish = stream.send, stream.drained, stream.finish
 
     @property
-    def backlog_bytes(self) -> int:
-        return self._stream.backlog_bytes
+    def unsent_bytes(self) -> int:
+        return self._stream.unsent_bytes
 
     async def response(self) -> ResponseHead:
         try:

@@ -23,7 +23,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.services import EndpointAddress, FailureCause, RequestHead, ServiceError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.link import LEFT
+from restate_node.types.workers.link import LEFT
 from restate_node.workers.claims import Claim, ClaimState, OnChange, SlotHolder, Wanted
 from restate_node.workers.link_exchange import RELEASED, LinkExchange
 from restate_node.workers.worker import GiveWay, SlottedExchange
@@ -127,7 +127,7 @@ class RelayedRequest:
         with suppress(StreamBroken):
             while data := await self._stream.receive():
                 exchange.send(data)
-                if exchange.backlog_bytes:
+                if exchange.unsent_bytes:
                     await exchange.drained()
             exchange.finish()
 
@@ -138,7 +138,7 @@ class RelayedRequest:
             stream.start(head.status, head.headers)
             while data := await exchange.receive():
                 stream.send(data)
-                if stream.backlog_bytes:
+                if stream.unsent_bytes:
                     await stream.drained()
             stream.finish()
         except ServiceError as error:

@@ -45,8 +45,8 @@ class SlottedExchange:
         self.at_end: list[Callable[[], None]] = []
 
     @property
-    def backlog_bytes(self) -> int:
-        return self._inner.backlog_bytes
+    def unsent_bytes(self) -> int:
+        return self._inner.unsent_bytes
 
     def ask(self, give_way: GiveWay) -> None:
         """Pass the request to the attempt, unless it has got this one or a stronger one."""

@@ -13,7 +13,7 @@ import restate
 
 from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.services import EndpointAddress, HttpVersion, RequestHead, fetch
-from restate_node.types.access import AccessRole, TokenEntry, hash_of, tokens_text
+from restate_node.types.cluster.access import AccessRole, TokenEntry, hash_of, tokens_text
 from tests.process.node_processes import NodeProcess, end, eventually
 
 WITHIN_S = 60.0

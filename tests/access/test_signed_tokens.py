@@ -13,7 +13,7 @@ from restate_node.protocol.access import keyring
 from restate_node.protocol.access.keyring import Keyring
 from restate_node.protocol.access.principals import Principal, Stranger
 from restate_node.runtime.real.signed_tokens import TokenVerifier
-from restate_node.types.access import InvalidToken
+from restate_node.types.cluster.access import InvalidToken
 from restate_node.types.options.auth import AuthOptions, JwtOptions
 from tests.access.provider import AUDIENCE, ISSUER, LATE_S, Signer, key_set
 

@@ -12,7 +12,7 @@ import pytest
 from restate_node.ctl.__main__ import run
 from restate_node.ctl.edits.token_file import edited_tokens, read_tokens
 from restate_node.node.config.loading import ConfigError, load_config
-from restate_node.types.access import hash_of
+from restate_node.types.cluster.access import hash_of
 from tests.access.guarded_node import entry
 
 Tokens = Callable[[str], tuple[int, str, str]]

@@ -9,7 +9,7 @@ from benchmarks.appending.cases import CASES, find
 
 
 def test_everything_is_measured_by_default() -> None:
-    """Goal: no argument means the whole table. Method: parse an empty command line."""
+    """Goal: no argument means the whole table. How: parse an empty command line."""
     arguments = parse([])
     assert arguments.cases == CASES
     assert arguments.replication == 2
@@ -18,7 +18,7 @@ def test_everything_is_measured_by_default() -> None:
 
 
 def test_named_cases_keep_their_order() -> None:
-    """Goal: `--case` selects, in the order given. Method: two of them."""
+    """Goal: `--case` selects, in the order given. How: two of them."""
     arguments = parse(["--case", "1024", "--case", "single"])
     assert [case.name for case in arguments.cases] == ["1024", "single"]
 
@@ -26,7 +26,7 @@ def test_named_cases_keep_their_order() -> None:
 def test_an_overridden_case_has_no_floor() -> None:
     """Goal: a floor is never printed beside a measurement of something else.
 
-    Method: override each dimension, look at the case; one that is no append stays as it is.
+    How: override each dimension, look at the case; one that is no append stays as it is.
     """
     arguments = parse(
         ["--case", "64", "--case", "idle", "--size", "256", "--in-flight", "8", "--batch", "2"]
@@ -50,7 +50,7 @@ def test_an_overridden_case_has_no_floor() -> None:
 def test_nonsense_is_refused(
     argv: list[str], reason: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Goal: status 2 and a line that says what is wrong. Method: a table of wrong arguments."""
+    """Goal: status 2 and a line that says what is wrong. How: a table of wrong arguments."""
     with pytest.raises(SystemExit) as stopped:
         parse(argv)
     assert stopped.value.code == 2

@@ -11,7 +11,7 @@ from benchmarks.bottlenecks import Cost, Used
 
 
 def test_a_row() -> None:
-    """Goal: times for one item, and a rate with two digits. Method: 1,000 items in 0.75 s."""
+    """Goal: times for one item, and a rate with two digits. How: 1,000 items in 0.75 s."""
     used = Used(1.0, 0.5) - Used(0.25, 0.25)
     assert Cost("work", "item", 1000, used).row() == "| work | item | 750 | 250 | 1,300 |"
 
@@ -19,7 +19,7 @@ def test_a_row() -> None:
 @pytest.mark.slow
 @pytest.mark.process
 def test_a_small_run() -> None:
-    """Goal: the benchmark runs as the manual shows. Method: few calls."""
+    """Goal: the benchmark runs as the manual shows. How: few calls."""
     command = [sys.executable, "-m", "benchmarks.bottlenecks", "--calls", "800"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr

@@ -27,7 +27,7 @@ JSON = {"accept": "application/json"}
 
 
 def test_ratios_compare_the_same_round() -> None:
-    """Goal: a drift of the machine does not change a ratio. Method: rounds that become slower."""
+    """Goal: a drift of the machine does not change a ratio. How: rounds that become slower."""
     ours = [CallRound(rate, 1, 2, 0) for rate in (4000, 2000, 1500)]
     theirs = [CallRound(rate, 1, 2, 0.5) for rate in (2000, 1000, 500)]
     rows = Case(64, ours, theirs).rows()
@@ -37,7 +37,7 @@ def test_ratios_compare_the_same_round() -> None:
 
 
 def test_a_row_of_the_manual() -> None:
-    """Goal: the table can be pasted. Method: one case, alone and beside another server."""
+    """Goal: the table can be pasted. How: one case, alone and beside another server."""
     ours, theirs = [CallRound(1500, 42.04, 60, 0.7, 147)], [CallRound(1000, 64, 90, 1.35, 259)]
     lines = as_markdown([Case(64, ours, theirs, "steps", members=2)]).splitlines()
     assert lines[1:3] == [
@@ -56,7 +56,7 @@ def test_the_table_has_each_workload() -> None:
 @pytest.mark.slow
 @pytest.mark.process
 def test_the_whole_table() -> None:
-    """Goal: the command of the manual prints each row. Method: one very short round."""
+    """Goal: the command of the manual prints each row. How: one very short round."""
     command = [sys.executable, "-m", "benchmarks.calls", "--all", "--partitions", "2"]
     command += ["--rounds", "1", "--seconds", "0.1"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
@@ -79,14 +79,14 @@ def test_the_whole_table() -> None:
 def test_options_that_conflict(
     arguments: str, remedy: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Goal: no option is silently ignored. Method: a table."""
+    """Goal: no option is silently ignored. How: a table."""
     with pytest.raises(SystemExit):
         main(arguments.split())
     assert capsys.readouterr().err.endswith(f"{remedy}\n")
 
 
 def test_each_column_compares_with_the_better_dbos() -> None:
-    """Goal: the ratios do not flatter us. Method: one form has twice the figures of the other."""
+    """Goal: the ratios do not flatter us. How: one form has twice the figures of the other."""
     values = dict(zip([applications.EMBEDDED, *applications.DBOS_FORMS], (1, 2, 4), strict=True))
     found = {name: {key: [value] for key in applications.COLUMNS} for name, value in values.items()}
     last_row = applications.as_markdown(found).splitlines()[-3]
@@ -102,7 +102,7 @@ HAS_DBOS = pytest.mark.skipif(
 @pytest.mark.process
 @pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=HAS_DBOS)])
 def test_applications(other: str) -> None:
-    """Goal: each set-up starts twice and serves calls. Method: one very short round."""
+    """Goal: each set-up starts twice and serves calls. How: one very short round."""
     command = [sys.executable, "-m", "benchmarks.calls", "--sdk", "--json", *other.split()]
     command += ["--rounds", "1", "--seconds", "0.3"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
@@ -115,7 +115,7 @@ def test_applications(other: str) -> None:
 @pytest.mark.slow
 @pytest.mark.process
 def test_idle_workers() -> None:
-    """Goal: both kinds connect, and are measured. Method: few workers, for a short time."""
+    """Goal: both kinds connect, and are measured. How: few workers, for a short time."""
     command = [
         sys.executable,
         "-m",
@@ -132,7 +132,7 @@ def test_idle_workers() -> None:
 
 @pytest.mark.process
 def test_a_running_node_beside_another_server(tmp_path: Path) -> None:
-    """Goal: the benchmark runs as its page shows. Method: one short round with all its options."""
+    """Goal: the benchmark runs as its page shows. How: one short round with all its options."""
     node, plot = NodeProcess(tmp_path, "ours", ["default-num-partitions = 1"]), tmp_path / "a.svg"
     command = [sys.executable, "-m", "benchmarks.calls", "--json", "--plot", plot]
     command += ["--rounds", "1", "--seconds", "0.2", "--in-flight", "4"]
@@ -150,7 +150,7 @@ def test_a_running_node_beside_another_server(tmp_path: Path) -> None:
 
 @pytest.mark.process
 def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
-    """Goal: the figures are of real work. Method: one call of each, and the journals of a node."""
+    """Goal: the figures are of real work. How: one call of each, and the journals of a node."""
     node = NodeProcess(tmp_path, "ours", ["default-num-partitions = 1"])
 
     async def post(url: str, path: str, body: bytes) -> bytes:
@@ -189,7 +189,7 @@ def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
 @pytest.mark.process
 @pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=HAS_DBOS)])
 def test_streams(other: str) -> None:
-    """Goal: each set-up delivers all words, and has its row. Method: one round of two agents."""
+    """Goal: each set-up delivers all words, and has its row. How: one round of two agents."""
     command = [sys.executable, "-m", "benchmarks.calls", "--sdk", "--streams", "2", *other.split()]
     command += ["--rounds", "1", "--seconds", "0.3"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)

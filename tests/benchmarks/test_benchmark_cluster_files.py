@@ -12,7 +12,7 @@ from restate_node.types.nodes import Role
 def test_nodes_understand_their_files(tmp_path: Path) -> None:
     """Goal: no key is unknown to a node, and the three form one cluster with all roles.
 
-    Method: write the files, load them as a node does.
+    How: write the files, load them as a node does.
     """
     everybody = places(list(range(7000, 7009)))
     assert [place.fabric_port for place in everybody] == [7000, 7003, 7006]

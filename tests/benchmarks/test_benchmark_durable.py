@@ -18,7 +18,7 @@ from restate_node.wire.service_frames import FrameDecoder
 
 
 async def test_a_node_understands_the_fixed_answers() -> None:
-    """Goal: the bytes of the service are a manifest and two attempts. Method: ask over one
+    """Goal: the bytes of the service are a manifest and two attempts. How: ask over one
     connection, read with the product's own decoders.
     """
     (port,) = processes.free_ports(1)
@@ -39,7 +39,7 @@ async def test_a_node_understands_the_fixed_answers() -> None:
 
 
 def test_figures_stand_beside_their_floors() -> None:
-    """Goal: the table shows each figure with its floor. Method: invented rounds and medians."""
+    """Goal: the table shows each figure with its floor. How: invented rounds and medians."""
     rows = [
         *Suspended(1000, 2.0, 90.0, 130.0, 120.0, 0.1).rows(),
         *Restarts((1.0, 3.0, 2.0), (2.0, 4.0, 3.0)).rows(),
@@ -52,7 +52,7 @@ def test_figures_stand_beside_their_floors() -> None:
 @pytest.mark.slow
 @pytest.mark.process
 def test_a_small_run() -> None:
-    """Goal: the benchmark runs as its page shows. Method: few invocations, one restart."""
+    """Goal: the benchmark runs as its page shows. How: few invocations, one restart."""
     command = [sys.executable, "-m", "benchmarks.durable", "--invocations", "100"]
     done = subprocess.run(
         [*command, "--rounds", "1", "--json"], capture_output=True, text=True, timeout=300

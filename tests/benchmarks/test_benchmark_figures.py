@@ -27,12 +27,12 @@ from restate_node.types.log.records import RecordBatch
     ],
 )
 def test_percentile(values: list[float], fraction: float, expected: float) -> None:
-    """Goal: nearest rank, on every edge. Method: values whose ranks can be counted by hand."""
+    """Goal: nearest rank, on every edge. How: values whose ranks can be counted by hand."""
     assert percentile(values, fraction) == expected
 
 
 def test_percentile_refuses_percents() -> None:
-    """Goal: 99 for 0.99 is noticed. Method: pass it."""
+    """Goal: 99 for 0.99 is noticed. How: pass it."""
     with pytest.raises(ValueError, match="not between 0 and 1"):
         percentile([1.0], 99)
 
@@ -42,7 +42,7 @@ def one_round(records: int, p50_ms: float) -> Round:
 
 
 def test_figures_are_medians() -> None:
-    """Goal: the median round counts, failures add up. Method: three rounds of known figures."""
+    """Goal: the median round counts, failures add up. How: three rounds of known figures."""
     rounds = (one_round(1000, 4.0), one_round(9000, 1.0), one_round(2000, 2.0))
     figures = Figures("64", 64, 1, 1000, rounds)
     assert figures.of("records_per_s") == 1000
@@ -54,7 +54,7 @@ def test_figures_are_medians() -> None:
 
 
 def test_a_round_without_yardstick_has_no_ratio() -> None:
-    """Goal: no division by zero. Method: a round whose raw loop did nothing."""
+    """Goal: no division by zero. How: a round whose raw loop did nothing."""
     alone = Round(10, 128, 1.0, 1.0, 1.0, 0, 0.0, 0.0)
     assert alone.records_per_raw_sync == alone.latency_per_raw_sync == 0.0
 
@@ -85,7 +85,7 @@ class Log:
 async def test_the_window_is_kept_full_and_drained() -> None:
     """Goal: never more under way than asked for, none at the end, each answer counted once.
 
-    Method: a log that answers at once and refuses each seventh append.
+    How: a log that answers at once and refuses each seventh append.
     """
     log = Log(refuse_each=7)
     load = await ClosedLoop(log.submit, 5, make_batches(1, 16)).run(0.03)
@@ -96,12 +96,12 @@ async def test_the_window_is_kept_full_and_drained() -> None:
 
 
 def test_batches_have_the_size_asked_for() -> None:
-    """Goal: batches have the requested size. Method: count records and bytes."""
+    """Goal: batches have the requested size. How: count records and bytes."""
     for batch in make_batches(3, 100):
         assert [len(record) for record in batch.records()] == [100, 100, 100]
 
 
 def test_written_bytes_count_for_each_byte_of_the_records() -> None:
-    """Goal: the column `written`. Method: three log stores write ten records twice."""
+    """Goal: the column `written`. How: three log stores write ten records twice."""
     one = Round(10, 100, 1.0, 0, 0, 0, 0, 0, written_bytes=6000)
     assert Figures("large", 64, 1, 100, (one,)).as_json()["write_amplification"] == 6.0

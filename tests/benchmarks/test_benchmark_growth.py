@@ -18,7 +18,7 @@ from restate_node.types.ids import PartitionId
 
 
 async def test_a_filled_store_has_its_invocations_in_the_index(tmp_path: Path) -> None:
-    """Goal: queries are measured at the size that the table names. Method: count them."""
+    """Goal: queries are measured at the size that the table names. How: count them."""
     await add_history(tmp_path, 2, completed_invocation, 2101)
     store = await PartitionStore.open(RealDisk(tmp_path), PartitionId(0))
     try:
@@ -48,7 +48,7 @@ def test_a_large_piece_of_work_has_one_row() -> None:
 @pytest.mark.slow
 @pytest.mark.process
 def test_a_small_run_of_each_piece_of_work() -> None:
-    """Goal: each case reaches its end. Method: the smallest sizes."""
+    """Goal: each case reaches its end. How: the smallest sizes."""
     command = [sys.executable, "-m", "benchmarks.growth", "--work", "--items", "100"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=900)
     assert done.returncode == 0, done.stderr
@@ -58,7 +58,7 @@ def test_a_small_run_of_each_piece_of_work() -> None:
 @pytest.mark.slow
 @pytest.mark.process
 def test_a_small_run() -> None:
-    """Goal: the benchmark runs as its page shows. Method: few items."""
+    """Goal: the benchmark runs as its page shows. How: few items."""
     command = [sys.executable, "-m", "benchmarks.growth", "--items", "1000", "--json"]
     cases = ["--case", "invocations", "--case", "queues"]
     done = subprocess.run([*command, *cases], capture_output=True, text=True, timeout=600)

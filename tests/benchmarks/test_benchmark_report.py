@@ -40,7 +40,7 @@ def measured() -> Report:
 
 
 def test_table_shows_figures_beside_floors() -> None:
-    """Goal: a reader sees case, figures, ratio and floor on one line. Method: render, look."""
+    """Goal: a reader sees case, figures, ratio and floor on one line. How: render, look."""
     output = io.StringIO()
     print_table(as_table(measured()), Console(file=output))
     lines = {
@@ -55,7 +55,7 @@ def test_table_shows_figures_beside_floors() -> None:
 
 
 def test_json_holds_every_case() -> None:
-    """Goal: programs get the medians, the rounds and the host. Method: parse it again."""
+    """Goal: programs get the medians, the rounds and the host. How: parse it again."""
     content = json.loads(as_json(measured()))
     single, busy, idle, failover = content["cases"]
     assert single["p50_ms"] == 1.25
@@ -77,7 +77,7 @@ def test_json_holds_every_case() -> None:
     ],
 )
 def test_plot_is_well_formed_and_on_the_paper(points: list[Point]) -> None:
-    """Goal: a valid SVG with one dot per point, inside the drawing. Method: parse it as XML."""
+    """Goal: a valid SVG with one dot per point, inside the drawing. How: parse it as XML."""
     root = ElementTree.fromstring(draw(points, "2 copies & <fsync>"))
     dots = root.findall(f"{SVG}circle")
     assert len(dots) == len(points)
@@ -90,7 +90,7 @@ def test_plot_is_well_formed_and_on_the_paper(points: list[Point]) -> None:
 
 
 def test_plot_rises_with_the_rate() -> None:
-    """Goal: more records lie higher, more appends in flight further right. Method: two points."""
+    """Goal: more records lie higher, more appends in flight further right. How: two points."""
     root = ElementTree.fromstring(draw([Point(1, 100), Point(64, 10_000)], ""))
     slow, fast = root.findall(f"{SVG}circle")
     assert float(fast.attrib["cy"]) < float(slow.attrib["cy"])
@@ -98,6 +98,6 @@ def test_plot_rises_with_the_rate() -> None:
 
 
 def test_plot_needs_something_to_draw() -> None:
-    """Goal: a run without results is an error with a reason. Method: no usable point."""
+    """Goal: a run without results is an error with a reason. How: no usable point."""
     with pytest.raises(ValueError, match="at least one record per second"):
         draw([Point(1, 0.0)], "")

@@ -27,14 +27,14 @@ QUICK = ("--workload", "object", "--in-flight", "64", "--partitions", "24")
     ],
 )
 def test_what_counts_as_a_rise(before: dict, now: dict, lines: list[str]) -> None:
-    """Goal: the check fails above 3 %, and for a case without a record. Method: a table."""
+    """Goal: the check fails above 3 %, and for a case without a record. How: a table."""
     (name,) = now
     assert list(rises({"a": before}, {"a": now})) == [f"a: {name} {line}" for line in lines]
 
 
 @pytest.mark.parametrize("workload", ["object", "workflow"])
 def test_partitions_share_their_fixed_costs(workload: str) -> None:
-    """Goal: 24 partitions cost at most a fifth more than one. Method: read the record."""
+    """Goal: 24 partitions cost at most a fifth more than one. How: read the record."""
     assert VERSIONS
     for cases in VERSIONS.values():
         one, many = (cases[f"{workload}, 64 in flight, {n} partitions"] for n in (1, 24))
@@ -47,7 +47,7 @@ def test_partitions_share_their_fixed_costs(workload: str) -> None:
     "cases", [QUICK, pytest.param((), marks=pytest.mark.slow)], ids=["quick", "all"]
 )
 def test_no_count_has_risen(cases: tuple[str, ...]) -> None:
-    """Goal: no change makes calls costlier unnoticed. Method: count again."""
+    """Goal: no change makes calls costlier unnoticed. How: count again."""
     command = [sys.executable, "-m", "benchmarks.work", "--check", *cases]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -32,6 +32,10 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import (
+    VersionedValue,
+)
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -48,10 +52,6 @@ from restate_node.types.log.chains import (
 )
 from restate_node.types.log.records import RecordBatch, pack
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import (
-    VersionedValue,
-)
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, NODES_CONFIGURATION_KEY

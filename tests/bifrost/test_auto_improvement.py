@@ -12,6 +12,7 @@ from restate_node.bifrost import auto_improvement
 from restate_node.bifrost.auto_improvement import AutoImprovement
 from restate_node.bifrost.errors import LogUnavailable
 from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -30,7 +31,6 @@ from restate_node.types.log.chains import (
 )
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 
 ME = GenerationalNodeId(PlainNodeId(1), 1)
@@ -92,7 +92,7 @@ async def test_what_took_effect_is_kept(works: bool) -> None:
     """
     bifrost = FakeBifrost(works=works)
     improvement = AutoImprovement(bifrost, metadata(), Random(0))  # type: ignore[arg-type]
-    improvement.look_after(LogId(0))
+    improvement.maintain(LogId(0))
     running = asyncio.ensure_future(improvement.run())
     await asyncio.wait_for(bifrost.asked.wait(), 5)
     await asyncio.sleep(0)
@@ -112,7 +112,7 @@ async def test_a_late_log_server_gets_a_log(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(auto_improvement, "ROUND_S", 0.01)
     bifrost, cache = FakeBifrost(works=True), metadata(dict.fromkeys(range(1, 5), STATES[1]), 2)
     improvement = AutoImprovement(bifrost, cache, Random(0))  # type: ignore[arg-type]
-    improvement.look_after(LogId(0))
+    improvement.maintain(LogId(0))
     running = asyncio.ensure_future(improvement.run())
     await asyncio.wait_for(bifrost.asked.wait(), 5)
     running.cancel()

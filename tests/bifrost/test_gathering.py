@@ -43,7 +43,7 @@ async def streaming(gathering=None) -> AsyncIterator[tuple[Appender, list[int]]]
 
 
 async def test_a_single_caller_does_not_wait() -> None:
-    """Goal: the latency of a quiet log. Method: each record has left after one turn."""
+    """Goal: the latency of a quiet log. How: each record has left after one turn."""
     async with streaming() as (appender, sizes):
         for count in (1, 2, 3):
             committed = asyncio.Event()
@@ -54,7 +54,7 @@ async def test_a_single_caller_does_not_wait() -> None:
 
 
 async def test_concurrent_callers_share_an_append() -> None:
-    """Goal: few appends under load, in order. Method: two callers at once, then one per turn."""
+    """Goal: few appends under load, in order. How: two callers at once, then one per turn."""
     async with streaming() as (appender, sizes):
         await asyncio.gather(appender.append(RECORD), appender.append(RECORD))
         committed = asyncio.Queue()
@@ -67,7 +67,7 @@ async def test_concurrent_callers_share_an_append() -> None:
 
 
 async def test_the_logs_of_a_node_send_together() -> None:
-    """Goal: many partitions share a sync. Method: two logs at once, then one after the other."""
+    """Goal: many partitions share a sync. How: two logs at once, then one after the other."""
     gathering = Gathering()
     async with streaming(gathering) as (one, ones), streaming(gathering) as (other, others):
         await asyncio.gather(one.append(RECORD), other.append(RECORD))
@@ -81,7 +81,7 @@ async def test_the_logs_of_a_node_send_together() -> None:
 
 
 async def test_long_turns_end_the_gathering(monkeypatch) -> None:
-    """Goal: a busy loop does not delay each append by many turns. Method: a turn is too long."""
+    """Goal: a busy loop does not delay each append by many turns. How: a turn is too long."""
     async with streaming() as (appender, sizes):
         await asyncio.gather(appender.append(RECORD), appender.append(RECORD))
         loop, committed = asyncio.get_running_loop(), asyncio.Event()

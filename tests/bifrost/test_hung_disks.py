@@ -14,7 +14,7 @@ FOREVER_S = 3600.0
 
 
 def test_a_repair_turns_to_another_log_server() -> None:
-    """Goal: a seal ends although the first choice for a missing copy hangs. Method: a record that
+    """Goal: a seal ends although the first choice for a missing copy hangs. How: a record that
     only N3 has, and a hung N1.
     """
 
@@ -35,7 +35,7 @@ def test_a_repair_turns_to_another_log_server() -> None:
 
 
 def test_a_writer_leaves_a_segment_open_that_it_cannot_seal() -> None:
-    """Goal: moving a leader does not stop a log that works. Method: one copy of each record, so
+    """Goal: moving a leader does not stop a log that works. How: one copy of each record, so
     that a seal needs all log servers.
     """
 

@@ -15,7 +15,7 @@ import pytest
 from restate_node.bifrost.appender import BATCH_BYTES_MAX, Appender
 from restate_node.bifrost.errors import AppendFailed, CannotReconfigure, LogUnavailable, UnknownLog
 from restate_node.bifrost.log import ANY_SEGMENT, SegmentRequest
-from restate_node.protocol.log.read_cursor import Gap, RecordRun
+from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.log.chains import ProviderKind, SealMarker
@@ -80,7 +80,7 @@ async def read_until(host: Host, tail: int, start: int = 1, log: LogId = LOG) ->
     while reader.position < tail:
         position = reader.position
         for delivery in await reader.next(1 << 16):
-            if isinstance(delivery, Gap):
+            if isinstance(delivery, TrimGap):
                 assert delivery.first == position
                 position = Lsn(delivery.last + 1)
                 continue
@@ -136,7 +136,7 @@ def test_append_and_read(kind: ProviderKind) -> None:
 @pytest.mark.parametrize("death", list(Death))
 def test_an_appender_survives_its_sequencer(death: Death) -> None:
     """Goal: when the sequencer's host dies, an appender elsewhere opens the next segment and goes
-    on, in order and without loss. Method: host 1 sequences, host 2 appends through it, host 1 dies
+    on, in order and without loss. How: host 1 sequences, host 2 appends through it, host 1 dies
     in the middle, hosts 2 and 3 read everything."""
 
     async def story(world: World) -> None:
@@ -163,7 +163,7 @@ def test_an_appender_survives_its_sequencer(death: Death) -> None:
 
 def test_a_cut_off_sequencer_learns_that_it_was_replaced() -> None:
     """Goal: a leader that is cut off acknowledges nothing after its successor has begun, and its
-    appender carries on in the successor's segment once the network heals. Method: isolate host 1
+    appender carries on in the successor's segment once the network heals. How: isolate host 1
     while it streams, let host 2 take the log over, heal."""
 
     async def story(world: World) -> None:
@@ -199,7 +199,7 @@ def test_a_cut_off_sequencer_learns_that_it_was_replaced() -> None:
 
 
 def test_two_reconfigurations_at_once_make_one_segment() -> None:
-    """Goal: the loser of the race uses the winner's segment. Method: three hosts reconfigure the
+    """Goal: the loser of the race uses the winner's segment. How: three hosts reconfigure the
     same segment at the same time.
     """
 
@@ -258,7 +258,7 @@ def test_a_sealed_log_opens_again_with_the_next_append() -> None:
 
 def test_readers_close_a_log_without_a_writer() -> None:
     """Goal: a replica that must read the whole log before it leads can do so, although there is no
-    writer after the sequencer's death. Method: host 1 dies in the middle of its stream, host 3
+    writer after the sequencer's death. How: host 1 dies in the middle of its stream, host 3
     reads up to the tail, then host 2 continues to write.
     """
 
@@ -288,7 +288,7 @@ def test_readers_close_a_log_without_a_writer() -> None:
 
 def test_a_reader_gets_a_gap_for_trimmed_records() -> None:
     """Goal: over segments, a trim drops whole segments from the chain and a reader from the start
-    gets one gap and then the rest. Method: three segments, trim into the second."""
+    gets one gap and then the rest. How: three segments, trim into the second."""
 
     async def story(world: World) -> None:
         host, other = world.hosts[1], world.hosts[2]
@@ -309,7 +309,7 @@ def test_a_reader_gets_a_gap_for_trimmed_records() -> None:
         async def first_delivery() -> object:
             return (await other.bifrost.reader(LOG, OLDEST_LSN).next(1 << 16))[0]
 
-        assert await other.run(first_delivery()) == Gap(Lsn(1), Lsn(10))
+        assert await other.run(first_delivery()) == TrimGap(Lsn(1), Lsn(10))
         found = await other.run(read_until(other, 31))
         assert sorted(found) == list(range(15, 31))
         assert await host.run(host.bifrost.trim(LOG, Lsn(1000))) == 30
@@ -319,7 +319,7 @@ def test_a_reader_gets_a_gap_for_trimmed_records() -> None:
 
 
 def test_a_dead_log_server_does_not_stop_trims() -> None:
-    """Goal: an old segment without a write quorum does not keep the records after it. Method: one
+    """Goal: an old segment without a write quorum does not keep the records after it. How: one
     of its two log servers dies.
     """
 
@@ -376,7 +376,7 @@ def test_segments_as_requested() -> None:
 
 def test_a_closed_appender_answers_all_callers() -> None:
     """Goal: when `run` ends, each pending batch fails once and tells whether it may be in the log.
-    Later batches are rejected. Method: nothing can be written, cancel, submit again.
+    Later batches are rejected. How: nothing can be written, cancel, submit again.
     """
 
     async def story(world: World) -> None:
@@ -530,7 +530,7 @@ async def writers_under_chaos(world: World) -> None:
 
 
 def test_writers_under_chaos() -> None:
-    """Goal: L1, L2, L5 and the order of each writer, whatever dies. Method: writers on all hosts, a
+    """Goal: L1, L2, L5 and the order of each writer, whatever dies. How: writers on all hosts, a
     few strikes, then every host reads the whole log and all must have read the same."""
     tell(writers_under_chaos, range(3))
 

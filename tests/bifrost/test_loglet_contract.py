@@ -94,7 +94,7 @@ async def burst(loglet: Loglet, count: int) -> list[AppendResult]:
 
 
 def test_appends_get_consecutive_offsets_and_are_read_back(tell: Callable[[Story], None]) -> None:
-    """Goal: offsets start at 1, follow each other, one batch per offset. Method: append batches of
+    """Goal: offsets start at 1, follow each other, one batch per offset. How: append batches of
     several sizes one after the other, read all from both places."""
 
     async def story(subject: Subject) -> None:
@@ -112,7 +112,7 @@ def test_appends_get_consecutive_offsets_and_are_read_back(tell: Callable[[Story
 
 def test_answers_of_concurrent_appends_come_in_order(tell: Callable[[Story], None]) -> None:
     """Goal: a loglet that keeps order acknowledges in that order, each batch at its own offset.
-    Method: submit a burst within one turn."""
+    How: submit a burst within one turn."""
 
     async def story(subject: Subject) -> None:
         assert subject.writer.keeps_order
@@ -126,7 +126,7 @@ def test_answers_of_concurrent_appends_come_in_order(tell: Callable[[Story], Non
 
 
 def test_small_byte_limits_still_bring_records(tell: Callable[[Story], None]) -> None:
-    """Goal: a read never comes back empty-handed below the tail. Method: a limit of one byte."""
+    """Goal: a read never comes back empty-handed below the tail. How: a limit of one byte."""
 
     async def story(subject: Subject) -> None:
         for text in ("first", "second", "third"):
@@ -159,7 +159,7 @@ def test_find_tail_covers_all_that_was_acknowledged(tell: Callable[[Story], None
 
 
 def test_known_tail_follows_the_commits(tell: Callable[[Story], None]) -> None:
-    """Goal: `wait_for_tail` wakes a follower, after which the known tail allows to read. Method:
+    """Goal: `wait_for_tail` wakes a follower, after which the known tail allows to read. How:
     the follower waits in rounds while the writer appends later."""
 
     async def story(subject: Subject) -> None:
@@ -182,7 +182,7 @@ def test_known_tail_follows_the_commits(tell: Callable[[Story], None]) -> None:
 
 def test_a_sealed_loglet_takes_nothing_more(tell: Callable[[Story], None]) -> None:
     """Goal: after a seal appends fail with SEALED, the tail is final and the same for all who ask,
-    and what was acknowledged stays. Method: seal twice, append, find the tail from both places."""
+    and what was acknowledged stays. How: seal twice, append, find the tail from both places."""
 
     async def story(subject: Subject) -> None:
         await burst(subject.writer, 5)
@@ -199,7 +199,7 @@ def test_a_sealed_loglet_takes_nothing_more(tell: Callable[[Story], None]) -> No
 
 def test_a_seal_in_the_middle_of_appends(tell: Callable[[Story], None]) -> None:
     """Goal: the sealed tail covers every acknowledged record and nothing is acknowledged above it;
-    each append is answered once. Method: seal from the other place while a burst is under way."""
+    each append is answered once. How: seal from the other place while a burst is under way."""
 
     async def story(subject: Subject) -> None:
         bursting = asyncio.ensure_future(burst(subject.writer, 200))
@@ -234,7 +234,7 @@ def test_a_seal_wakes_callers_that_wait_for_the_tail(tell: Callable[[Story], Non
 
 def test_what_is_trimmed_is_gone_and_the_rest_stays(tell: Callable[[Story], None]) -> None:
     """Goal: a read below the trim point returns where to continue, the point never moves back, and
-    appends still work. Method: trim in the middle of a batch, and again lower."""
+    appends still work. How: trim in the middle of a batch, and again lower."""
 
     async def story(subject: Subject) -> None:
         for texts in (["a", "b", "c"], ["d", "e"]):

@@ -93,7 +93,7 @@ def test_a_log_of_two_goes_on_when_one_is_declared_lost(
     change: Callable[[NodesConfiguration], NodesConfiguration],
 ) -> None:
     """Goal: silence alone stops the log; a change of the configuration lets it continue on other
-    servers. Method: while N2 is only dead, the segment cannot be sealed. Then it is declared lost.
+    servers. How: while N2 is only dead, the segment cannot be sealed. Then it is declared lost.
     """
 
     async def story(world: World) -> None:
@@ -110,7 +110,7 @@ def test_a_log_of_two_goes_on_when_one_is_declared_lost(
 
 
 def test_a_log_of_two_goes_on_while_the_lost_one_awaits_its_repair() -> None:
-    """Goal: the log does not wait for an operator. Method: N2 is running again, empty and in
+    """Goal: the log does not wait for an operator. How: N2 is running again, empty and in
     data-loss, its answers do not count, and no repair runs.
     """
 
@@ -123,7 +123,7 @@ def test_a_log_of_two_goes_on_while_the_lost_one_awaits_its_repair() -> None:
 
 
 def test_a_log_of_two_goes_on_after_a_restart_of_all() -> None:
-    """Goal: disks and metadata have all necessary state. Method: kill all hosts after the loss,
+    """Goal: disks and metadata have all necessary state. How: kill all hosts after the loss,
     then append from another node.
     """
 
@@ -143,7 +143,7 @@ def test_a_log_of_two_goes_on_after_a_restart_of_all() -> None:
 
 
 def test_two_concurrent_tail_searches_agree() -> None:
-    """Goal: both searches agree on the tail and the next segment. Method: N1 and N3 reconfigure at
+    """Goal: both searches agree on the tail and the next segment. How: N1 and N3 reconfigure at
     the same time, and then read the same records."""
 
     async def story(world: World) -> None:

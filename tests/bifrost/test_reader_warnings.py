@@ -14,9 +14,9 @@ from restate_node.bifrost.reader import COMPLAIN_AFTER_FAILURES, LogReader
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.watch import Watch
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import OLDEST_LSN, OLDEST_OFFSET, LogletTail, TailState
-from restate_node.types.metadata import MetadataKind
 from tests.ctl.ctl_fake_node import one_log
 
 

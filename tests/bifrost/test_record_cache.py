@@ -21,7 +21,7 @@ def test_reads_are_what_was_added(
     steps: list[tuple[int, int, int, bool]], first: int, length: int
 ) -> None:
     """Goal: bounded bytes; a read starts at the run that holds `first`, goes on without a gap and
-    stops below the tail. Method: random adds to three loglets, a few forgotten, against a list."""
+    stops below the tail. How: random adds to three loglets, a few forgotten, against a list."""
     cache = RecordCache(8_000)
     tails = [1, 1, 1]
     added: list[list[StoredRun]] = [[], [], []]
@@ -62,7 +62,7 @@ def test_the_newest_runs_stay() -> None:
 
 def test_runs_that_were_read_use_a_quarter() -> None:
     """Goal: a reader that keeps up costs little memory, and one that falls behind still finds its
-    records. Method: read each run at once, then stop reading."""
+    records. How: read each run at once, then stop reading."""
     cache, loglet = RecordCache(120_000), LogletId(1)
     for offset in map(LogletOffset, range(1, 1_400)):
         cache.add(loglet, StoredRun(offset, 1, b"x" * 100))

@@ -25,8 +25,8 @@ async def append_and_read(leader: Host, other: Host) -> None:
 
 
 def test_a_node_reads_its_own_appends_without_a_release(monkeypatch) -> None:
-    """Goal: no step waits for the timer of the sequencer. Method: that timer takes a minute."""
-    monkeypatch.setattr(local_sequencer, "RELEASE_AFTER_S", 60)
+    """Goal: no step waits for the timer of the sequencer. How: that timer takes a minute."""
+    monkeypatch.setattr(local_sequencer, "ANNOUNCE_AFTER_S", 60)
 
     async def story(world: World) -> None:
         leader, other = world.hosts[1], world.hosts[2]

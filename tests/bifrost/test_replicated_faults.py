@@ -12,6 +12,7 @@ from restate_node.roles.log_server.service import LogServerState
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.runtime.simulated.medium import DiskFaults
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
 from restate_node.types.log.records import RecordBatch
 from restate_node.types.messages.fabric import Swimlane
@@ -23,7 +24,6 @@ from restate_node.types.messages.log import (
     Status,
     Store,
 )
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import StorageState
 from tests.bifrost.log_world import Host, World, appended, batch, tell
 
@@ -61,7 +61,7 @@ async def patiently_sealed(loglet: Loglet) -> LogletTail:
 
 @pytest.mark.parametrize("death", list(Death))
 def test_one_dead_log_server_does_not_stop_appends(death: Death) -> None:
-    """Goal: a write quorum of 2 of 3 suffices. Method: kill a node between two appends."""
+    """Goal: a write quorum of 2 of 3 suffices. How: kill a node between two appends."""
 
     async def story(world: World) -> None:
         host = world.hosts[1]
@@ -79,7 +79,7 @@ def test_one_dead_log_server_does_not_stop_appends(death: Death) -> None:
 @pytest.mark.parametrize("death", list(Death))
 def test_the_tail_of_a_dead_sequencer_covers_what_it_acknowledged(death: Death) -> None:
     """Goal: without the sequencer's host the others seal, find a tail at or above every
-    acknowledgement, and read all below it. Method: kill the host in the middle of a burst."""
+    acknowledgement, and read all below it. How: kill the host in the middle of a burst."""
 
     async def story(world: World) -> None:
         params = world.params()
@@ -128,7 +128,7 @@ def store_at(world: World, number: int, first: int, text: str, known: int) -> St
 
 def test_a_half_stored_group_is_repaired() -> None:
     """Goal: a record that only one log server has, and that the proposed tail includes, is on a
-    write quorum afterwards. Method: store it by hand on one server as the sequencer's host, kill
+    write quorum afterwards. How: store it by hand on one server as the sequencer's host, kill
     that host, seal from another, then kill the only original holder and read."""
 
     async def story(world: World) -> None:
@@ -160,7 +160,7 @@ def test_a_half_stored_group_is_repaired() -> None:
 def test_a_sealed_tail_that_was_only_proven_leads_no_reader() -> None:
     """Goal: two searches of a sealed loglet may find different tails, so neither becomes
     `known_tail`. A reader that used the higher one would deliver records that the chain then
-    replaces. Method: a record on one server only; one search reaches it, the other does not.
+    replaces. How: a record on one server only; one search reaches it, the other does not.
     """
 
     async def story(world: World) -> None:
@@ -219,7 +219,7 @@ def test_a_node_that_never_heard_of_the_loglet_is_no_sequencer() -> None:
 
 @pytest.mark.parametrize("death", list(Death))
 def test_restarted_log_servers_still_have_what_they_acknowledged(death: Death) -> None:
-    """Goal: acknowledged records survive a crash of every host. Method: append, kill all three at
+    """Goal: acknowledged records survive a crash of every host. How: append, kill all three at
     once, start new lives on the same disks, seal the old loglet and read it."""
 
     async def story(world: World) -> None:
@@ -246,7 +246,7 @@ def test_restarted_log_servers_still_have_what_they_acknowledged(death: Death) -
 
 def test_a_failed_disk_acknowledges_nothing_more() -> None:
     """Goal: after a failed fsync the log server rejects stores, and the others continue. With two
-    failed disks appends stop instead of being lost. Method: break one disk, then two.
+    failed disks appends stop instead of being lost. How: break one disk, then two.
     """
 
     async def story(world: World) -> None:
@@ -284,7 +284,7 @@ def test_a_busy_disk_is_only_late() -> None:
 
 
 def test_a_damaged_row_is_read_from_another_log_server() -> None:
-    """Goal: a flipped bit is detected and never delivered (L7). Method: flip bits of one disk until
+    """Goal: a flipped bit is detected and never delivered (L7). How: flip bits of one disk until
     each row could be hit, then read everything from that host.
     """
 
@@ -304,7 +304,7 @@ def test_a_damaged_row_is_read_from_another_log_server() -> None:
 
 
 def test_a_follower_does_not_depend_on_its_own_log_server() -> None:
-    """Goal: a reader continues although its own log server gets no new records. Method: cut the
+    """Goal: a reader continues although its own log server gets no new records. How: cut the
     append lane of one host, and read there what is appended meanwhile.
     """
 
@@ -331,7 +331,7 @@ def test_a_follower_does_not_depend_on_its_own_log_server() -> None:
 
 def test_a_follower_of_an_idle_log_polls_seldom() -> None:
     """Goal: an idle log costs its followers little, and its next record reaches them at once.
-    Method: count the polls of a minute, none of which may fail, and then append.
+    How: count the polls of a minute, none of which may fail, and then append.
     """
 
     async def story(world: World) -> None:
@@ -354,7 +354,7 @@ def test_a_follower_of_an_idle_log_polls_seldom() -> None:
 
 
 def test_abandoned_tail_waits_are_dropped() -> None:
-    """Goal: a log server drops tail waits whose callers have given up. Method: follow an idle
+    """Goal: a log server drops tail waits whose callers have given up. How: follow an idle
     loglet for a minute, and count the waits some time after the follower is gone.
     """
 
@@ -384,7 +384,7 @@ def test_abandoned_tail_waits_are_dropped() -> None:
 
 def test_a_loglet_without_write_quorum_of_servers_asks_for_another_nodeset() -> None:
     """Goal: when the nodes configuration leaves too few writable nodes, appends end with
-    RECONFIGURE rather than hang. Method: turn two nodes to `gone`."""
+    RECONFIGURE rather than hang. How: turn two nodes to `gone`."""
 
     async def story(world: World) -> None:
         host = world.hosts[1]
@@ -402,7 +402,7 @@ def test_a_loglet_without_write_quorum_of_servers_asks_for_another_nodeset() -> 
 
 
 def test_a_record_that_takes_long_arrives() -> None:
-    """Goal: a large record is not sent or asked for again and again on a slow network. Method:
+    """Goal: a large record is not sent or asked for again and again on a slow network. How:
     links that need four seconds for one; store it on two hosts, and read it on the third.
     """
     large = "x" * 40_000_000

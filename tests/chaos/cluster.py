@@ -26,7 +26,7 @@ WITHIN_S: Final = 120.0
 """For each step of a recovery. Most take seconds, but processors retry as slowly as once a minute.
 """
 COMMAND_WITHIN_S: Final = 240.0
-LOOK_AGAIN_S: Final = 0.2
+POLL_AGAIN_S: Final = 0.2
 ASK_AGAIN_S: Final = 1.5
 """Each start of `restatectl` costs half a second of processor time."""
 OPTIONS: Final = (
@@ -195,7 +195,7 @@ class Cluster:
                 raise ChaosFailed(f"{node.name} ended with the code {code}: {_last_line(node)}")
 
     def wait(
-        self, aim: str, obstacle: Callable[[], str | None], pause_s: float = LOOK_AGAIN_S
+        self, aim: str, obstacle: Callable[[], str | None], pause_s: float = POLL_AGAIN_S
     ) -> None:
         """Wait until `obstacle` returns None."""
         deadline = time.monotonic() + WITHIN_S

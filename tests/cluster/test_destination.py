@@ -52,7 +52,7 @@ def key_header(head: RequestHead) -> str | None:
 
 
 def test_what_is_asked() -> None:
-    """Goal: the head of a request. Method: all of it, for a call without a key."""
+    """Goal: the head of a request. How: all of it, for a call without a key."""
     head = destination().head(CALL)
     assert (head.method, head.path, head.key) == ("POST", "/invoke/Cart/add", "")
     assert dict(head.headers) == {
@@ -64,7 +64,7 @@ def test_what_is_asked() -> None:
 
 
 def test_keys_are_sent_in_a_form_that_headers_can_hold() -> None:
-    """Goal: any key survives, and none breaks a head. Method: every ASCII character and more, as
+    """Goal: any key survives, and none breaks a head. How: every ASCII character and more, as
     the released server was seen to write them; a key that is too long for a head.
     """
     every = "".join(map(chr, range(1, 128))) + "é"
@@ -111,7 +111,7 @@ def test_what_is_a_conversation(head: ResponseHead, is_conversation: bool) -> No
     ],
 )
 def test_codes_of_refusals(status: int, code: int, error_code: str) -> None:
-    """Goal: the codes that users look up. Method: those that the released server gave out."""
+    """Goal: the codes that users look up. How: those that the released server gave out."""
     failure = destination().refusal(answer(status), b"<html>\n  no", 0)
     assert (failure.code, failure.error_code) == (code, error_code)
     assert f"answered {status} with content type text/plain" in failure.message

@@ -91,7 +91,7 @@ def run(count: int, story: Callable[[World], Awaitable[None]]) -> None:
 def test_nodes_find_each_other_and_notice_a_death_and_a_return() -> None:
     """Goal: the life cycle of a peer reaches the watches.
 
-    Method: three nodes; kill one without a word, start its next generation.
+    How: three nodes; kill one without a word, start its next generation.
     """
 
     async def story(cluster: World) -> None:
@@ -115,7 +115,7 @@ def test_nodes_find_each_other_and_notice_a_death_and_a_return() -> None:
 
 
 def test_node_says_when_it_is_ready_and_when_it_leaves() -> None:
-    """Goal: the two announcements count at once, here and there. Method: walk through them."""
+    """Goal: the two announcements count at once, here and there. How: walk through them."""
 
     async def story(cluster: World) -> None:
         third = cluster.start(3)
@@ -135,7 +135,7 @@ def test_node_says_when_it_is_ready_and_when_it_leaves() -> None:
 def test_leaders_spread() -> None:
     """Goal: a leadership announced by one node is known to all, the highest epoch in the end.
 
-    Method: two nodes claim one partition, one of them with many more.
+    How: two nodes claim one partition, one of them with many more.
     """
 
     async def story(cluster: World) -> None:
@@ -158,7 +158,7 @@ def test_leaders_spread() -> None:
 
 
 def test_removed_node_disappears_and_strangers_are_dead() -> None:
-    """Goal: states follow the nodes configuration. Method: remove a node that still talks."""
+    """Goal: states follow the nodes configuration. How: remove a node that still talks."""
 
     async def story(cluster: World) -> None:
         await cluster.all_see(3, NodeLiveness.ALIVE)
@@ -176,7 +176,7 @@ def test_removed_node_disappears_and_strangers_are_dead() -> None:
 
 
 def test_announcements_of_one_moment_travel_in_one_message() -> None:
-    """Goal: taking over many partitions is one urgent message. Method: count what node 2 gets."""
+    """Goal: taking over many partitions is one urgent message. How: count what node 2 gets."""
 
     async def story(cluster: World) -> None:
         await cluster.all_see(2, NodeLiveness.ALIVE)
@@ -202,7 +202,7 @@ def test_announcements_of_one_moment_travel_in_one_message() -> None:
 def test_wrong_clock_is_reported_once(capsys: pytest.CaptureFixture[str]) -> None:
     """Goal: the log reports a wrong clock, once, and no node counts as dead because of it.
 
-    Method: one of three nodes lives five seconds ahead. Each of the others logs that, it logs both
+    How: one of three nodes lives five seconds ahead. Each of the others logs that, it logs both
     others, all name the same culprit, and all use the time of the other two.
     """
 

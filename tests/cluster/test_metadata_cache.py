@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from restate_node.cluster.metadata_cache import ForeignCluster, MetadataCache
+from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
 from restate_node.types.execution.schema import Deployment, HttpVersion, ProtocolMode, Schema
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.fabric import Peer
-from restate_node.types.metadata import MetadataKind, MetadataVersions
 from restate_node.types.nodes import Node, NodesConfiguration
 from restate_node.types.partitions import PartitionTable
 from restate_node.wire.logs import encode_logs
@@ -106,7 +106,7 @@ def test_announcements_count_only_when_they_are_news(cache: MetadataCache) -> No
 
 
 def test_unreadable_schema_leaves_what_was_known(cache: MetadataCache) -> None:
-    """Goal: an unsupported schema causes a log message, not a crash. Method: a valid schema, an
+    """Goal: an unsupported schema causes a log message, not a crash. How: a valid schema, an
     unsupported one, another valid one. The blobs are passed on unchanged.
     """
     fine = encode_schema(Schema(Version(1), {"dp_11": DEPLOYMENT}))

@@ -19,6 +19,17 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.cluster.metadata_kv import (
+    DoesNotExist,
+    Done,
+    MatchesVersion,
+    Outcome,
+    PreconditionFailed,
+    Put,
+    Rejected,
+    RequestId,
+    VersionedValue,
+)
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.messages.metadata import (
     Answer,
@@ -34,17 +45,6 @@ from restate_node.types.messages.metadata import (
     TryAgain,
     ValueFound,
     VersionFound,
-)
-from restate_node.types.metadata_kv import (
-    DoesNotExist,
-    Done,
-    MatchesVersion,
-    Outcome,
-    PreconditionFailed,
-    Put,
-    Rejected,
-    RequestId,
-    VersionedValue,
 )
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.wire.storage_codec import encode_shape
@@ -106,7 +106,7 @@ def run(test: Callable[[World], Awaitable[None]]) -> None:
 
 
 def test_follows_hints_and_remembers_the_leader() -> None:
-    """Goal: one detour, once. Method: the only address known leads to a follower that names the
+    """Goal: one detour, once. How: the only address known leads to a follower that names the
     leader; the second request goes to the leader directly.
     """
 
@@ -122,7 +122,7 @@ def test_follows_hints_and_remembers_the_leader() -> None:
 
 
 def test_hints_that_go_round_end_in_an_error() -> None:
-    """Goal: two servers that name each other do not trap a request. Method: they do; the error
+    """Goal: two servers that name each other do not trap a request. How: they do; the error
     comes within the time and names both.
     """
 
@@ -141,7 +141,7 @@ def test_hints_that_go_round_end_in_an_error() -> None:
 
 
 def test_another_cluster_is_refused_at_once_with_the_reason() -> None:
-    """Goal: an operator sees that the address belongs to another cluster. Method: fingerprints
+    """Goal: an operator sees that the address belongs to another cluster. How: fingerprints
     differ; the client raises the handshake's message, without a wait.
     """
 
@@ -160,7 +160,7 @@ def test_another_cluster_is_refused_at_once_with_the_reason() -> None:
 
 
 def test_a_retried_write_keeps_its_request_id() -> None:
-    """Goal: the store can tell a repetition. Method: the first server fails halfway, the second
+    """Goal: the store can tell a repetition. How: the first server fails halfway, the second
     one executes; both saw the same request, and the next write has another number.
     """
 
@@ -183,7 +183,7 @@ def test_a_retried_write_keeps_its_request_id() -> None:
     ("script", "maybe"), [(TryAgain("busy", False), False), (TryAgain("lost", True), True)]
 )
 def test_an_unfinished_write_tells_if_it_may_have_happened(script: Answer, maybe: bool) -> None:
-    """Goal: honesty about unknown outcomes. Method: the only server never finishes."""
+    """Goal: honesty about unknown outcomes. How: the only server never finishes."""
 
     async def test(world: World) -> None:
         world.serve("s1", lambda _: script)
@@ -197,7 +197,7 @@ def test_an_unfinished_write_tells_if_it_may_have_happened(script: Answer, maybe
 
 
 def test_a_silent_server_does_not_use_up_the_time() -> None:
-    """Goal: one server that swallows packets costs a second. Method: the first address is cut
+    """Goal: one server that swallows packets costs a second. How: the first address is cut
     off; the second one answers; the next request does not even try the first.
     """
 
@@ -216,7 +216,7 @@ def test_a_silent_server_does_not_use_up_the_time() -> None:
 
 
 def test_waiting_for_provisioning_has_an_error_of_its_own() -> None:
-    """Goal: booting nodes tell "not yet" from "broken". Method: one server waits, one is down."""
+    """Goal: booting nodes tell "not yet" from "broken". How: one server waits, one is down."""
 
     async def test(world: World) -> None:
         world.serve("s1", lambda _: NotFounded())
@@ -228,7 +228,7 @@ def test_waiting_for_provisioning_has_an_error_of_its_own() -> None:
 
 
 def test_a_member_without_a_leader_proves_that_there_is_a_cluster() -> None:
-    """Goal: no node founds a second cluster while the first has no leader. Method: one server waits
+    """Goal: no node founds a second cluster while the first has no leader. How: one server waits
     to be provisioned, another one is a node that knows no leader.
     """
 
@@ -243,7 +243,7 @@ def test_a_member_without_a_leader_proves_that_there_is_a_cluster() -> None:
 
 
 def test_without_addresses_the_error_says_what_to_set() -> None:
-    """Goal: a useful error for an empty list. Method: no addresses, an empty cache."""
+    """Goal: a useful error for an empty list. How: no addresses, an empty cache."""
 
     async def test(world: World) -> None:
         with pytest.raises(MetadataUnavailable, match=r"set metadata-client\.addresses"):
@@ -266,7 +266,7 @@ def test_without_addresses_the_error_says_what_to_set() -> None:
 def test_refused_writes_name_the_server(
     outcome: Outcome, error: type[Exception], text: str
 ) -> None:
-    """Goal: the texts that tools print. Method: each refusal of the store, as exception."""
+    """Goal: the texts that tools print. How: each refusal of the store, as exception."""
 
     async def test(world: World) -> None:
         world.serve("s1", lambda _: Executed(outcome))
@@ -278,7 +278,7 @@ def test_refused_writes_name_the_server(
 
 
 def test_update_edits_again_after_a_rival() -> None:
-    """Goal: read, edit, write. Method: the first write meets a newer version; the second read
+    """Goal: read, edit, write. How: the first write meets a newer version; the second read
     shows it; the edit sees both, and "leave it" writes nothing.
     """
     stored = [VersionedValue(Version(n), encode_shape({"version": n})) for n in range(1, 5)]
@@ -309,7 +309,7 @@ def test_update_edits_again_after_a_rival() -> None:
 
 
 def test_get_version_of_nothing() -> None:
-    """Goal: no value, no version. Method: the server has none."""
+    """Goal: no value, no version. How: the server has none."""
 
     async def test(world: World) -> None:
         world.serve("s1", lambda _: VersionFound(None))

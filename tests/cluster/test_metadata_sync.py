@@ -14,11 +14,11 @@ from restate_node.cluster.metadata_sync import MetadataSync, Superseded
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, Version
 from restate_node.types.log.chains import Chain, InMemorySegment, Logs
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import Peer
-from restate_node.types.metadata import MetadataKind, MetadataVersions
 from restate_node.types.nodes import TOMBSTONE, Node, NodesConfiguration, Tombstone
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, NODES_CONFIGURATION_KEY
@@ -120,7 +120,7 @@ NEWER_FIELD = encode_logs(logs(4, 10, 21))[:-1] + b',"of_a_newer_release":1}'
     ],
 )
 def test_changed_chains_give_the_very_bytes_of_the_peer(newest: bytes) -> None:
-    """Goal: changes never make nodes disagree. Method: the peer skips the version of the other."""
+    """Goal: changes never make nodes disagree. How: the peer skips the version of the other."""
 
     async def story(world: SyncWorld) -> None:
         one, two = world.caches

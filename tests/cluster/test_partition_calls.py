@@ -16,7 +16,7 @@ from tests.roles.admin.admin_world import HandLiveness, World, life
 
 @pytest.mark.parametrize("refusals", [0, 2])
 def test_a_new_leader_ends_a_long_pause(refusals: int) -> None:
-    """Goal: back-off adds nothing to a fail-over. Method: a leader appears when the pauses are
+    """Goal: back-off adds nothing to a fail-over. How: a leader appears when the pauses are
     longest, and may not be ready at once.
     """
     asked = []

@@ -23,7 +23,7 @@ from restate_node.ctl.completion import VARIABLE, Shell, completion_script, shel
     ],
 )
 def test_words_are_completed(words: list[str], expected: set[str]) -> None:
-    """Goal: nouns, commands and options complete, although nouns are loaded late. Method: ask as
+    """Goal: nouns, commands and options complete, although nouns are loaded late. How: ask as
     bash does.
     """
     environment = {
@@ -44,7 +44,7 @@ def test_words_are_completed(words: list[str], expected: set[str]) -> None:
 
 
 def test_bash_reads_the_script(tmp_path: Path) -> None:
-    """Goal: bash accepts the script. Method: bash loads it and prints the completion it defines."""
+    """Goal: bash accepts the script. How: bash loads it and prints the completion it defines."""
     script = tmp_path / "restatectl.bash"
     script.write_text(completion_script(Shell.BASH))
     reported = subprocess.run(
@@ -58,14 +58,14 @@ def test_bash_reads_the_script(tmp_path: Path) -> None:
 
 
 def test_every_shell_has_a_script() -> None:
-    """Goal: each shell that is offered is supported, each asks in its own way. Method: compare."""
+    """Goal: each shell that is offered is supported, each asks in its own way. How: compare."""
     scripts = {completion_script(shell) for shell in Shell}
     assert len(scripts) == len(Shell)
     assert all(VARIABLE in script for script in scripts)
 
 
 def test_the_shell_of_the_user() -> None:
-    """Goal: users need not name their shell. Method: $SHELL is known, unknown, or not set."""
+    """Goal: users need not name their shell. How: $SHELL is known, unknown, or not set."""
     assert shell_of({"SHELL": "/usr/bin/zsh"}) is Shell.ZSH
     assert shell_of({"SHELL": "/bin/dash"}) is None
     assert shell_of({}) is None

@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from restate_node.types.metadata import MetadataKind
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.wire.pb import operator_pb2 as messages
 from restate_node.wire.pb.methods import OperatorSvc
 from tests.ctl.ctl_fake_node import FakeNode, Refusal, members, one_log

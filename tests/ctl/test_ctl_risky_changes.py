@@ -56,8 +56,8 @@ def test_retire(
     ctl: Ctl,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Goal: it changes nothing before the question, and ends. Method: the last answer repeats."""
-    monkeypatch.setattr(retirement, "LOOK_AGAIN_S", 0.01)
+    """Goal: it changes nothing before the question, and ends. How: the last answer repeats."""
+    monkeypatch.setattr(retirement, "POLL_AGAIN_S", 0.01)
     monkeypatch.setattr(retirement, "TROUBLE_S_MAX", 0.5)
     fake, asked = Operable(), list[Any]()
 
@@ -76,7 +76,7 @@ def test_retire(
 
 
 def test_retire_as_json(ctl: Ctl) -> None:
-    """Goal: stdout has one document, and each step has a text. Method: a dry run."""
+    """Goal: stdout has one document, and each step has a text. How: a dry run."""
     fake = Operable()
     fake.node.on(OperatorSvc.RetireNode, lambda _: PLAN)
     with fake:
@@ -107,7 +107,7 @@ def test_trim_asks_before_it_deletes_what_is_not_safe(
     ctl: Ctl,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Goal: only a terminal is asked. Method: a log of LSN 3 to 19, with replicas on N1 and N2."""
+    """Goal: only a terminal is asked. How: a log of LSN 3 to 19, with replicas on N1 and N2."""
     terminal = type("Input", (io.StringIO,), {"isatty": lambda _: typed is not None})
     monkeypatch.setattr(io, "StringIO", terminal)
     fake, state = Operable(), ClusterStateResponse()
@@ -129,7 +129,7 @@ def test_trim_asks_before_it_deletes_what_is_not_safe(
 def test_a_dry_run_of_config_set_ends_as_the_change_would(
     force: tuple[str, ...], code: int, ctl: Ctl
 ) -> None:
-    """Goal: it names the dead node, and fails unless it is forced. Method: a refusing plan."""
+    """Goal: it names the dead node, and fails unless it is forced. How: a refusing plan."""
     fake = Operable()
     fake.plan.refusal, fake.plan.forcible = "while [N3] cannot be reached", True
     with fake:

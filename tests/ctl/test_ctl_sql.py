@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 
 from restate_node.ctl.__main__ import run
-from restate_node.ctl.client import link
+from restate_node.ctl.client import node_client
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.output.sql_rows import read_answer
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryResponse
@@ -137,7 +137,7 @@ def test_answers_are_bounded(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Goal: an endless answer does not fill the memory. How: a limit below the answer."""
-    monkeypatch.setattr(link, "COLLECTED_BYTES_MAX", 100)
+    monkeypatch.setattr(node_client, "COLLECTED_BYTES_MAX", 100)
     with node(lambda _: pieces(stream(), 50)) as fake:
         assert ask(fake, "select 1") == 1
     assert "larger than 100 bytes: ask for less" in capsys.readouterr().err

@@ -17,7 +17,7 @@ def services(name: str) -> dict[str, Any]:
 
 
 def test_workers_are_added_to_a_running_cluster() -> None:
-    """Goal: they reach all nodes with a token, and clients still need none. Method: load the
+    """Goal: they reach all nodes with a token, and clients still need none. How: load the
     variables of both files, as compose merges them.
     """
     plain, added = services("compose.yml"), services("compose.workers.yml")

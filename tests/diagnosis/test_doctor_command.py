@@ -24,7 +24,7 @@ PRIVATE = "private-text"
 
 
 def test_without_a_cluster_it_cannot_tell(tmp_path: Path) -> None:
-    """Goal: exit code 3, and one line with the cause. Method: no node, and files that are no
+    """Goal: exit code 3, and one line with the cause. How: no node, and files that are no
     bundles.
     """
     diagnosis = diagnose(NodeProcess(tmp_path, "absent"))
@@ -36,7 +36,7 @@ def test_without_a_cluster_it_cannot_tell(tmp_path: Path) -> None:
 
 
 def test_each_remedy_names_a_command_that_exists() -> None:
-    """Goal: remedies can be pasted. Method: those of the judge's table, with `--help`."""
+    """Goal: remedies can be pasted. How: those of the judge's table, with `--help`."""
     commands = {one.remedy.command for row in TABLE for one in judge(changed(row[0])).findings}
     ours = [words[1:] for words in map(shlex.split, commands) if words[0] == "restatectl"]
     assert len(ours) > 15 and [words for words in ours if run_here([*words, "--help"])] == []
@@ -44,7 +44,7 @@ def test_each_remedy_names_a_command_that_exists() -> None:
 
 def test_one_diagnosis_in_all_places(tmp_path: Path) -> None:
     """Goal: terminal, status, bundle, metric and log say the same, and the bundle has no private
-    text. Method: a handler that fails with its input, a key that waits, and then a dead node.
+    text. How: a handler that fails with its input, a key that waits, and then a dead node.
     """
     vault = restate.VirtualObject("Vault")
 

@@ -60,7 +60,7 @@ def ask(method: str, url: str, body: object = None) -> tuple[int, str]:
 
 
 def test_nodes_that_are_dead_or_paused(nodes: list[NodeProcess]) -> None:
-    """Goal: one finding for each, within 5 s. Method: kill one, pause one, and kill two."""
+    """Goal: one finding for each, within 5 s. How: kill one, pause one, and kill two."""
     first, second, third = nodes
     third.kill()
     assert "(node-3) is down" in first_finding(first, "node-down", "warning")["summary"]
@@ -79,7 +79,7 @@ def test_nodes_that_are_dead_or_paused(nodes: list[NodeProcess]) -> None:
 
 
 def test_a_wiped_disk(nodes: list[NodeProcess]) -> None:
-    """Goal: the remedy restores records and vote. Method: do what it says."""
+    """Goal: the remedy restores records and vote. How: do what it says."""
     first, _, third = nodes
     third.kill()
     shutil.rmtree(third.data / third.name)
@@ -94,7 +94,7 @@ def test_a_wiped_disk(nodes: list[NodeProcess]) -> None:
 
 
 def test_a_replication_above_the_living_nodes(nodes: list[NodeProcess]) -> None:
-    """Goal: the remedy gets calls going while the node stays dead. Method: three copies."""
+    """Goal: the remedy gets calls going while the node stays dead. How: three copies."""
     first, _, third = nodes
     assert first.ctl("config", "set", "--replication", "3").code == 0
     be_healthy(first)
@@ -105,7 +105,7 @@ def test_a_replication_above_the_living_nodes(nodes: list[NodeProcess]) -> None:
 
 
 def test_a_cut_link_and_a_node_that_is_cut_off(tmp_path: Path) -> None:
-    """Goal: both are named, although all nodes answer the operator. Method: relays."""
+    """Goal: both are named, although all nodes answer the operator. How: relays."""
     with closing(RelayedCluster(tmp_path)) as relayed:
         first, second, third = (relayed.add_node() for _ in range(3))
         for member in relayed.joined:
@@ -121,7 +121,7 @@ def test_a_cut_link_and_a_node_that_is_cut_off(tmp_path: Path) -> None:
 
 
 def test_a_trim_gap_without_a_snapshot(tmp_path: Path) -> None:
-    """Goal: the remedy starts the parked replicas. Method: trim by hand, and remove the stores."""
+    """Goal: the remedy starts the parked replicas. How: trim by hand, and remove the stores."""
     (repository := tmp_path / "snapshots").mkdir()
     keys = (
         f'worker.snapshots.destination = "file://{repository}"',
@@ -146,7 +146,7 @@ def test_a_trim_gap_without_a_snapshot(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("has_wrong_key", "words"), [(False, "connect"), (True, "AccessKeyId")])
 def test_a_repository_that_fails(node: NodeProcess, has_wrong_key: bool, words: str) -> None:
-    """Goal: the finding has the reason, and ends. Method: no S3 service, or one with other keys."""
+    """Goal: the finding has the reason, and ends. How: no S3 service, or one with other keys."""
     (port,) = free_ports(1)
     node.tables = [
         "[worker.snapshots]",
@@ -168,7 +168,7 @@ def test_a_repository_that_fails(node: NodeProcess, has_wrong_key: bool, words: 
 
 
 def test_failures_of_services(node: NodeProcess) -> None:
-    """Goal: a dead service, changed code, a held key and a limit of 0 are each named. Method: one
+    """Goal: a dead service, changed code, a held key and a limit of 0 are each named. How: one
     after the other, at one node.
     """
     shop, code = restate.VirtualObject("Shop"), {"is_new": False}
@@ -222,7 +222,7 @@ def test_failures_of_services(node: NodeProcess) -> None:
 
 
 def test_a_certificate_that_expires(node: NodeProcess, tmp_path: Path) -> None:
-    """Goal: a warning before the end, which new files end. Method: files for one day, and then for
+    """Goal: a warning before the end, which new files end. How: files for one day, and then for
     ninety.
     """
     authority = Authority(tmp_path, days=90)
@@ -243,7 +243,7 @@ def test_a_certificate_that_expires(node: NodeProcess, tmp_path: Path) -> None:
 
 
 def test_a_disk_that_fills(node: NodeProcess) -> None:
-    """Goal: a warning at 93 %, an error when it is full, and health when there is space. Method: a
+    """Goal: a warning at 93 %, an error when it is full, and health when there is space. How: a
     small file system, which only the node's own namespace has.
     """
     node.data.mkdir(parents=True)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.request import Request, urlopen
 
-from restate_node.types.embedding import NODE_NAME, START_LOCK
+from restate_node.types.workers.embedding import NODE_NAME, START_LOCK
 from tests.ports import HOST
 from tests.waiting import until
 

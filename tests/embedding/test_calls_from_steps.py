@@ -51,7 +51,7 @@ def new_app(nodes: list[BlockingNode], callers: int) -> object:
 def test_callers_leave_room(
     directory: Path, concurrency: int | None, callers: int, refused: int
 ) -> None:
-    """Goal: no deadlock. Method: steps in all threads, or in all slots, call a further step."""
+    """Goal: no deadlock. How: steps in all threads, or in all slots, call a further step."""
     nodes: list[BlockingNode] = []
     app = new_app(nodes, callers)
     with restate_node.embedded(app, directory, concurrency=concurrency) as node:
@@ -69,7 +69,7 @@ def test_callers_leave_room(
 @pytest.mark.process
 @pytest.mark.slow
 def test_a_step_uses_the_client_while_the_block_ends(directory: Path) -> None:
-    """Goal: it can send, and its call does not hold up the end. Method: the step waits until its
+    """Goal: it can send, and its call does not hold up the end. How: the step waits until its
     block refuses other threads, and then calls a handler that no process will run.
     """
     late, begun, seen = restate.Service("Late"), threading.Event(), list[str]()
@@ -100,7 +100,7 @@ def test_a_step_uses_the_client_while_the_block_ends(directory: Path) -> None:
 
 
 def test_a_further_thread_is_only_lent() -> None:
-    """Goal: the pool keeps its size. Method: fill it, and queue a step during and after a call."""
+    """Goal: the pool keeps its size. How: fill it, and queue a step during and after a call."""
     pool, gate = StepThreads(None), threading.Event()
     try:
         for _ in range(THREADS_MIN):

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.process
 
 
 async def test_calls_work_without_a_port(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Goal: the plain case. Method: calls of each kind, a large one, a failure and a script's wait,
+    """Goal: the plain case. How: calls of each kind, a large one, a failure and a script's wait,
     on a node that has no TCP socket. A second block joins it, and a closed one refuses calls.
     """
     caplog.set_level(logging.WARNING)
@@ -55,7 +55,7 @@ async def test_calls_work_without_a_port(directory: Path, caplog: pytest.LogCapt
     "number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)], ids=str
 )
 async def test_open_calls_outlast_the_node(directory: Path, number: int) -> None:
-    """Goal: no second execution. Method: end the node under a waiting workflow call, and under a
+    """Goal: no second execution. How: end the node under a waiting workflow call, and under a
     call whose handler keeps no outcome. Both get their results, and each has counted once.
     """
     gates.pop("killed", None)
@@ -78,7 +78,7 @@ async def test_open_calls_outlast_the_node(directory: Path, number: int) -> None
 
 
 async def test_leaving_uses_no_retries(directory: Path) -> None:
-    """Goal: neither an orderly end nor an absence is a failed attempt. Method: a handler with one
+    """Goal: neither an orderly end nor an absence is a failed attempt. How: a handler with one
     attempt is in a step while its process leaves, and goes on in the next block.
     """
     async with restate_node.embedded(new_app(), directory) as node:

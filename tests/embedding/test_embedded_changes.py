@@ -71,7 +71,7 @@ async def leave_an_order_waiting(directory: Path) -> str:
 async def test_misfits_are_paused_until_the_change_is_undone(
     directory: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Goal: a change names the order that it breaks, days before its approval. Method: add an entry
+    """Goal: a change names the order that it breaks, days before its approval. How: add an entry
     before the recorded ones, and take it out again. The order ends without a second reservation.
     """
     order = await leave_an_order_waiting(directory)
@@ -93,7 +93,7 @@ async def test_a_check_that_its_process_leaves_is_repeated(
     directory: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Goal: a start does not wait for the check, and unchecked code does not count as checked.
-    Method: the first process with new code leaves during a replay, and the next one has that code.
+    How: the first process with new code leaves during a replay, and the next one has that code.
     """
     await leave_an_order_waiting(directory)
     first = f"replaying.set(); await may_replay.wait(); {NEW_STEP}"

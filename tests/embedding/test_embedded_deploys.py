@@ -123,7 +123,7 @@ class Deploys:
 
 async def test_twenty_deploys_under_load(club: Club) -> None:
     """Goal: no call is lost or doubled, only a kill repeats a step, and replaced code gets no
-    attempt. Method: deploy by turns with SIGTERM to group and node, with SIGHUP and with SIGKILL.
+    attempt. How: deploy by turns with SIGTERM to group and node, with SIGHUP and with SIGKILL.
     """
     async with AsyncExitStack() as servers:
         node = await servers.enter_async_context(restate_node.embedded(None, club.data))

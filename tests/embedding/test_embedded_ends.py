@@ -85,7 +85,7 @@ async def fork(ctx: restate.Context) -> list[int | None]:
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 async def test_what_handlers_do_to_their_process(directory: Path) -> None:
     """Goal: a stray `CancelledError` fails its attempt, and a step can end its child at once.
-    Method: wait for a cancelled future in three ways; terminate children that have just started.
+    How: wait for a cancelled future in three ways; terminate children that have just started.
     """
     async with restate_node.embedded(restate.app([jobs]), directory, concurrency=1) as node:
         for where in ("handler", "task", "thread"):
@@ -96,7 +96,7 @@ async def test_what_handlers_do_to_their_process(directory: Path) -> None:
 
 
 async def test_a_cancelled_block_waits_for_its_thread(directory: Path) -> None:
-    """Goal: after Ctrl-C, too, the result is stored. Method: cancel the task of a block without
+    """Goal: after Ctrl-C, too, the result is stored. How: cancel the task of a block without
     time to stop, during a plain step.
     """
     threads.clear()
@@ -119,7 +119,7 @@ async def test_a_cancelled_block_waits_for_its_thread(directory: Path) -> None:
 
 
 async def test_steps_that_exit_or_outlast_their_block(directory: Path) -> None:
-    """Goal: `sys.exit` fails one attempt, and a running thread keeps its attempt. Method: exit in
+    """Goal: `sys.exit` fails one attempt, and a running thread keeps its attempt. How: exit in
     three ways; then leave a block without time to stop, during a plain and an async step.
     """
     threads.clear()
@@ -145,7 +145,7 @@ async def test_steps_that_exit_or_outlast_their_block(directory: Path) -> None:
 
 @pytest.mark.slow
 async def test_a_signal_lets_the_application_end_first(directory: Path) -> None:
-    """Goal: systemd signals both at once. Method: the node still stores a step after its signal."""
+    """Goal: systemd signals both at once. How: the node still stores a step after its signal."""
     async with restate_node.embedded(new_app(), directory) as node:
         call = asyncio.create_task(node.client.service_call(handlers.once, "group"))
         await until(lambda: "group" in gates)
@@ -158,7 +158,7 @@ async def test_a_signal_lets_the_application_end_first(directory: Path) -> None:
 
 @pytest.mark.slow
 async def test_a_stopping_node_waits_for_a_leaving_process(directory: Path) -> None:
-    """Goal: its step gets all of `stop_timeout_s`. Method: while the block ends, a second signal
+    """Goal: its step gets all of `stop_timeout_s`. How: while the block ends, a second signal
     ends the node's wait for the application. The step lasts another second.
     """
     threads.clear()
@@ -178,6 +178,6 @@ async def test_a_stopping_node_waits_for_a_leaving_process(directory: Path) -> N
 @pytest.mark.slow
 @pytest.mark.parametrize("program", ["ending", "carried_on"])
 async def test_the_end_of_the_main_thread(directory: Path, program: str) -> None:
-    """Goal: no step meets a closed pool of threads. Method: programs that use `start()`."""
+    """Goal: no step meets a closed pool of threads. How: programs that use `start()`."""
     code, printed = await output_of("-m", "tests.embedding.tally_script", program, directory)
     assert (code, printed) == (0, "pool is open\n")

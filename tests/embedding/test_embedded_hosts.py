@@ -144,20 +144,20 @@ async def restart_during_a_step(club: Club, line: str, program: str | Path) -> N
 
 @pytest.mark.parametrize("name", SERVERS)
 async def test_a_restart_repeats_no_step(club: Club, name: str) -> None:
-    """Goal: `start()` works, and ends in order. Method: `restart_during_a_step`."""
+    """Goal: `start()` works, and ends in order. How: `restart_during_a_step`."""
     await restart_during_a_step(club, SERVERS[name], sys.executable)
 
 
 @pytest.mark.parametrize("flags", ["--master", "--master --lazy-apps", "--master --threads=2"])
 async def test_uwsgi(club: Club, uwsgi: Path, flags: str) -> None:
-    """Goal: the same, and the master keeps no link. Method: also compare the processes."""
+    """Goal: the same, and the master keeps no link. How: also compare the processes."""
     await restart_during_a_step(club, f"{UWSGI} {flags}", uwsgi)
     if "--lazy-apps" not in flags:
         assert club.events("step")[-1].pid != club.events("started")[-1].pid
 
 
 async def test_greenlets_are_not_forked(club: Club) -> None:
-    """Goal: the start names the remedy. Method: gevent patches after the fork, and then before
+    """Goal: the start names the remedy. How: gevent patches after the fork, and then before
     it. Django itself cannot run in the first way, so this is a plain application.
     """
     (port,), release = free_ports(1), club.home / "release-0"
@@ -173,7 +173,7 @@ async def test_greenlets_are_not_forked(club: Club) -> None:
 
 
 def test_uwsgi_needs_threads(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: the start names the remedy. Method: the module of a uWSGI before 2.0.27."""
+    """Goal: the start names the remedy. How: the module of a uWSGI before 2.0.27."""
     monkeypatch.setitem(sys.modules, "uwsgi", module := ModuleType("uwsgi"))
     vars(module)["has_threads"] = 0
     with pytest.raises(EmbeddingError, match="add --enable-threads"):
@@ -182,7 +182,7 @@ def test_uwsgi_needs_threads(directory: Path, monkeypatch: pytest.MonkeyPatch) -
 
 async def test_runserver_and_commands(club: Club) -> None:
     """Goal: a save replaces the code, and the site's own tests pass without touching its node.
-    Method: run them while a call waits for the site, and then save under `runserver`.
+    How: run them while a call waits for the site, and then save under `runserver`.
     """
     (port,), release = free_ports(1), club.home / "release-0"
     async with club.served(release, "manage.py", "runserver", f"{HOST}:{port}") as server:
@@ -209,7 +209,7 @@ async def test_runserver_and_commands(club: Club) -> None:
 
 
 async def test_a_notebook(directory: Path) -> None:
-    """Goal: a cell that runs again replaces its handlers, in both forms. Method: edit one in a
+    """Goal: a cell that runs again replaces its handlers, in both forms. How: edit one in a
     kernel of Jupyter, and undo the last edit.
     """
     code, printed = await output_of("-c", NOTEBOOK, cwd=directory.parent)
@@ -218,7 +218,7 @@ async def test_a_notebook(directory: Path) -> None:
 
 
 async def test_tests_side_by_side(tmp_path: Path) -> None:
-    """Goal: each runs its own handlers. Method: pytest-xdist, with a directory for each test."""
+    """Goal: each runs its own handlers. How: pytest-xdist, with a directory for each test."""
     (tmp_path / "test_jobs.py").write_text(TESTS)
     code, printed = await output_of("-m", "pytest", "-n2", "--basetemp=tests", cwd=tmp_path)
     for directory in await asyncio.to_thread(lambda: list(tmp_path.glob("tests/*/*/data"))):
@@ -227,7 +227,7 @@ async def test_tests_side_by_side(tmp_path: Path) -> None:
 
 
 async def test_the_blocking_client_has_types(tmp_path: Path) -> None:
-    """Goal: a type checker finds a wrong result, argument and name. Method: pyright."""
+    """Goal: a type checker finds a wrong result, argument and name. How: pyright."""
     (tmp_path / "program.py").write_text(TYPED.replace("...", "return 1"))
     command = "-m", "pyright", "--pythonpath", sys.executable, "program.py"
     _, printed = await output_of(*command, cwd=tmp_path, env={**os.environ, "PYTHONPATH": ROOT})

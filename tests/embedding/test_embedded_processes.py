@@ -49,7 +49,7 @@ def release(name: str) -> Any:
 
 
 async def test_versions_and_callers(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Goal: only the newest version runs, and an older one only alone. Method: a caller stays,
+    """Goal: only the newest version runs, and an older one only alone. How: a caller stays,
     while two versions come and go, the second during an attempt. It also reads metrics, and passes
     its trace on.
     """
@@ -82,7 +82,7 @@ async def test_versions_and_callers(directory: Path, caplog: pytest.LogCaptureFi
 
 
 async def test_a_script_takes_no_service_away(directory: Path) -> None:
-    """Goal: each process serves what it has. Method: a second block with one of five services,
+    """Goal: each process serves what it has. How: a second block with one of five services,
     which also makes a schedule from the function of a handler.
     """
     async with restate_node.embedded(new_app(), directory) as site:
@@ -96,7 +96,7 @@ async def test_a_script_takes_no_service_away(directory: Path) -> None:
 
 @pytest.mark.slow
 def test_a_second_start_replaces_the_handlers(directory: Path) -> None:
-    """Goal: as when a notebook's cell runs again. Method: the first node can still call."""
+    """Goal: as when a notebook's cell runs again. How: the first node can still call."""
     first = restate_node.embedded(release("old"), directory).start()
     second = restate_node.embedded(release("new"), directory).start()
     try:
@@ -108,7 +108,7 @@ def test_a_second_start_replaces_the_handlers(directory: Path) -> None:
 
 @pytest.mark.slow
 async def test_a_caller_starts_the_node_of_the_last_run(directory: Path, tmp_path: Path) -> None:
-    """Goal: it keeps the options, and frees its port for the next test at once. Method: a page."""
+    """Goal: it keeps the options, and frees its port for the next test at once. How: a page."""
     (page,) = free_ports(1)
     with pytest.raises(EmbeddingError, match="only calls has no options"):
         restate_node.embedded(None, directory, page=page)
@@ -127,7 +127,7 @@ async def test_a_caller_starts_the_node_of_the_last_run(directory: Path, tmp_pat
 
 @pytest.mark.slow
 async def test_a_copy_on_a_volume_is_a_node_of_its_own(tmp_path: Path) -> None:
-    """Goal: even if its path is too long for a socket, and a group may write to it. Method: copy a
+    """Goal: even if its path is too long for a socket, and a group may write to it. How: copy a
     running directory with its symbolic links, and change the modes as a kubelet does.
     """
     original, copy = (tmp_path / ("long name " * 12) / name for name in ("original", "copy"))

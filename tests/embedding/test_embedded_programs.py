@@ -41,7 +41,7 @@ async def expect(process: Process, *texts: str) -> None:
 
 async def test_a_plain_script_stays_light(directory: Path) -> None:
     """Goal: the blocking form works, loads no library of the server, and leaves signals, collector
-    and logging as they were. Method: a script prints all that, and no warning.
+    and logging as they were. How: a script prints all that, and no warning.
     """
     code, printed = await output_of("-W", "error", *SCRIPT, "plain", directory)
     ours = ["application", "former_paths", "installation", "runtime", "types"]
@@ -50,7 +50,7 @@ async def test_a_plain_script_stays_light(directory: Path) -> None:
 
 @pytest.mark.slow
 async def test_no_node_outlives_a_killed_application(directory: Path) -> None:
-    """Goal: a fork gets its own link, and does not keep that of its parent open. Method: child and
+    """Goal: a fork gets its own link, and does not keep that of its parent open. How: child and
     parent call; then only the parent is killed, and the node ends while another child lives.
     """
     async with running(*SCRIPT, "forking", directory) as process:
@@ -63,7 +63,7 @@ async def test_no_node_outlives_a_killed_application(directory: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
 async def test_signals_end_a_script_in_order(directory: Path, number: int) -> None:
-    """Goal: the signal ends the script, but only after its step. Method: the handler has one
+    """Goal: the signal ends the script, but only after its step. How: the handler has one
     attempt, so it completes in the next process only if the first has left in order.
     """
     async with running(*SCRIPT, "stepping", directory, stdin=PIPE) as process:
@@ -81,7 +81,7 @@ async def test_signals_end_a_script_in_order(directory: Path, number: int) -> No
 @pytest.mark.skipif("os.system('unshare -rmu true') != 0", reason="needs user namespaces")
 def test_other_hosts_and_bad_disks(tmp_path: Path) -> None:
     """Goal: the data does not depend on the host's name, and a full or read-only disk gives one
-    error. Method: four starts in a container's kind of namespaces, each under another name.
+    error. How: four starts in a container's kind of namespaces, each under another name.
     """
     apart = ["unshare", "--map-root-user", "--mount", "--uts"]
     command = [*apart, sys.executable, *SCRIPT, "moving", str(tmp_path / "disk")]
@@ -92,7 +92,7 @@ def test_other_hosts_and_bad_disks(tmp_path: Path) -> None:
 
 
 async def test_a_blocked_worker_holds_one_attempt(directory: Path) -> None:
-    """Goal: the others go on. Method: calls beside a process whose loop is blocked. All but one are
+    """Goal: the others go on. How: calls beside a process whose loop is blocked. All but one are
     answered, and the last one after that process was killed.
     """
     async with restate_node.embedded(new_app(), directory) as node, asyncio.TaskGroup() as group:
@@ -107,7 +107,7 @@ async def test_a_blocked_worker_holds_one_attempt(directory: Path) -> None:
 
 
 def test_the_blocking_form_serves_threads(directory: Path) -> None:
-    """Goal: it suits the threads of Django and Flask. Method: calls from eight threads, a failure,
+    """Goal: it suits the threads of Django and Flask. How: calls from eight threads, a failure,
     a wait with a limit, and a call after the end.
     """
     with restate_node.embedded(new_app(), directory) as node, ThreadPoolExecutor(8) as threads:

@@ -48,13 +48,13 @@ async def refusal(directory: Path, app: object = None, **arguments: Any) -> str:
     ],
 )
 async def test_bad_arguments(directory: Path, arguments: dict[str, Any], expected: str) -> None:
-    """Goal: mistakes are found before anything is created. Method: a table."""
+    """Goal: mistakes are found before anything is created. How: a table."""
     assert expected in await refusal(directory, **arguments)
     assert not directory.exists()  # noqa: ASYNC240
 
 
 async def test_unusable_directories(tmp_path: Path) -> None:
-    """Goal: no node starts there. Method: a directory that all may write to, and a file."""
+    """Goal: no node starts there. How: a directory that all may write to, and a file."""
     (tmp_path / "open").mkdir()
     (tmp_path / "open").chmod(0o777)
     assert "other users can write to" in await refusal(tmp_path / "open")
@@ -65,7 +65,7 @@ async def test_unusable_directories(tmp_path: Path) -> None:
 @pytest.mark.process
 @pytest.mark.slow
 async def test_the_node_says_why_it_cannot_start(directory: Path) -> None:
-    """Goal: its errors arrive in the application. Method: one mistake after the other."""
+    """Goal: its errors arrive in the application. How: one mistake after the other."""
     assert "shutdown-timeout = 'x'" in await refusal(directory, config={"shutdown-timeout": "x"})
     assert "cannot be read" in await refusal(directory, config=directory / "none.toml")
     with socket.create_server(("127.0.0.1", port := free_ports(1)[0])):
@@ -84,7 +84,7 @@ async def test_the_node_says_why_it_cannot_start(directory: Path) -> None:
 async def test_a_node_in_use_refuses_strangers(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: one application and one release at a time. Method: both try to join."""
+    """Goal: one application and one release at a time. How: both try to join."""
     other = restate.Service("Other")
     other.handler()(handlers.say.__wrapped__)
     async with restate_node.embedded(new_app(), directory) as node:
@@ -98,7 +98,7 @@ async def test_a_node_in_use_refuses_strangers(
 @pytest.mark.slow
 async def test_a_lingering_node_gives_way(tmp_path: Path) -> None:
     """Goal: new options apply at a restart, also if the path is too long for a socket, and commands
-    reach that node. Method: open it again with a page and an ingress, and ask all three.
+    reach that node. How: open it again with a page and an ingress, and ask all three.
     """
     directory, (page, ingress) = tmp_path / ("long name " * 12), free_ports(2)
     try:
@@ -124,7 +124,7 @@ async def fetched(port: int, path: str) -> Any:
 
 @pytest.mark.process
 async def test_values_that_json_lacks(directory: Path) -> None:
-    """Goal: a zone may be an object, and other such values get one clear error. Method: tables."""
+    """Goal: a zone may be an object, and other such values get one clear error. How: tables."""
     async with restate_node.embedded(new_app(), directory) as node:
         schedule = partial(node.schedule, "s", handlers.add, cron="0 3 * * *", key="k", arg="x")
         for zone, name in [(ZoneInfo("Europe/Berlin"), "Europe/Berlin"), (UTC, "UTC")]:

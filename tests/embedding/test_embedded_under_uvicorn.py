@@ -120,7 +120,7 @@ async def kill_under_load(shop: Shop) -> int:
 
 
 async def test_the_shop_survives_kills_and_grows(shop: Shop) -> None:
-    """Goal: nothing is lost or doubled, and the directory becomes a cluster. Method: four workers
+    """Goal: nothing is lost or doubled, and the directory becomes a cluster. How: four workers
     and twenty kills; then count stock and payments. Paste the manual's walk, which approves an
     order that has waited all the time. A schedule of the embedded node must go on, too.
     """
@@ -162,7 +162,7 @@ async def test_the_shop_survives_kills_and_grows(shop: Shop) -> None:
 
 
 async def test_a_reload_and_ctrl_c(shop: Shop) -> None:
-    """Goal: a waiting order continues on the saved code, and Ctrl-C leaves nothing behind. Method:
+    """Goal: a waiting order continues on the saved code, and Ctrl-C leaves nothing behind. How:
     change its last status, and then signal the process group, as a terminal does.
     """
     source = shop.directory / "orders.py"

@@ -52,7 +52,7 @@ def sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callabl
 def test_what_may_be_imported_counts(
     sources: Callable[[], Sources], tmp_path: Path, name: str, counts: bool
 ) -> None:
-    """Goal: and nothing else. Method: change one file that is not loaded."""
+    """Goal: and nothing else. How: change one file that is not loaded."""
     before, _ = sources().version()
     (tmp_path / name).write_text("CHANGED = 1")
     after, outdated = sources().version()
@@ -63,13 +63,13 @@ def test_what_may_be_imported_counts(
 def test_a_file_that_is_newer_than_its_module(
     sources: Callable[[], Sources], tmp_path: Path, old: str, new: str
 ) -> None:
-    """Goal: a preloaded worker does not claim the next release. Method: replace a loaded file."""
+    """Goal: a preloaded worker does not claim the next release. How: replace a loaded file."""
     (tmp_path / "priced/jobs.py").write_text(JOBS.replace(old, new))
     assert sources().version()[1] == ["priced/jobs.py"]
 
 
 def test_handlers_without_a_file() -> None:
-    """Goal: an edited cell of a notebook is other code. Method: run one three times."""
+    """Goal: an edited cell of a notebook is other code. How: run one three times."""
 
     def version_of(cell: str) -> str:
         exec(cell, names := {"__name__": "notebook"})

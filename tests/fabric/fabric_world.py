@@ -7,9 +7,9 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.cluster.cluster_secret import ClusterSecret
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration
 from tests.worlds import SimWorld
 

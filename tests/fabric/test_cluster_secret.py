@@ -9,7 +9,7 @@ import pytest
 
 from restate_node.protocol.handshake import Identity, hello
 from restate_node.protocol.secret_proofs import MISSING
-from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.messages.fabric import Peer, Refused, RpcCode, RpcFailure, Swimlane

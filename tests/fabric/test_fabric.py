@@ -14,6 +14,7 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.handshake import Identity, hello
 from restate_node.runtime.ports import FrameConnection
 from restate_node.runtime.simulated.hosts import Death
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure, Swimlane
@@ -23,12 +24,11 @@ from restate_node.types.messages.log import (
     LogletHeader,
     LogletInfo,
     Records,
-    Release,
     Status,
     Store,
     StoredRun,
+    TailNotice,
 )
-from restate_node.types.metadata import MetadataKind
 from restate_node.wire.frames import (
     decode_frame,
     decode_handshake,
@@ -80,7 +80,7 @@ def test_a_call_is_answered_by_id_generation_or_address(target: object) -> None:
 @pytest.mark.parametrize("target", [1, 2], ids=["to myself", "to another node"])
 def test_requests_arrive_in_order_and_are_never_answered_from_within(target: int) -> None:
     """Goal: calls to oneself keep the promises of a connection: order, no reentrancy, one answer.
-    Method: fifty calls and messages of one turn, a handler that answers at once."""
+    How: fifty calls and messages of one turn, a handler that answers at once."""
 
     async def story(world: FabricWorld) -> None:
         server = world.one if target == 1 else world.two
@@ -91,12 +91,12 @@ def test_requests_arrive_in_order_and_are_never_answered_from_within(target: int
             seen.append(request.loglet)
             reply(INFO)
 
-        def on_release(_: Peer, request: Release, reply: Reply) -> None:
+        def on_release(_: Peer, request: TailNotice, reply: Reply) -> None:
             seen.append(request.loglet)
             reply(None)
 
         server.fabric.router.on(GetLogletInfo, on_ask)
-        server.fabric.router.on(Release, on_release)
+        server.fabric.router.on(TailNotice, on_release)
         await world.one.fabric.call(PlainNodeId(target), ask(0), LogletInfo)
         for number in range(1, 50):
             if number % 5 or target == 2:
@@ -104,7 +104,7 @@ def test_requests_arrive_in_order_and_are_never_answered_from_within(target: int
                     PlainNodeId(target), ask(number), lambda _, n=number: answers.append(n)
                 )
             else:
-                release = Release(LogletId(number), LogletOffset(1))
+                release = TailNotice(LogletId(number), LogletOffset(1))
                 world.one.fabric.notify(PlainNodeId(target), release)
             assert len(seen) == 1
         await asyncio.sleep(0.5)
@@ -238,7 +238,7 @@ def test_calls_under_way_end_when_the_peer_dies(death: Death) -> None:
 
 def test_a_stopping_node_ends_every_call() -> None:
     """Goal: close answers pending and later calls in both directions, and notifies running
-    handlers. Method: stop the tasks while a call waits for its connection, one for its answer, one
+    handlers. How: stop the tasks while a call waits for its connection, one for its answer, one
     for its own node."""
 
     async def story(world: FabricWorld) -> None:
@@ -293,7 +293,7 @@ def test_too_many_requests_at_once_are_refused(monkeypatch: pytest.MonkeyPatch) 
 
 def test_a_slow_peer_is_an_overloaded_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a backlog above the limit refuses calls instead of filling the memory."""
-    monkeypatch.setattr(outgoing, "BACKLOG_BYTES_MAX", 1000)
+    monkeypatch.setattr(outgoing, "UNSENT_BYTES_MAX", 1000)
 
     async def story(world: FabricWorld) -> None:
         world.two.fabric.router.on(GetLogletInfo, lambda _, request, reply: reply(INFO))
@@ -309,7 +309,7 @@ def test_a_slow_peer_is_an_overloaded_one(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_messages_above_the_limit_of_a_frame(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: too large a request is refused, too large an answer becomes a failure, and the
-    connection goes on. Method: twice the limit each way."""
+    connection goes on. How: twice the limit each way."""
     big = bytes(20_000)
     for side in (incoming, outgoing):
         monkeypatch.setattr(side, "FRAME_BYTES_MAX", 10_000)
@@ -336,10 +336,10 @@ def test_messages_above_the_limit_of_a_frame(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_large_answers_to_a_slow_peer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: simultaneous large replies do not break the connection. A caller that gets no reply
-    retries. Method: five at once, which exceeds the queue to the peer; then one alone.
+    retries. How: five at once, which exceeds the queue to the peer; then one alone.
     """
     monkeypatch.setattr(incoming, "LARGE_REPLY_BYTES", 10_000)
-    monkeypatch.setattr(incoming, "LARGE_REPLY_BACKLOG_BYTES_MAX", 45_000)
+    monkeypatch.setattr(incoming, "UNSENT_LARGE_REPLY_BYTES_MAX", 45_000)
     one = LogletOffset(1)
     answer = Records(HEADER, LogletOffset(0), one, [StoredRun(one, 1, bytes(20_000))])
 
@@ -478,7 +478,7 @@ def test_who_does_not_speak_the_protocol_is_hung_up_on(frames: list[bytes]) -> N
 
 
 def test_silent_strangers_shut_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: connections without a greeting are bounded, and other nodes get in. Method: one more
+    """Goal: connections without a greeting are bounded, and other nodes get in. How: one more
     than there may be; the oldest ends before its time to greet does.
     """
     monkeypatch.setattr(fabric, "STRANGERS_MAX", 2)

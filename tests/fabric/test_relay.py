@@ -9,11 +9,11 @@ import pytest
 
 from restate_node.fabric import relay
 from restate_node.runtime.simulated.hosts import Death
-from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.cluster.cluster_secret import ClusterSecret
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogletId, PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.log import GetLogletInfo, LogletInfo
-from restate_node.types.metadata import MetadataKind
 from tests.fabric.fabric_world import FabricHost, FabricWorld, address, members, node, tell
 from tests.fabric.test_cluster_secret import INFO, SECRET
 
@@ -53,7 +53,7 @@ def in_triangle(story: Callable[[Triangle], Awaitable[None]]) -> Callable[[], No
 
 @in_triangle
 async def test_calls_keep_their_order_and_their_sender(nodes: Triangle) -> None:
-    """Goal: the target sees one ordinary connection. Method: many calls at once."""
+    """Goal: the target sees one ordinary connection. How: many calls at once."""
     answered = asyncio.Queue()
     for number in range(200):
         nodes.one.fabric.submit(TWO, GetLogletInfo(LogletId(number)), answered.put_nowait)
@@ -63,7 +63,7 @@ async def test_calls_keep_their_order_and_their_sender(nodes: Triangle) -> None:
 
 @in_triangle
 async def test_both_ends_check_generations(nodes: Triangle) -> None:
-    """Goal: the third node vouches for no one. Method: another generation of each end."""
+    """Goal: the third node vouches for no one. How: another generation of each end."""
     assert (await failure_of(nodes.call(target=node(2, 5)))).code is RpcCode.UNKNOWN_NODE
     nodes.one.cache.install(MetadataKind.NODES_CONFIGURATION, members(2, newest=2))
     nodes.one.fabric.hang_up(TWO, "a new handshake")
@@ -75,7 +75,7 @@ async def test_both_ends_check_generations(nodes: Triangle) -> None:
     ("stranger", "code"), [(None, None), ("two", RpcCode.REFUSED), ("three", RpcCode.UNREACHABLE)]
 )
 def test_all_three_need_the_secret(stranger: str | None, code: RpcCode | None) -> None:
-    """Goal: each handshake proves it. Method: one node has another secret."""
+    """Goal: each handshake proves it. How: one node has another secret."""
 
     async def story(nodes: Triangle) -> None:
         for name in ("one", "two", "three"):
@@ -94,7 +94,7 @@ def test_all_three_need_the_secret(stranger: str | None, code: RpcCode | None) -
 
 @pytest.mark.parametrize("end", ["two", "three", "route"])
 def test_a_pending_call_may_have_been_executed(end: str) -> None:
-    """Goal: it fails at once, and says so. Method: end the relay in each way."""
+    """Goal: it fails at once, and says so. How: end the relay in each way."""
 
     async def story(nodes: Triangle) -> None:
         pending = nodes.call(UNANSWERED)
@@ -113,7 +113,7 @@ def test_a_pending_call_may_have_been_executed(end: str) -> None:
 
 @in_triangle
 async def test_a_call_that_waits_for_the_direct_link_takes_the_detour(nodes: Triangle) -> None:
-    """Goal: it does not wait for the timeout. Method: reroute while the link connects."""
+    """Goal: it does not wait for the timeout. How: reroute while the link connects."""
     nodes.one.fabric.reroute({})
     waiting = nodes.call()
     await asyncio.sleep(0.5)
@@ -124,7 +124,7 @@ async def test_a_call_that_waits_for_the_direct_link_takes_the_detour(nodes: Tri
 
 @in_triangle
 async def test_only_the_direct_link_counts_as_answering(nodes: Triangle) -> None:
-    """Goal: a detour does not hide the state of the link. Method: probe before and after repair."""
+    """Goal: a detour does not hide the state of the link. How: probe before and after repair."""
     fabric = nodes.one.fabric
     fabric.probe(TWO)
     await nodes.call()
@@ -139,7 +139,7 @@ async def test_only_the_direct_link_counts_as_answering(nodes: Triangle) -> None
 
 @in_triangle
 async def test_a_late_answer_counts_only_for_a_probe(nodes: Triangle) -> None:
-    """Goal: a long poll does not hide that a node cannot send. Method: look between request and
+    """Goal: a long poll does not hide that a node cannot send. How: look between request and
     answer.
     """
     fabric = nodes.one.fabric
@@ -157,7 +157,7 @@ async def test_a_late_answer_counts_only_for_a_probe(nodes: Triangle) -> None:
 
 @pytest.mark.parametrize("is_member", [True, False])
 def test_a_node_that_starts_seeks_a_relay_to_members_only(is_member: bool) -> None:
-    """Goal: it needs no gossip, and a relay leads nowhere else. Method: call by address."""
+    """Goal: it needs no gossip, and a relay leads nowhere else. How: call by address."""
 
     async def story(nodes: Triangle) -> None:
         number = 2 if is_member else 4
@@ -174,9 +174,9 @@ def test_a_node_that_starts_seeks_a_relay_to_members_only(is_member: bool) -> No
     in_triangle(story)()
 
 
-@pytest.mark.parametrize("limit", ["RELAYS_MAX", "BACKLOG_BYTES_MAX"])
+@pytest.mark.parametrize("limit", ["RELAYS_MAX", "UNSENT_BYTES_MAX"])
 def test_relays_are_bounded(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: above a limit, the third node keeps nothing. Method: limits that allow nothing."""
+    """Goal: above a limit, the third node keeps nothing. How: limits that allow nothing."""
     monkeypatch.setattr(relay, limit, -1)
 
     async def story(nodes: Triangle) -> None:

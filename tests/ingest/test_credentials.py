@@ -11,7 +11,7 @@ from restate_node.ingest.credentials import ClientSettings, TokenFile, until_cha
 
 
 def test_the_last_good_token(tmp_path: Path) -> None:
-    """Goal: a file that is being replaced does not take the token away. Method: each state."""
+    """Goal: a file that is being replaced does not take the token away. How: each state."""
     (path := tmp_path / "token").write_text("first\n")
     file = TokenFile(str(path))
     for text, expected in (("", "first"), ("second", "second"), ("two words", "second")):
@@ -24,7 +24,7 @@ def test_the_last_good_token(tmp_path: Path) -> None:
 async def test_only_sound_and_stable_changes_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: no half-written file, and no other group. Method: a transcript of polls."""
+    """Goal: no half-written file, and no other group. How: a transcript of polls."""
     monkeypatch.setattr(credentials, "POLL_S", 0)
     key = tmp_path / "key"
 

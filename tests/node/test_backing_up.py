@@ -23,10 +23,10 @@ from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.site import BACKUP, URL, Site, SiteOptions, until
 from restate_node.sim.restoring.stage import PACE, Stage
 from restate_node.sim.scenario import Scenario, SnapshotPolicy
-from restate_node.types.backups import BackupError, Progress
+from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.execution.schema import Schema
 from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
-from restate_node.types.moments import moment_text, parse_moment_ms
+from restate_node.types.texts.moments import moment_text, parse_moment_ms
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.pb.backup_pb2 import BackupRequest
 from restate_node.wire.schema import encode_schema
@@ -117,7 +117,7 @@ def simulated(scenario: Callable[[Case], Awaitable[None]]) -> Callable[[], None]
 
 @simulated
 async def test_idle_partitions_cost_no_requests(case: Case) -> None:
-    """Goal: one write for each interval. Method: count them with eight partitions."""
+    """Goal: one write for each interval. How: count them with eight partitions."""
     await case.begin(partitions=8)
     await asyncio.sleep(3)
     before, written = case.bucket.requests, []
@@ -128,7 +128,7 @@ async def test_idle_partitions_cost_no_requests(case: Case) -> None:
 
 @simulated
 async def test_a_shorter_interval_applies_at_once(case: Case) -> None:
-    """Goal: a reload does not wait for the end of the former interval. Method: a day, then back."""
+    """Goal: a reload does not wait for the end of the former interval. How: a day, then back."""
     await case.begin()
     for interval_ms, has_uploads in ((86_400_000, False), (BACKUP.upload_interval_ms, True)):
         case.old.agent.context.live_options.set(replace(RARELY, upload_interval_ms=interval_ms))
@@ -140,7 +140,7 @@ async def test_a_shorter_interval_applies_at_once(case: Case) -> None:
 
 @simulated
 async def test_files_of_a_round_travel_side_by_side(case: Case) -> None:
-    """Goal: a distant destination does not limit the uploader to one file at a time. Method: tiny
+    """Goal: a distant destination does not limit the uploader to one file at a time. How: tiny
     files that take a second each, and then a restore from them.
     """
 
@@ -255,7 +255,7 @@ async def test_a_damaged_schema_or_rule_book(case: Case) -> None:
 @simulated
 async def test_too_few_nodes_and_another_order(case: Case) -> None:
     """Goal: a restore founds no cluster that cannot start, and another order learns of the first
-    one. Method: one of two nodes is down at first. New replicas warn of no trim gap.
+    one. How: one of two nodes is down at first. New replicas warn of no trim gap.
     """
     await case.begin(partitions=1)
     at_ms = await case.transfer(case.old)
@@ -291,7 +291,7 @@ async def test_missing_records_are_never_skipped(case: Case) -> None:
 
 @simulated
 async def test_what_a_restore_refuses(case: Case) -> None:
-    """Goal: one line with the cause, and the node stays new. Method: one mistake after another."""
+    """Goal: one line with the cause, and the node stays new. How: one mistake after another."""
     await case.begin()
     await case.transfer(case.old)
     with pytest.raises(BackupError, match="belongs to a cluster, and nothing was changed"):
@@ -321,7 +321,7 @@ async def test_what_a_restore_refuses(case: Case) -> None:
 @simulated
 async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
     """Goal: new nodes provision nothing; the restored cluster has its own history and snapshots;
-    the former one writes no more. Method: two restores in a row, with the same configuration.
+    the former one writes no more. How: two restores in a row, with the same configuration.
     """
     with_snapshots = Scenario(SnapshotPolicy(every_ms=1000))
     await case.begin(scenario=with_snapshots)
@@ -350,7 +350,7 @@ async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
 
 @simulated
 async def test_a_trial_restore_leaves_the_backup_to_its_cluster(case: Case) -> None:
-    """Goal: while the first cluster runs, no other writes. Method: restore by the flag."""
+    """Goal: while the first cluster runs, no other writes. How: restore by the flag."""
     await case.begin(partitions=1)
     await case.transfer(case.old)
     claim, trial = case.bucket.objects["backup/claim.json"], case.new(restore_from=URL)
@@ -388,7 +388,7 @@ async def test_expiry_keeps_the_retention(case: Case) -> None:
 
 @simulated
 async def test_the_second_before_a_mistake(case: Case) -> None:
-    """Goal: a restore has the deployments and rules of its time. Method: delete all deployments."""
+    """Goal: a restore has the deployments and rules of its time. How: delete all deployments."""
     await case.begin(backup=replace(RARELY, upload_interval_ms=5000))
     before_ms = await case.transfer(case.old, is_uploaded=False)
     await asyncio.sleep(0.5)
@@ -404,7 +404,7 @@ async def test_the_second_before_a_mistake(case: Case) -> None:
 
 @simulated
 async def test_a_cold_copy_begins_a_new_series(case: Case) -> None:
-    """Goal: the backup never mixes the records from before and after a step back. Method: put back
+    """Goal: the backup never mixes the records from before and after a step back. How: put back
     a copy of the disk, and let the logs grow past the upload while the bucket is down.
     """
     await case.begin(partitions=1)

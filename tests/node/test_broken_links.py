@@ -107,7 +107,7 @@ def run(story: Callable[[Cluster], Awaitable[None]], hosts: int = 3, replication
 
 @pytest.mark.parametrize("ends", [("n1", "n2"), ("n2", "n3")])
 def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
-    """Goal: all calls succeed, and operators learn of the link. Method: cut it, then restore it."""
+    """Goal: all calls succeed, and operators learn of the link. How: cut it, then restore it."""
 
     async def story(cluster: Cluster) -> None:
         one, other = map(cluster.id_of, ends)
@@ -133,7 +133,7 @@ def test_calls_go_around_a_cut_link(ends: tuple[str, str]) -> None:
 
 
 def test_a_link_that_works_in_one_direction(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: only that direction takes a detour, and both ends warn. Method: n2 cannot connect."""
+    """Goal: only that direction takes a detour, and both ends warn. How: n2 cannot connect."""
 
     async def story(cluster: Cluster) -> None:
         network, sound = cluster.network, cluster.network.knock
@@ -153,7 +153,7 @@ def test_a_link_that_works_in_one_direction(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_node_starts_without_a_link_to_the_metadata_leader() -> None:
-    """Goal: it joins through the third node. Method: restart one end of a cut link."""
+    """Goal: it joins through the third node. How: restart one end of a cut link."""
 
     async def story(cluster: Cluster) -> None:
         leader = cluster.metadata_leader()
@@ -169,7 +169,7 @@ def test_a_node_starts_without_a_link_to_the_metadata_leader() -> None:
 
 
 def test_nodes_of_an_older_release_get_no_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: nothing changes before the upgrade is complete. Method: a cluster without the
+    """Goal: nothing changes before the upgrade is complete. How: a cluster without the
     feature.
     """
     monkeypatch.setattr(Feature.DETOURS, "since", 99)
@@ -188,7 +188,7 @@ def test_nodes_of_an_older_release_get_no_probes(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.parametrize(("sends", "receives"), [(False, False), (True, False), (False, True)])
 def test_a_node_that_is_cut_off_is_unhealthy(sends: bool, receives: bool) -> None:
-    """Goal: within 5 s, and until it serves again. Method: cut one direction, or both."""
+    """Goal: within 5 s, and until it serves again. How: cut one direction, or both."""
 
     async def story(cluster: Cluster) -> None:
         for other in ("n2", "n3"):
@@ -209,7 +209,7 @@ def test_a_node_that_is_cut_off_is_unhealthy(sends: bool, receives: bool) -> Non
 
 @pytest.mark.parametrize(("replication", "is_healthy"), [(1, True), (2, False)])
 def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: bool) -> None:
-    """Goal: dead peers alone are no reason to leave a node. Method: kill all others."""
+    """Goal: dead peers alone are no reason to leave a node. How: kill all others."""
 
     async def story(cluster: Cluster) -> None:
         leader = cluster.node("n1").parts.membership.leaders.value[0].node
@@ -227,7 +227,7 @@ def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: boo
 
 
 def test_restarts_and_overload_raise_no_alarm() -> None:
-    """Goal: health and links stay quiet. Method: restart each node, then slow all of them down."""
+    """Goal: health and links stay quiet. How: restart each node, then slow all of them down."""
 
     async def story(cluster: Cluster) -> None:
         for host in cluster.world.hosts:
@@ -249,7 +249,7 @@ def test_restarts_and_overload_raise_no_alarm() -> None:
 
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: all nodes learn that it has no leader. Method: a record raises, and later not."""
+    """Goal: all nodes learn that it has no leader. How: a record raises, and later not."""
     sound, is_fixed = replay.apply, False
 
     def apply(*arguments):

@@ -15,7 +15,7 @@ def holds(program: str) -> bool:
 
 def test_hiding_rich_is_needed_and_harmless() -> None:
     """Goal: structlog loads rich by itself, works without it, and rich can be imported later.
-    Method: new interpreters. If the first assertion fails, remove the hiding.
+    How: new interpreters. If the first assertion fails, remove the hiding.
     """
     assert holds("import structlog; assert 'rich' in sys.modules")
     assert holds(
@@ -26,7 +26,7 @@ def test_hiding_rich_is_needed_and_harmless() -> None:
 
 
 def test_a_node_starts_without_its_late_parts() -> None:
-    """Goal: no start waits for them, and an embedded node without ports never loads them. Method:
+    """Goal: no start waits for them, and an embedded node without ports never loads them. How:
     a new interpreter.
     """
     late = {"starlette", "connectrpc", "h2", "prometheus_client", METHODS_MODULE}
@@ -37,7 +37,7 @@ def test_a_node_starts_without_its_late_parts() -> None:
 
 
 def test_sources_without_a_common_key_need_no_merge() -> None:
-    """Goal: pydantic-settings would give the same. Method: repeat one key, so that it merges."""
+    """Goal: pydantic-settings would give the same. How: repeat one key, so that it merges."""
     file = {"roles": ["worker"], "admin.bind-port": 1, "unknown": 2}
     variables, flags = {"cluster-name": "a", "members": "auto"}, {"node-name": ""}
     plain = merged(file, variables, flags)

@@ -12,7 +12,7 @@ import structlog
 from restate_node.protocol.comparison import row_hashes
 from restate_node.protocol.comparison.key_texts import key_text
 from restate_node.protocol.comparison.verdict import KEYS_MAX, Result, Verdict
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.comparison import copies
 from restate_node.roles.worker.replica.errors import RebuildOrder
 from restate_node.roles.worker.replica.processor import PartitionProcessor
@@ -86,7 +86,7 @@ def diverge(world: NodeWorld, name: str, changes: dict[str, bytes | None]) -> No
 
 
 def test_replicas_are_equal_while_records_arrive() -> None:
-    """Goal: all hash at the same LSN, and delete their copies. Method: compare during writes."""
+    """Goal: all hash at the same LSN, and delete their copies. How: compare during writes."""
 
     async def scenario(world: NodeWorld) -> None:
         await three(world)
@@ -102,7 +102,7 @@ def test_replicas_are_equal_while_records_arrive() -> None:
 
 @pytest.mark.parametrize("page_bytes", [1, 100_000])
 def test_a_difference_names_keys_and_replicas(page_bytes: int, monkeypatch) -> None:
-    """Goal: exactly the wrong rows, however many pages that takes. Method: one value is another,
+    """Goal: exactly the wrong rows, however many pages that takes. How: one value is another,
     one is missing, and many rows share a bucket.
     """
     monkeypatch.setattr(row_hashes, "BUCKETS", 2)
@@ -128,7 +128,7 @@ def test_a_difference_names_keys_and_replicas(page_bytes: int, monkeypatch) -> N
 
 
 def test_a_missing_answer_is_never_equal() -> None:
-    """Goal: unknown, which ends no difference, but two that differ suffice. Method: a node is down,
+    """Goal: unknown, which ends no difference, but two that differ suffice. How: a node is down,
     first a sound one and then the wrong one.
     """
 
@@ -155,7 +155,7 @@ def test_a_missing_answer_is_never_equal() -> None:
 
 def test_a_difference_holds_until_an_operator_chooses() -> None:
     """Goal: it survives restarts, stops trimming, and makes no replica a source; calls go on.
-    Method: restart all nodes, then rebuild without a choice and with one.
+    How: restart all nodes, then rebuild without a choice and with one.
     """
 
     async def scenario(world: NodeWorld) -> None:
@@ -190,7 +190,7 @@ def test_a_difference_holds_until_an_operator_chooses() -> None:
 
 
 def test_a_damaged_replica_waits_for_a_choice_during_a_difference() -> None:
-    """Goal: a wrong store does not spread by itself. Method: damage a third replica."""
+    """Goal: a wrong store does not spread by itself. How: damage a third replica."""
 
     async def scenario(world: NodeWorld) -> None:
         await three(world)
@@ -210,7 +210,7 @@ def test_a_damaged_replica_waits_for_a_choice_during_a_difference() -> None:
 
 @pytest.mark.parametrize("interval_ms", [3000, 0])
 def test_leaders_compare_by_themselves(interval_ms: int) -> None:
-    """Goal: no operator is needed, unless the option is 0. Method: wait for some intervals."""
+    """Goal: no operator is needed, unless the option is 0. How: wait for some intervals."""
 
     async def scenario(world: NodeWorld) -> None:
         await three(world, worker=replace(SOON, verify_interval_ms=interval_ms))
@@ -224,7 +224,7 @@ def test_leaders_compare_by_themselves(interval_ms: int) -> None:
 
 
 def test_copies_are_deleted_when_the_leader_falls_silent(monkeypatch) -> None:
-    """Goal: no disk fills. Method: the last message of the comparison has no effect."""
+    """Goal: no disk fills. How: the last message of the comparison has no effect."""
     monkeypatch.setattr("restate_node.roles.worker.snapshots.exports.IDLE_S_MAX", 2.0)
 
     async def scenario(world: NodeWorld) -> None:
@@ -239,7 +239,7 @@ def test_copies_are_deleted_when_the_leader_falls_silent(monkeypatch) -> None:
 
 @pytest.mark.parametrize("is_trimmed", [False, True])
 def test_the_only_replica_is_rebuilt_only_from_a_whole_log(is_trimmed: bool) -> None:
-    """Goal: the only copy is never deleted. Method: order it before and after a trim."""
+    """Goal: the only copy is never deleted. How: order it before and after a trim."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, worker=SOON if is_trimmed else WorkerOptions())
@@ -259,7 +259,7 @@ def test_the_only_replica_is_rebuilt_only_from_a_whole_log(is_trimmed: bool) -> 
 
 
 def test_the_old_store_returns_if_the_source_dies() -> None:
-    """Goal: an order that fails changes nothing. Method: kill the source after the check."""
+    """Goal: an order that fails changes nothing. How: kill the source after the check."""
 
     async def scenario(world: NodeWorld) -> None:
         await three(world)

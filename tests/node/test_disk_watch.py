@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.node.disk_watch import LOOK_S, RESERVED_FILE, DiskWatch
+from restate_node.node.disk_watch import POLL_S, RESERVED_FILE, DiskWatch
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.types.log.replication import ReplicationProperty
@@ -50,7 +50,7 @@ def test_new_work_does_not_wait_for_the_next_look() -> None:
         watch = DiskWatch(SimDisk(medium, world.loop.boot("node-1")), SimClock(world.loop))
         assert watch.no_room() is None
         medium.capacity_bytes = 1
-        await asyncio.sleep(LOOK_S / 10)
+        await asyncio.sleep(POLL_S / 10)
         assert "full" in (watch.no_room() or "")
 
     run(scenario)

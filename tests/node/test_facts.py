@@ -36,7 +36,7 @@ async def findings_after(seconds: float, cluster: testing.Cluster) -> dict[str, 
 
 
 def test_a_service_that_is_down() -> None:
-    """Goal: one finding for all its calls, in a scope or not. Method: stop it, and start it."""
+    """Goal: one finding for all its calls, in a scope or not. How: stop it, and start it."""
 
     async def scenario() -> None:
         async with testing.cluster() as cluster:
@@ -59,7 +59,7 @@ def test_a_service_that_is_down() -> None:
 
 
 def test_keys_that_are_held() -> None:
-    """Goal: the holder is named, if it fails or is paused. Method: a call behind each of them."""
+    """Goal: the holder is named, if it fails or is paused. How: a call behind each of them."""
 
     async def scenario() -> None:
         async with testing.cluster(restate.app([job])) as cluster:
@@ -80,7 +80,7 @@ def test_keys_that_are_held() -> None:
 
 
 def test_a_schedule_behind_a_long_run() -> None:
-    """Goal: it is found among more schedules than one diagnosis reads. Method: the last of 130."""
+    """Goal: it is found among more schedules than one diagnosis reads. How: the last of 130."""
 
     async def scenario() -> None:
         async with testing.cluster(restate.app([job])) as cluster:
@@ -96,7 +96,7 @@ def test_a_schedule_behind_a_long_run() -> None:
 
 
 def test_a_mismatch_shows_what_differs() -> None:
-    """Goal: not the SDK's preamble, while it is retried and when paused. Method: rename a step."""
+    """Goal: not the SDK's preamble, while it is retried and when paused. How: rename a step."""
     changing, names = restate.Service("Changing"), ["reserve"]
 
     @changing.handler()

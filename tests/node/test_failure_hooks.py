@@ -179,7 +179,7 @@ def events_after(act: Callable[[testing.Cluster], Awaitable[object]]) -> list[Ev
     ],
 )
 def test_events(handler: str, argument: str | None, expected: list[tuple[object, ...]]) -> None:
-    """Goal: each way to fail or pause sends one event, and each exclusion none. Method: table."""
+    """Goal: each way to fail or pause sends one event, and each exclusion none. How: table."""
     found = events_after(lambda cluster: cluster.send(f"Shop/{handler}", argument))
     fields = ("status", "code", "step", "attempts")
     assert [(e["target"].removeprefix("Shop/"), *map(e.get, fields)) for e in found] == expected
@@ -223,7 +223,7 @@ def test_the_fields_and_a_second_pause() -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_exactly_once_although_leaders_die(seed: int) -> None:
-    """Goal: no event is lost or doubled. Method: each node is killed while calls fail."""
+    """Goal: no event is lost or doubled. How: each node is killed while calls fail."""
 
     async def scenario() -> None:
         async with testing.cluster(APP, nodes=3) as cluster:
@@ -241,7 +241,7 @@ def test_exactly_once_although_leaders_die(seed: int) -> None:
 
 
 def test_a_storm_is_summed_up_in_the_log() -> None:
-    """Goal: ten lines and one sum, then single lines again. Method: 25 failures."""
+    """Goal: ten lines and one sum, then single lines again. How: 25 failures."""
 
     async def scenario() -> None:
         async with testing.cluster(APP) as cluster:
@@ -261,7 +261,7 @@ def test_a_storm_is_summed_up_in_the_log() -> None:
 
 
 def test_a_removed_handler_keeps_its_hook() -> None:
-    """Goal: its delayed call is announced when it is paused. Method: a release without it."""
+    """Goal: its delayed call is announced when it is paused. How: a release without it."""
 
     async def act(cluster: testing.Cluster) -> None:
         await cluster.send("Shop/reject", delay=timedelta(minutes=1))

@@ -76,7 +76,7 @@ def proposed(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 def test_callees_stay_near_while_there_is_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a small fan-out needs no outbox. A large one, delayed calls and those of a busy
-    partition are spread. Method: the partitions in the ids.
+    partition are spread. How: the partitions in the ids.
     """
 
     async def scenario() -> None:
@@ -92,7 +92,7 @@ def test_callees_stay_near_while_there_is_room(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_a_step_is_one_record_unless_it_takes_long(proposed: Counter[str]) -> None:
-    """Goal: fewer records, and a running step still shows. Method: steps of 0.2 s and of 9 s."""
+    """Goal: fewer records, and a running step still shows. How: steps of 0.2 s and of 9 s."""
 
     async def scenario() -> None:
         async with testing.cluster(restate.app([tree])) as cluster:
@@ -109,7 +109,7 @@ def test_a_step_is_one_record_unless_it_takes_long(proposed: Counter[str]) -> No
 
 
 def test_outboxes_are_truncated_seldom(proposed: Counter[str]) -> None:
-    """Goal: few records remove all messages. Method: 60 calls of objects, and their results."""
+    """Goal: few records remove all messages. How: 60 calls of objects, and their results."""
 
     async def scenario() -> None:
         async with testing.cluster(restate.app([tree, counter]), partitions=PARTITIONS) as cluster:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import structlog
 
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.admin.controller.configuration_change import change_configuration
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.state_patch import StatePatcher
@@ -18,7 +18,7 @@ from restate_node.roles.worker.replica import replay
 from restate_node.roles.worker.snapshots import offers
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.simulated import disk
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.checkpoints import CheckpointPiece
@@ -112,7 +112,7 @@ def is_receiving(world: NodeWorld, name: str) -> bool:
 
 
 def test_a_node_that_has_trimmed_its_log_grows() -> None:
-    """Goal: new replicas work without a repository, and leave no files. Method: add two nodes."""
+    """Goal: new replicas work without a repository, and leave no files. How: add two nodes."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)
@@ -129,7 +129,7 @@ def test_a_node_that_has_trimmed_its_log_grows() -> None:
 
 @pytest.mark.parametrize("victim", ["node-1", "node-2"])
 def test_a_transfer_survives_the_death_of_either_side(victim: str, monkeypatch) -> None:
-    """Goal: it begins again, and the source deletes its checkpoint. Method: a kill midway."""
+    """Goal: it begins again, and the source deletes its checkpoint. How: a kill midway."""
     monkeypatch.setattr("restate_node.roles.worker.snapshots.exports.IDLE_S_MAX", 2.0)
 
     async def scenario(world: NodeWorld) -> None:
@@ -147,7 +147,7 @@ def test_a_transfer_survives_the_death_of_either_side(victim: str, monkeypatch) 
 
 
 def test_a_changed_piece_is_not_taken(monkeypatch) -> None:
-    """Goal: the SHA-256 decides. Method: the first piece changes after it was hashed."""
+    """Goal: the SHA-256 decides. How: the first piece changes after it was hashed."""
     next_piece = offers._next_piece
 
     def changed(*arguments: Any) -> CheckpointPiece:
@@ -171,7 +171,7 @@ def test_a_changed_piece_is_not_taken(monkeypatch) -> None:
 
 
 def test_without_peers_a_new_replica_is_parked_and_displaces_none() -> None:
-    """Goal: the option holds, and the working replica stays. Method: it is off on the new node."""
+    """Goal: the option holds, and the working replica stays. How: it is off on the new node."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)
@@ -188,7 +188,7 @@ def test_without_peers_a_new_replica_is_parked_and_displaces_none() -> None:
 
 @pytest.mark.parametrize(("partitions", "is_trimmed"), [(2, True), (1, False)])
 def test_a_cluster_trims_only_behind_enough_replicas(partitions: int, is_trimmed: bool) -> None:
-    """Goal: trimming lowers no redundancy, and the node says why. Method: logs have two copies."""
+    """Goal: trimming lowers no redundancy, and the node says why. How: logs have two copies."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=2)
@@ -205,7 +205,7 @@ def test_a_cluster_trims_only_behind_enough_replicas(partitions: int, is_trimmed
 
 
 def test_a_log_server_that_missed_a_trim_deletes_the_segment() -> None:
-    """Goal: no record stays forever. Method: it is down while its segment is trimmed away."""
+    """Goal: no record stays forever. How: it is down while its segment is trimmed away."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=2, worker=replace(SOON, trim_delay_interval_ms=8000))
@@ -228,7 +228,7 @@ def test_a_log_server_that_missed_a_trim_deletes_the_segment() -> None:
 
 @pytest.mark.parametrize("is_running", [True, False])
 def test_a_damaged_store_is_replaced_by_that_of_a_peer(is_running: bool) -> None:
-    """Goal: no operator is needed. Method: damage shows at a read, or when the store is opened."""
+    """Goal: no operator is needed. How: damage shows at a read, or when the store is opened."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=3)
@@ -247,7 +247,7 @@ def test_a_damaged_store_is_replaced_by_that_of_a_peer(is_running: bool) -> None
 
 
 def test_a_query_that_meets_damage_is_sent_to_the_next_leader() -> None:
-    """Goal: damage is reported as such, not as an internal error. Method: a query finds it."""
+    """Goal: damage is reported as such, not as an internal error. How: a query finds it."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=3)
@@ -268,7 +268,7 @@ def test_a_query_that_meets_damage_is_sent_to_the_next_leader() -> None:
 
 @pytest.mark.parametrize("is_trimmed", [False, True])
 def test_the_only_replica_is_rebuilt_from_its_log_or_stays(is_trimmed: bool) -> None:
-    """Goal: the only copy is never replaced by less. Method: damage it before or after a trim."""
+    """Goal: the only copy is never replaced by less. How: damage it before or after a trim."""
 
     async def scenario(world: NodeWorld) -> None:
         worker = SOON if is_trimmed else WorkerOptions()
@@ -289,7 +289,7 @@ def test_the_only_replica_is_rebuilt_from_its_log_or_stays(is_trimmed: bool) -> 
 
 
 def test_a_record_that_cannot_be_applied_is_named(monkeypatch) -> None:
-    """Goal: an operator learns LSN and command. Method: applying each state patch raises."""
+    """Goal: an operator learns LSN and command. How: applying each state patch raises."""
     sound = replay.apply
 
     def broken(*arguments: Any) -> Any:

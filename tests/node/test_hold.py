@@ -24,7 +24,7 @@ async def set_hold(cluster: testing.Cluster, since_ms: int | None) -> None:
 
 def test_a_hold_stops_everything_and_a_release_continues_it() -> None:
     """Goal: running attempts end, and new calls and timers wait, also under a new leader.
-    Method: hold while a handler runs, restart its leader, and count the steps.
+    How: hold while a handler runs, restart its leader, and count the steps.
     """
     steps: list[str] = []
     service = restate.VirtualObject("Job")

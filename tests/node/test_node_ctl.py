@@ -25,11 +25,11 @@ from restate_node.node.serving.node_ctl import (
     no_databases,
 )
 from restate_node.runtime.ports import StoreError
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.types.options.node import NodeOptions
 from restate_node.wire.nodes import decode_nodes_configuration
@@ -115,7 +115,7 @@ def node_ctl(
 
 
 async def test_identity_of_a_member() -> None:
-    """Goal: every field that operators' tools read. Method: a joined node with two roles."""
+    """Goal: every field that operators' tools read. How: a joined node with two roles."""
     ident = await node_ctl(member=True).get_ident(Empty())
     assert ident.status == common_pb2.ALIVE
     assert (ident.node_id.id, ident.node_id.generation) == (1, 4)
@@ -181,7 +181,7 @@ def test_health_page(member: bool, expected: dict[str, Any]) -> None:
     ],
 )
 def test_age(seconds: float, text: str) -> None:
-    """Goal: ages as people read them. Method: table."""
+    """Goal: ages as people read them. How: table."""
     assert age_text(seconds) == text
 
 
@@ -257,7 +257,7 @@ async def test_provisioning_twice() -> None:
 async def test_provisioning_refuses_nonsense(
     request_: messages.ProvisionClusterRequest, message: str
 ) -> None:
-    """Goal: a wrong value founds nothing and is named, in a dry run already. Method: table."""
+    """Goal: a wrong value founds nothing and is named, in a dry run already. How: table."""
     founder = Founder()
     ctl = node_ctl(member=False, founder=founder)
     for dry_run in (True, False):

@@ -66,7 +66,7 @@ async def edit_first_node(world: NodeWorld, at: str, **changes: object) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_an_older_copy_forms_no_majority_with_a_node_that_was_away(seed: int) -> None:
-    """Goal: what the two others confirmed stays. Method: only the copy and the absent node start;
+    """Goal: what the two others confirmed stays. How: only the copy and the absent node start;
     neither joins until the third is back, and then the copy has lost its data.
     """
 
@@ -90,7 +90,7 @@ def test_an_older_copy_forms_no_majority_with_a_node_that_was_away(seed: int) ->
 
 
 def test_an_older_log_store_has_lost_its_data_at_every_start() -> None:
-    """Goal: the finding is not forgotten, and a repair is possible. Method: start three times."""
+    """Goal: the finding is not forgotten, and a repair is possible. How: start three times."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, *ALL)
@@ -110,7 +110,7 @@ def test_an_older_log_store_has_lost_its_data_at_every_start() -> None:
 
 
 def test_an_older_metadata_store_does_not_vote_at_any_start() -> None:
-    """Goal: the node serves without its vote. Method: it knows no address but its own."""
+    """Goal: the node serves without its vote. How: it knows no address but its own."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, *ALL)
@@ -130,7 +130,7 @@ def test_an_older_metadata_store_does_not_vote_at_any_start() -> None:
 
 @pytest.mark.parametrize(("store", "text"), [(LOG_STORE, LOST), (METADATA_STORE, "an older copy")])
 def test_a_single_node_with_one_older_store_stops(store: str, text: str) -> None:
-    """Goal: no peer is needed to notice it, and the whole copy starts. Method: restore both."""
+    """Goal: no peer is needed to notice it, and the whole copy starts. How: restore both."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, "node-1")
@@ -148,7 +148,7 @@ def test_a_single_node_with_one_older_store_stops(store: str, text: str) -> None
 
 
 def test_a_cold_copy_of_all_nodes_starts() -> None:
-    """Goal: a backup of a stopped cluster is no rollback. Method: restore it after two starts."""
+    """Goal: a backup of a stopped cluster is no rollback. How: restore it after two starts."""
 
     async def scenario(world: NodeWorld) -> None:
         copies = []
@@ -167,7 +167,7 @@ def test_a_cold_copy_of_all_nodes_starts() -> None:
 @pytest.mark.parametrize("is_new", [False, True])
 @pytest.mark.parametrize("written", range(6))
 def test_a_crash_during_a_start_is_no_rollback(written: int, is_new: bool, monkeypatch) -> None:
-    """Goal: no false alarm. Method: two starts end after so many files, and a third one works."""
+    """Goal: no false alarm. How: two starts end after so many files, and a third one works."""
     write_file, left = SimDisk.write_file, [99]
 
     def failing(disk: SimDisk, path: str, content: bytes) -> None:
@@ -194,7 +194,7 @@ def test_a_crash_during_a_start_is_no_rollback(written: int, is_new: bool, monke
 
 
 def test_starts_of_an_earlier_release_are_no_rollback(monkeypatch) -> None:
-    """Goal: an upgrade raises no alarm, also after going back. Method: every second start of the
+    """Goal: an upgrade raises no alarm, also after going back. How: every second start of the
     cluster writes no generation.
     """
 
@@ -215,7 +215,7 @@ def test_starts_of_an_earlier_release_are_no_rollback(monkeypatch) -> None:
 
 
 def test_a_role_may_pause() -> None:
-    """Goal: a store that was not used has missed nothing. Method: a start without log server."""
+    """Goal: a store that was not used has missed nothing. How: a start without log server."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, *ALL)
@@ -230,7 +230,7 @@ def test_a_role_may_pause() -> None:
 
 
 def test_the_right_disk_may_return_after_starts_with_an_empty_one() -> None:
-    """Goal: a volume that was not mounted costs neither vote nor records. Method: two starts
+    """Goal: a volume that was not mounted costs neither vote nor records. How: two starts
     without it; the operator then sets the storage state back.
     """
 

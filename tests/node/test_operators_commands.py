@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from restate_node.bifrost.log import SegmentRequest
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.admin.controller.configuration_change import change_configuration
 from restate_node.roles.admin.controller.storage_states import plan_storage_states
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import LogId, PartitionId, PlainNodeId
 from restate_node.types.log.chains import ReplicatedParams
 from restate_node.types.log.offsets import Lsn
@@ -137,7 +137,7 @@ async def kill_during_writes(world: NodeWorld, victim: str, at: str) -> asyncio.
 
 @pytest.mark.parametrize("lowered", [1, 2])
 def test_a_replication_above_the_living_nodes_is_refused_and_can_be_undone(lowered: int) -> None:
-    """Goal: no accepted command stops the log for good. Method: force it, go down and up again."""
+    """Goal: no accepted command stops the log for good. How: force it, go down and up again."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=2)
@@ -166,7 +166,7 @@ def test_a_replication_above_the_living_nodes_is_refused_and_can_be_undone(lower
 
 
 def test_a_log_does_not_move_to_a_nodeset_that_needs_a_dead_node() -> None:
-    """Goal: read-only beside a dead node is refused, and harmless if forced. Method: do both."""
+    """Goal: read-only beside a dead node is refused, and harmless if forced. How: do both."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=2)
@@ -187,7 +187,7 @@ def test_a_log_does_not_move_to_a_nodeset_that_needs_a_dead_node() -> None:
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
 def test_three_copies_on_three_nodes_continue_with_two(victim: int) -> None:
-    """Goal: no confirmed record is lost, and all get their third copy back. Method: lose each node
+    """Goal: no confirmed record is lost, and all get their third copy back. How: lose each node
     during writes, lower, raise after its return, and read the log from it alone.
     """
     name, at = f"node-{victim}", f"node-{victim % 3 + 1}"
@@ -214,7 +214,7 @@ def test_three_copies_on_three_nodes_continue_with_two(victim: int) -> None:
 
 @pytest.mark.parametrize("trim_point", [0, 4])
 def test_old_records_get_their_copies(trim_point: int) -> None:
-    """Goal: after a raise, the log survives its first node. Method: read it without that node."""
+    """Goal: after a raise, the log survives its first node. How: read it without that node."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)
@@ -239,7 +239,7 @@ def test_old_records_get_their_copies(trim_point: int) -> None:
 
 @pytest.mark.parametrize("copies", [1, 2])
 def test_the_first_node_retires_during_writes(copies: int) -> None:
-    """Goal: nothing needs the node afterwards. Method: grow, retire, read log and partition."""
+    """Goal: nothing needs the node afterwards. How: grow, retire, read log and partition."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)
@@ -262,7 +262,7 @@ def test_the_first_node_retires_during_writes(copies: int) -> None:
 
 @pytest.mark.parametrize("nodeset_size", [2, 3])
 def test_a_node_that_is_gone_retires(nodeset_size: int) -> None:
-    """Goal: its segments end and move without it. Method: also one that cannot end while the node
+    """Goal: its segments end and move without it. How: also one that cannot end while the node
     is only silent.
     """
 
@@ -287,7 +287,7 @@ def test_a_node_that_is_gone_retires(nodeset_size: int) -> None:
 
 
 def test_a_refusal_and_a_dry_run_change_nothing() -> None:
-    """Goal: both only look. Method: compare the version of the nodes configuration."""
+    """Goal: both only look. How: compare the version of the nodes configuration."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=2)
@@ -310,7 +310,7 @@ def test_a_refusal_and_a_dry_run_change_nothing() -> None:
 
 @pytest.mark.parametrize("loss", ["wiped", "rolled back", "only metadata rolled back"])
 def test_a_repair_restores_the_vote(loss: str) -> None:
-    """Goal: afterwards any one node may fail again. Method: repair, restart, kill another one."""
+    """Goal: afterwards any one node may fail again. How: repair, restart, kill another one."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=2)
@@ -351,7 +351,7 @@ def test_a_repair_restores_the_vote(loss: str) -> None:
 
 
 def test_an_older_metadata_store_stays_without_a_majority() -> None:
-    """Goal: it is not replaced while it may be all that is left. Method: one peer is down."""
+    """Goal: it is not replaced while it may be all that is left. How: one peer is down."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3)

@@ -19,7 +19,7 @@ from restate_node.roles.worker.replica.buffered_rows import FAMILY
 from restate_node.runtime.simulated.objects import ObjectHabits
 from restate_node.runtime.simulated.substitution import around, replaced, substituted
 from restate_node.sim.restoring.site import URL, Site, SiteOptions, until
-from restate_node.types.backups import Progress, history_name
+from restate_node.types.archives.backups import Progress, history_name
 from restate_node.types.messages.backups import (
     CopyStore,
     Drill,
@@ -57,7 +57,7 @@ def fulls(case: Case) -> int:
 
 @simulated
 async def test_times_after_a_wrong_clock_are_exact(case: Case) -> None:
-    """Goal: and those during it are refused. Method: an hour ahead for a few seconds, on a bucket
+    """Goal: and those during it are refused. How: an hour ahead for a few seconds, on a bucket
     that lists in any order.
     """
     await case.begin(partitions=1)
@@ -78,7 +78,7 @@ async def test_times_after_a_wrong_clock_are_exact(case: Case) -> None:
 
 @simulated
 async def test_a_lost_file_starts_a_full_backup(case: Case) -> None:
-    """Goal: the cluster notices it, and it is a finding until then, also after a restart. Method:
+    """Goal: the cluster notices it, and it is a finding until then, also after a restart. How:
     no full backup can be written for a while.
     """
     await case.begin(partitions=1)
@@ -100,7 +100,7 @@ async def test_a_lost_file_starts_a_full_backup(case: Case) -> None:
 
 @simulated
 async def test_an_emptied_destination_is_filled_again(case: Case) -> None:
-    """Goal: nothing is lost. Method: all files go, also the claim."""
+    """Goal: nothing is lost. How: all files go, also the claim."""
     await case.begin(partitions=1)
     await case.transfer(case.old)
     case.bucket.objects.clear()
@@ -130,7 +130,7 @@ async def test_the_cluster_verifies_its_backup(case: Case) -> None:
 
 @simulated
 async def test_the_uploader_acts_on_a_verification_elsewhere(case: Case) -> None:
-    """Goal: the finding is there when the command ends. Method: verify at the second node."""
+    """Goal: the finding is there when the command ends. How: verify at the second node."""
     site = case.old = case.site(SiteOptions(("n1", "n2"), 1, RARELY))
     case.bucket = site.world.bucket
     await until(lambda: site.has_replicas(2) and site.agent.status.restorable_ms, "the start")
@@ -235,7 +235,7 @@ async def test_an_unreadable_manifest_expires_in_its_turn(case: Case) -> None:
 
 @simulated
 async def test_a_leader_without_a_destination_is_named(case: Case) -> None:
-    """Goal: the error says which option is missing. Method: its worker serves no copies."""
+    """Goal: the error says which option is missing. How: its worker serves no copies."""
     with substituted([around(Router, "serve", unless_copies)]):
         site = case.site(SiteOptions(("n1",), 1, RARELY))
         await until(lambda: site.has_replicas(1) and site.agent.status.problem, "the failure")
@@ -249,7 +249,7 @@ def unless_copies(serve: Callable[..., None], router: Router, kind: type, *more:
 
 @simulated
 async def test_a_lasting_refusal_shows_the_words_of_the_service(case: Case) -> None:
-    """Goal: it is no lost race, and ends nothing. Method: a policy, then expired credentials."""
+    """Goal: it is no lost race, and ends nothing. How: a policy, then expired credentials."""
     await case.begin(partitions=1)
     for habits, words in (
         (ObjectHabits(refuses_writes_with=412), "412 a policy forbids"),
@@ -266,7 +266,7 @@ async def test_a_lasting_refusal_shows_the_words_of_the_service(case: Case) -> N
 @simulated
 async def test_full_backups_follow_the_load(case: Case) -> None:
     """Goal: the replay stays short, the bucket does not grow, and all times stay restorable.
-    Method: each record counts as 10 ms.
+    How: each record counts as 10 ms.
     """
     with substituted(
         [replaced(restore_time, "work_ms", lambda records=0, size_bytes=0: 10 * records)]

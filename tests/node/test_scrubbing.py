@@ -106,7 +106,7 @@ async def reported(world: NodeWorld, name: str) -> str | None:
 def test_damaged_records_are_restored(
     how: str, chosen: slice, is_running: bool, monkeypatch
 ) -> None:
-    """Goal: the copy is whole again, and the log goes on. Method: damage rows in the middle, at the
+    """Goal: the copy is whole again, and the log goes on. How: damage rows in the middle, at the
     end, or all, while the node runs or is down. Each step of the repair restores one run.
     """
     monkeypatch.setattr(row_repair, "READ_BYTES_MAX", 1)
@@ -135,7 +135,7 @@ def test_damaged_records_are_restored(
 
 @pytest.mark.parametrize("how", ["row", "block"])
 def test_damage_is_reported_until_a_copy_returns(how: str) -> None:
-    """Goal: the node says what to do, keeps its files, and goes on by itself. Method: both other
+    """Goal: the node says what to do, keeps its files, and goes on by itself. How: both other
     nodes are down at first.
     """
 
@@ -158,7 +158,7 @@ def test_damage_is_reported_until_a_copy_returns(how: str) -> None:
 
 @pytest.mark.parametrize("how", ["row", "block"])
 def test_damage_of_the_only_copy_ends_with_a_trim(how: str) -> None:
-    """Goal: a single node goes on if no partition needs the record. Method: it was applied."""
+    """Goal: a single node goes on if no partition needs the record. How: it was applied."""
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, log_server=OFTEN, worker=WorkerOptions(trim_delay_interval_ms=8000))
@@ -173,7 +173,7 @@ def test_damage_of_the_only_copy_ends_with_a_trim(how: str) -> None:
 
 
 def test_damaged_seals_leave_the_store_as_it_is() -> None:
-    """Goal: a server never forgets a promise. Method: the row of a loglet is in a bad block."""
+    """Goal: a server never forgets a promise. How: the row of a loglet is in a bad block."""
 
     async def scenario(world: NodeWorld) -> None:
         await start_three(world)
@@ -189,7 +189,7 @@ def test_damaged_seals_leave_the_store_as_it_is() -> None:
 
 @pytest.mark.parametrize("renames", [0, 1, 2])
 def test_a_rewrite_survives_a_crash_between_its_renames(renames: int, monkeypatch) -> None:
-    """Goal: the next start finds a whole store. Method: a rename fails, and the node is killed."""
+    """Goal: the next start finds a whole store. How: a rename fails, and the node is killed."""
     rename, done = SimDisk.rename, []
 
     def failing(disk: SimDisk, source: str, target: str) -> None:
@@ -217,7 +217,7 @@ def test_a_rewrite_survives_a_crash_between_its_renames(renames: int, monkeypatc
 
 @pytest.mark.parametrize("interval_ms", [2000, 0])
 def test_the_scrubber_finds_damage_in_a_partition_store(interval_ms: int) -> None:
-    """Goal: the store is rebuilt without a reader, unless the option is 0. Method: a bad block."""
+    """Goal: the store is rebuilt without a reader, unless the option is 0. How: a bad block."""
     worker = WorkerOptions(trim_delay_interval_ms=0, scrub_interval_ms=interval_ms)
 
     async def scenario(world: NodeWorld) -> None:

@@ -26,7 +26,7 @@ from restate_node.runtime.simulated.substitution import (
 )
 from restate_node.sim.restoring.bank import Bank
 from restate_node.sim.restoring.site import SiteOptions, until
-from restate_node.types.backups import Increment, Position, Progress
+from restate_node.types.archives.backups import Increment, Position, Progress
 from restate_node.types.messages.backups import UploadShare
 from restate_node.wire.backups import decode_manifest, decode_runs
 from tests.node.test_backing_up import NEWEST, RARELY, Case, simulated
@@ -167,7 +167,7 @@ async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster
 
 @on_three_nodes
 async def test_leaders_with_other_destinations(cluster: Cluster) -> None:
-    """Goal: no file is named that went elsewhere. Method: an empty bucket, which must stay empty,
+    """Goal: no file is named that went elsewhere. How: an empty bucket, which must stay empty,
     and a copy of the right one, with its claim.
     """
     empty, copy = SimBucket(cluster.case.rng), SimBucket(cluster.case.rng)
@@ -210,7 +210,7 @@ async def test_a_leader_dies_during_its_upload(cluster: Cluster) -> None:
 
 @on_three_nodes
 async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
-    """Goal: they change no named file. Method: the puts of a leader arrive after the round."""
+    """Goal: they change no named file. How: the puts of a leader arrive after the round."""
     late: dict[str, bytes] = {}
 
     async def delay(write: Original, history: History, folder: str, file, content: bytes) -> None:
@@ -231,7 +231,7 @@ async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
 
 @on_three_nodes
 async def test_two_uploaders_share_the_same_round(cluster: Cluster) -> None:
-    """Goal: one increment wins, with files that all exist. Method: a second uploader on n2."""
+    """Goal: one increment wins, with files that all exist. How: a second uploader on n2."""
     other = cluster.agent("n2")
     second = Uploader(other.context, other._schemas, other._rule_books)
     uploaders = {"n1": cluster.agent("n1").uploader, "n2": second}

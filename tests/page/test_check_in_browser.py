@@ -23,7 +23,7 @@ def check(page: Page, address: str) -> None:
 
 
 def test_the_check_names_what_would_break(page: Page, node: NodeProcess) -> None:
-    """Goal: a deployment offers the check, which links to a misfit and runs no step. Method: the
+    """Goal: a deployment offers the check, which links to a misfit and runs no step. How: the
     same code, an address without a service, and code with another step.
     """
     old, new = Shop(), Shop("step added first")
@@ -54,7 +54,7 @@ def test_the_check_names_what_would_break(page: Page, node: NodeProcess) -> None
 
 
 def test_pages_add_up(page: Page, node: NodeProcess) -> None:
-    """Goal: the view asks until the last page, and a failure stays text. Method: two made pages."""
+    """Goal: the view asks until the last page, and a failure stays text. How: two made pages."""
     misfit = {"cause": "raises", "now": "the code raises an error", "detail": MARKUP}
     silent = {"cause": "unanswered", "now": "the service gave no answer"}
     group = {"handler": "A/b", "subject": "open", "misfit": misfit, "count": 2, "ids": ["inv_1"]}

@@ -106,7 +106,7 @@ def test_a_service_translates_its_own_format(page: Page, node: NodeProcess) -> N
 
 
 def test_internal_steps_are_folded(page: Page, node: NodeProcess) -> None:
-    """Goal: bookkeeping does not fill the timeline. Method: metadata with names and a prefix."""
+    """Goal: bookkeeping does not fill the timeline. How: metadata with names and a prefix."""
     visit(page, node, f"invocations/{send(node, 'Cart/ola/tidy')}")
     expect(page.locator(".step .verb")).to_have_text(["input", "run", "output"])
     press(page, "Show 2 internal steps")
@@ -114,7 +114,7 @@ def test_internal_steps_are_folded(page: Page, node: NodeProcess) -> None:
 
 
 def test_a_mismatch_shows_its_differences(page: Page, node: NodeProcess) -> None:
-    """Goal: not the SDK's preamble. Method: the line that all views take from a failure."""
+    """Goal: not the SDK's preamble. How: the line that all views take from a failure."""
     visit(page, node, "")
     text = "[570 Journal mismatch] Found.\nTypical.\n- Difference:\n   name: reserve != screen"
     module = "await import(new URL('format.js', document.scripts[0].src))"
@@ -123,7 +123,7 @@ def test_a_mismatch_shows_its_differences(page: Page, node: NodeProcess) -> None
 
 
 def test_failures_are_counted_for_each_step(page: Page, node: NodeProcess) -> None:
-    """Goal: sentence and timeline. Method: three failures in one step, and two in the next."""
+    """Goal: sentence and timeline. How: three failures in one step, and two in the next."""
     visit(page, node, f"invocations/{send(node, 'Payment/refund')}")
     see(page, "has failed 2 times in the step pay back")
     failures = page.locator(".row").filter(has_text="attempt failed")

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Page, expect
 
-from restate_node.types.access import TokenEntry
+from restate_node.types.cluster.access import TokenEntry
 from tests.access.guarded_node import (
     ENTRIES,
     entry,

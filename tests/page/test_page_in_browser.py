@@ -56,7 +56,7 @@ def test_first_steps(page: Page, tmp_path: Path) -> None:
 
 
 def test_changed_code_at_a_known_address(page: Page, node: NodeProcess) -> None:
-    """Goal: the page says that nothing has changed, and what differs. Method: add a handler."""
+    """Goal: the page says that nothing has changed, and what differs. How: add a handler."""
     growing = restate.Service("Growing")
 
     async def handler(ctx: restate.Context) -> None:

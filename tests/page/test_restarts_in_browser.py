@@ -87,7 +87,7 @@ def test_all_failures_of_a_filter_are_restarted(page: Page, node: NodeProcess) -
 
 @pytest.mark.slow
 def test_a_refused_restart_is_not_offered(page: Page, node: NodeProcess) -> None:
-    """Goal: the step says why. Method: an object whose state has changed since the step."""
+    """Goal: the step says why. How: an object whose state has changed since the step."""
     meter = restate.VirtualObject("Meter")
 
     @meter.handler()

@@ -51,7 +51,7 @@ def test_the_page_shows_a_stream_live(page: Page, node: NodeProcess) -> None:
 
 
 def test_the_chat_outlasts_a_kill_in_mid_sentence(page: Page, tmp_path: Path) -> None:
-    """Goal: the page ends with the right text, once. Method: kill the application at a word."""
+    """Goal: the page ends with the right text, once. How: kill the application at a word."""
     shutil.copytree(ROOT / "examples" / "agent", tmp_path, dirs_exist_ok=True)
     (port,) = free_ports(1)
     command, url = guarded(["uvicorn", "chat:api", "--port", str(port)]), f"http://{HOST}:{port}/"

@@ -37,7 +37,7 @@ STOPPED_WITHIN_S: Final = 5.0
 COMMAND_WITHIN_S: Final = 60
 COMMAND_PAUSE_S: Final = 0.3
 """As long as a start of restatectl takes: a loop of commands leaves the processor to the nodes."""
-LOOK_AGAIN_S: Final = 0.05
+POLL_AGAIN_S: Final = 0.05
 LAST_LINES: Final = 15
 PROGRAMS: Final = Path(sys.executable).parent
 
@@ -277,7 +277,7 @@ def eventually(
         if monotonic() > deadline:
             said = "\n".join(f"--- {node.name}\n{node.last_lines()}" for node in nodes)
             raise AssertionError(f"not within {within_s} s: {what}; last seen: {value}\n{said}")
-        pause.wait(LOOK_AGAIN_S)
+        pause.wait(POLL_AGAIN_S)
     return value
 
 

@@ -65,7 +65,7 @@ def blob_files(directory: Path) -> list[Path]:
 
 @pytest.mark.parametrize("damage", ["overwritten", "cut", "deleted"])
 def test_damaged_blob_files_are_replaced(nodes: list[NodeProcess], damage: str) -> None:
-    """Goal: the cluster heals them. Method: damage all of one node, and later lose another node."""
+    """Goal: the cluster heals them. How: damage all of one node, and later lose another node."""
     start_and_fill(nodes)
     victim = nodes[0]
     be_healthy(victim)
@@ -89,7 +89,7 @@ def test_damaged_blob_files_are_replaced(nodes: list[NodeProcess], damage: str) 
 
 
 def test_the_previous_release_reads_them(nodes: list[NodeProcess], tmp_path: Path) -> None:
-    """Goal: blob files need no new format. Method: two upgraded nodes go back, one with its stores,
+    """Goal: blob files need no new format. How: two upgraded nodes go back, one with its stores,
     and one with only the snapshots.
     """
     release, repository = unpack_release(tmp_path / "release", "0.2.0"), tmp_path / "snapshots"
@@ -112,7 +112,7 @@ def test_the_previous_release_reads_them(nodes: list[NodeProcess], tmp_path: Pat
 
 
 def test_a_backup_contains_them(tmp_path: Path) -> None:
-    """Goal: a restore has all values. Method: lose the only node."""
+    """Goal: a restore has all values. How: lose the only node."""
     url, partitions = f"file://{tmp_path}/backup", "default-num-partitions = 2"
     old = NodeProcess(tmp_path / "old", "n1", [partitions, f'backup.destination = "{url}"'])
     new = NodeProcess(tmp_path / "new", "n1", [partitions, f'restore-from = "{url}"'])

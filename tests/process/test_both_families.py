@@ -79,7 +79,7 @@ def first_service() -> restate.Service:
 
 @pytest.mark.skipif(not has_ipv6_loopback(), reason="no IPv6")
 def test_the_first_service_and_a_session_answer(node: NodeProcess) -> None:
-    """Goal: all three ports serve both families, and the node calls a service at [::1]. Method:
+    """Goal: all three ports serve both families, and the node calls a service at [::1]. How:
     register it through each family, call both handlers, and list the nodes.
     """
     uri = serve_application(restate.app([first_service(), notes]), host="::1")

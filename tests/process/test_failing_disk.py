@@ -57,7 +57,7 @@ def leaders(node: NodeProcess) -> list[str]:
 
 @pytest.mark.parametrize("delay_ms", [HANGS_MS, 600], ids=["hung", "slow"])
 def test_leaders_leave_a_failing_disk(nodes: list[NodeProcess], delay_ms: int) -> None:
-    """Goal: calls go on, only readiness fails, and the node returns by itself. Method: brake the
+    """Goal: calls go on, only readiness fails, and the node returns by itself. How: brake the
     disk of the node that is the controller, and write to all partitions.
     """
     sick, sound = nodes[:2]
@@ -82,7 +82,7 @@ def test_leaders_leave_a_failing_disk(nodes: list[NodeProcess], delay_ms: int) -
 
 
 def test_a_node_that_stops_again_and_again_is_a_finding(nodes: list[NodeProcess]) -> None:
-    """Goal: pauses that are too short for a failover are named. Method: stop a node for 0.8 s of
+    """Goal: pauses that are too short for a failover are named. How: stop a node for 0.8 s of
     each 0.9 s, for longer than the span in which it counts them.
     """
     process, pace = nodes[1].running, Event()

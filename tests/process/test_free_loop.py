@@ -172,7 +172,7 @@ def stalls(node: NodeProcess) -> int:
 
 
 def test_a_body_takes_at_most_three_times_its_size(node: NodeProcess) -> None:
-    """Goal: the bound includes caches and write buffers. Method: the first calls of the node."""
+    """Goal: the bound includes caches and write buffers. How: the first calls of the node."""
     assert copies(node, 3, lambda: check_call(node, "Large/take", VALUE, b"true")) <= 3
 
 
@@ -189,7 +189,7 @@ def test_a_body_takes_at_most_three_times_its_size(node: NodeProcess) -> None:
 def test_calls_leave_the_loop_free(
     node: NodeProcess, path: str, body: bytes, expected: bytes
 ) -> None:
-    """Goal: values arrive unchanged, and no turn of the loop computes for more than 20 ms. Method:
+    """Goal: values arrive unchanged, and no turn of the loop computes for more than 20 ms. How:
     the node's own count of stalls, before and after a call.
     """
     check_free(node, lambda: check_call(node, path, body, expected))
@@ -261,7 +261,7 @@ def test_many_services_leave_the_loop_free(node: NodeProcess) -> None:
 
 
 def test_a_stall_is_noticed(node: NodeProcess) -> None:
-    """Goal: the tests above can fail. Method: a signal makes the node compute for 30 ms."""
+    """Goal: the tests above can fail. How: a signal makes the node compute for 30 ms."""
     before = stalls(node)
     node.running.send_signal(watched_node.STALL)
     eventually(lambda: stalls(node) > before, ANSWER_WITHIN_S, "the stall is counted", [node])
@@ -269,7 +269,7 @@ def test_a_stall_is_noticed(node: NodeProcess) -> None:
 
 @pytest.mark.slow
 def test_many_handlers_send_large_values_at_once(node: NodeProcess) -> None:
-    """Goal: a node with 2 GB survives, and has less than one copy of each value. Method: its memory
+    """Goal: a node with 2 GB survives, and has less than one copy of each value. How: its memory
     while twelve handlers return one.
     """
     assert copies(node, 12, lambda: check_call(node, "Large/give", b"0", VALUE)) < 1

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.replica.buffered_rows import FAMILY
 from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS, store_path
 from restate_node.runtime.real.disk import RealDisk
@@ -30,7 +30,7 @@ async def plant_state(node: NodeProcess, partition: int) -> None:
 
 
 def test_a_difference_is_found_and_ended(nodes: list[NodeProcess]) -> None:
-    """Goal: the commands of the manual work. Method: change the store of a stopped node."""
+    """Goal: the commands of the manual work. How: change the store of a stopped node."""
     first = nodes[0]
 
     def verified(result: str) -> dict | None:

@@ -98,7 +98,7 @@ def test_why_names_what_is_awaited(ctl: Ctl, node: NodeProcess) -> None:
 
 
 def test_why_counts_the_failures_of_one_step(ctl: Ctl, node: NodeProcess) -> None:
-    """Goal: not those of earlier steps. Method: three in the first step, two in the second."""
+    """Goal: not those of earlier steps. How: three in the first step, two in the second."""
     refund = send(node, "Payment/refund")
     why(ctl, node, refund, r"in \d min. Attempt 2 failed in the step `pay back`: .*bank closed")
     document = json.loads(ctl("-s", node.address, "why", "invocation", refund, "--json").stdout)

@@ -91,7 +91,7 @@ def ask(connection: HTTPConnection, path: str) -> int:
 
 def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: both serve the port with the same services and tokens, one scrape has both, a dead one
-    returns, and lowering keeps the data. Method: one node through all of that, under load.
+    returns, and lowering keeps the data. How: one node through all of that, under load.
     """
     node.start().wait_ready()
     (load := CountingLoad([node], 4)).start()
@@ -123,7 +123,7 @@ def test_two_members_are_one_server(node: NodeProcess, tmp_path: Path) -> None:
 
 
 def test_mistakes_stop_the_start(tmp_path: Path) -> None:
-    """Goal: one line that says what to change. Method: options, and a port in use."""
+    """Goal: one line that says what to change. How: options, and a port in use."""
     command = ["restate-node", "--base-dir", str(tmp_path), "--members"]
     assert "need the role" in run([*command, "auto", "--roles", "admin"]).refused()
     with socket.create_server((HOST, 0)) as taken:
@@ -133,7 +133,7 @@ def test_mistakes_stop_the_start(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_twenty_kills_lose_and_double_nothing(node: NodeProcess) -> None:
-    """Goal: kill -9 of any member under load. Method: each of three in turn; the others end with
+    """Goal: kill -9 of any member under load. How: each of three in turn; the others end with
     the first.
     """
     set_members(node, 3).start().wait_ready()
@@ -154,7 +154,7 @@ def test_twenty_kills_lose_and_double_nothing(node: NodeProcess) -> None:
 
 @pytest.mark.slow
 def test_an_interrupted_lowering_ends_even_if_raised_again(node: NodeProcess) -> None:
-    """Goal: no member stays half retired. Method: raise, lower, kill -9 after the first step, and
+    """Goal: no member stays half retired. How: raise, lower, kill -9 after the first step, and
     raise again.
     """
     set_members(node, 1).start().wait_ready()
@@ -181,7 +181,7 @@ def test_an_interrupted_lowering_ends_even_if_raised_again(node: NodeProcess) ->
 @pytest.mark.slow
 def test_members_use_tls_and_stop_together(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: TLS and the secret, for clients and between members; a new service is on both at once;
-    and a stop answers the clients of both. Method: a call that never ends on each of two
+    and a stop answers the clients of both. How: a call that never ends on each of two
     connections.
     """
     authority = Authority(tmp_path)
@@ -213,7 +213,7 @@ def test_members_use_tls_and_stop_together(node: NodeProcess, tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_a_backup_is_restored_set_members(node: NodeProcess, tmp_path: Path) -> None:
-    """Goal: all members upload, and get restored partitions. Method: lose the only host."""
+    """Goal: all members upload, and get restored partitions. How: lose the only host."""
     url = f"file://{tmp_path}/backup"
     node.tables = [f'backup.destination = "{url}"']
     node.start().wait_ready()

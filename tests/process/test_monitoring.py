@@ -20,7 +20,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from prometheus_client.parser import text_string_to_metric_families
 
 from restate_node.roles.worker.replica.buffered_rows import UNWRITTEN_BYTES_MAX
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 from tests.diagnosis.doctor_calls import diagnose
 from tests.process.node_processes import HOST, NodeProcess, end, eventually, http
 from tests.process.sdk_services import serve_here
@@ -62,7 +62,7 @@ def call(node: NodeProcess, path: str = "Watched/parent", body: bytes = b"1") ->
 
 
 def test_a_scrape_has_the_declared_metrics(tmp_path: Path) -> None:
-    """Goal: the manual lists what a node serves, and the values are right. Method: some calls. A
+    """Goal: the manual lists what a node serves, and the values are right. How: some calls. A
     malformed tracing endpoint only makes a warning.
     """
     events = {metrics.PROCESSOR_STOPS, metrics.SNAPSHOT_LAG, metrics.ACCESS_REFUSALS}
@@ -154,7 +154,7 @@ def quick_exports(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("scheme", ["http", "otlp+http", "otlp+http+json"])
 def test_spans_arrive(tmp_path: Path, scheme: str) -> None:
-    """Goal: a call is one tree that reaches into the service. Method: each protocol."""
+    """Goal: a call is one tree that reaches into the service. How: each protocol."""
     receiver = Receiver()
     with receiver.over_grpc() if scheme == "http" else receiver.over_http() as port:
         endpoint = f'tracing-endpoint = "{scheme}://{HOST}:{port}/v1/traces"'
@@ -170,7 +170,7 @@ def test_spans_arrive(tmp_path: Path, scheme: str) -> None:
 
 @pytest.mark.parametrize("scheme", ["http", pytest.param("otlp+http+json", marks=pytest.mark.slow)])
 def test_an_unreachable_receiver_makes_one_log_line(tmp_path: Path, scheme: str) -> None:
-    """Goal: calls and the stop do not suffer. Method: a port that refuses connections."""
+    """Goal: calls and the stop do not suffer. How: a port that refuses connections."""
     with socket.socket() as refusing:
         refusing.bind((HOST, 0))
         endpoint = f'tracing-endpoint = "{scheme}://{HOST}:{refusing.getsockname()[1]}"'

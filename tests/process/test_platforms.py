@@ -25,7 +25,7 @@ for module, names in {
 import asyncio, ctypes, sysconfig, urllib.request, uuid
 sysconfig.get_config_vars()
 sys.platform = "darwin"
-from restate_node.node.__main__ import main
+from restate_node.__main__ import main
 sys.exit(main())
 """
 AS_ON_WINDOWS = """

@@ -37,7 +37,7 @@ def access(
 
 @pytest.mark.usefixtures("access")
 def test_backup_drill_and_restore(tmp_path: Path) -> None:
-    """Goal: all values come back. Method: snapshots, a backup, and the loss of the only node."""
+    """Goal: all values come back. How: snapshots, a backup, and the loss of the only node."""
     keys = ["default-num-partitions = 2", f'backup.destination = "{URL}"']
     snapshots = f'worker.snapshots.destination = "s3://{BUCKET}/snapshots"'
     old = NodeProcess(tmp_path / "old", "n1", [*keys, snapshots])
@@ -62,7 +62,7 @@ def test_backup_drill_and_restore(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("access")
 def test_a_large_round_beside_the_previous_release(tmp_path: Path) -> None:
-    """Goal: a leader uploads its share, and the uploader that of a leader which cannot. Method:
+    """Goal: a leader uploads its share, and the uploader that of a leader which cannot. How:
     each of three nodes leads a partition, the last with release 0.3.0. One round gets 100 MB.
     """
     release, nodes = unpack_release(tmp_path / "release", "0.3.0"), trio(tmp_path)

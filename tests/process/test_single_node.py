@@ -268,7 +268,7 @@ def generation(node: NodeProcess) -> int:
 
 
 def test_direct_io_can_be_switched_off(node: NodeProcess, tmp_path) -> None:
-    """Goal: the option reaches the log store. Method: compare with a node that does not set it."""
+    """Goal: the option reaches the log store. How: compare with a node that does not set it."""
     switch = "log-server.rocksdb-disable-direct-io-for-flush-and-compactions = true"
     cached = NodeProcess(tmp_path, "cached", ["default-num-partitions = 1"], tables=[switch])
     try:

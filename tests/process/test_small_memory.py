@@ -20,7 +20,7 @@ LIMIT_BYTES = 2 * 1024**3
 
 
 def test_queries_have_a_share_of_the_limit(tmp_path: Path) -> None:
-    """Goal: a node and its queries fit into one container. Method: limit a node before it looks at
+    """Goal: a node and its queries fit into one container. How: limit a node before it looks at
     its memory, send a query, and read the limit of the query's process.
     """
     node = NodeProcess(tmp_path, "small", ["default-num-partitions = 2"]).start()

@@ -47,7 +47,7 @@ def listed(node: NodeProcess, partition: int) -> list[dict[str, Any]]:
 
 def test_snapshots_from_birth_to_damage(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: create, list, verify and retention agree with the directory; a log is trimmed on
-    request; a position that is not reached and a damaged file are said and fail. Method: one node,
+    request; a position that is not reached and a damaged file are said and fail. How: one node,
     four snapshots, one changed byte."""
     eventually(lambda: node.patch_state("key", b"0") == 202, 60, "a write", [node])
     newest = created(node, "all")

@@ -47,7 +47,7 @@ def test_a_start_has_few_lines(tmp_path: Path, count: int) -> None:
 
 
 def test_a_log_of_json_is_nothing_else(tmp_path: Path) -> None:
-    """Goal: a collector can parse each line. Method: a wrong directive, a start, and a second
+    """Goal: a collector can parse each line. How: a wrong directive, a start, and a second
     process that finds the port in use.
     """
     keys = ['log-format = "json"', 'log-filter = "info,loud"', "default-num-partitions = 1"]

@@ -83,7 +83,7 @@ def register(node: NodeProcess) -> None:
 @pytest.mark.parametrize("members", [1, 2])
 def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
     """Goal: a call gets its result; one that goes on gets its id, and the node ends in time.
-    Method: two open calls at SIGTERM; one is released when the port has closed.
+    How: two open calls at SIGTERM; one is released when the port has closed.
     """
     keys = ["default-num-partitions = 1", *with_members(members), 'shutdown-timeout = "3s"']
     node, names = NodeProcess(tmp_path, "n1", keys), (f"ends {members}", f"lasts {members}")
@@ -178,7 +178,7 @@ def call_until(ended: Event, call: Callable[[], int], statuses: list[object]) ->
 @pytest.mark.parametrize("members", [1, 2])
 @pytest.mark.parametrize("balancer", [pools, nginx] if NGINX else [pools])
 def test_a_rolling_restart_fails_no_call(tmp_path: Path, members: int, balancer: Any) -> None:
-    """Goal: clients notice nothing. Method: they call without keys and without retries, while each
+    """Goal: clients notice nothing. How: they call without keys and without retries, while each
     of three nodes is restarted. Where nginx is installed, they also call through it.
     """
     nodes, ended, statuses = trio(tmp_path), Event(), []

@@ -43,7 +43,7 @@ class Paste:
     shown: str = ""
 
     @property
-    def only_looks(self) -> bool:
+    def only_reads(self) -> bool:
         """Whether the block changes nothing, so that it can be repeated."""
         return all(LOOKING.fullmatch(line) for line in self.commands.splitlines())
 
@@ -154,7 +154,7 @@ def perform(shell: Shell, paste: Paste) -> str:
         return paste.matches(printed)
 
     try:
-        assert paste.only_looks
+        assert paste.only_reads
         eventually(again, SHOWN_WITHIN_S, paste.commands)
     except AssertionError:
         message = f"{paste.commands}\nprints\n{printed}\ninstead of\n{paste.shown}"

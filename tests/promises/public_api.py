@@ -134,15 +134,15 @@ def _is_ingress_path(path: str) -> bool:
 
 def _tables() -> Listing:
     tables = (
-        *_module("types.introspection").USER_TABLES,
-        *_module("types.cluster_tables").CLUSTER_TABLES,
+        *_module("types.sql.introspection").USER_TABLES,
+        *_module("types.sql.cluster_tables").CLUSTER_TABLES,
     )
     for table in tables:
         yield f"table {table.name}", table.names
 
 
 def _metrics() -> Listing:
-    for topic in _module("types.metrics").TOPICS:
+    for topic in _module("types.monitoring.metrics").TOPICS:
         for metric in topic.metrics:
             yield f"metric {metric.name}", metric.labels
 

@@ -33,7 +33,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
 @pytest.mark.process
 def test_the_walk(node: NodeProcess, tmp_path: Path) -> None:
     """Goal: the check names three orders and runs no step, the same code breaks none, and they move
-    and replay. Method: paste the page, with the ids that the commands print.
+    and replay. How: paste the page, with the ids that the commands print.
     """
     own = dict(zip(("9080", "9081", "9082"), free_ports(3), strict=True))
     ports = {"9070": node.admin_port, "8080": node.ingress_port, **own}
@@ -77,6 +77,6 @@ def names_in(text: str) -> set[str]:
 
 
 def test_the_tables_are_complete() -> None:
-    """Goal: the page names all causes and kinds of handlers. Method: compare with the enums."""
+    """Goal: the page names all causes and kinds of handlers. How: compare with the enums."""
     assert names_in(section(PAGE, "Check new code")) >= {*MisfitCause, *Doubt}
     assert all(f"`{kind.name.lower()}`" in section(PAGE, "The journal file") for kind in TargetKind)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.types.embedding import NODE_NAME
+from restate_node.types.workers.embedding import NODE_NAME
 from tests.dev.running_command import running
 from tests.dev.test_dev_sessions import SHOP, call, ready
 from tests.embedding.embedded_nodes import end_node
@@ -64,11 +64,11 @@ def run_the_shop(shell: Shell, directory: Path) -> None:
     start, order, waiting, approve, paid = pastes(walk)
     enter(shell, directory, "shop")
 
-    def run_once(change: Paste, look: Paste) -> None:
+    def run_once(change: Paste, poll: Paste) -> None:
         shell.paste(f"PAGE_PORT={page} {start.commands.strip()} > web.log 2>&1 &")
         eventually(lambda: http(f"http://{HOST}:{port}/docs")[0], READY_WITHIN_S, "uvicorn")
         perform(shell, change)
-        eventually(lambda: look.matches(shell.paste(look.commands)), READY_WITHIN_S, look.shown)
+        eventually(lambda: poll.matches(shell.paste(poll.commands)), READY_WITHIN_S, poll.shown)
         assert http(f"http://{HOST}:{page}/ui/")[0] == 200
         shell.paste("kill -9 $!; wait $!")
 

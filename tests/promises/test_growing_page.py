@@ -40,8 +40,8 @@ def test_expected_lines_are_compared_where_it_matters() -> None:
 
 def test_only_blocks_that_look_are_repeated() -> None:
     """Goal: a command that changes the cluster is pasted once. How: blocks of both kinds."""
-    assert Paste("restatectl status\nrestatectl logs list\n").only_looks
-    assert not Paste("restatectl logs list\nrestatectl nodes remove --nodes N5 --yes\n").only_looks
+    assert Paste("restatectl status\nrestatectl logs list\n").only_reads
+    assert not Paste("restatectl logs list\nrestatectl nodes remove --nodes N5 --yes\n").only_reads
 
 
 def walk_on_free_ports() -> tuple[list[Paste], dict[int, int]]:

@@ -71,12 +71,12 @@ def resolved(requirement: str, *beside: Path) -> list[str]:
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
 def test_no_framework_is_held_back(framework: str) -> None:
-    """Goal: our bounds cost no user a release. Method: resolve it alone, and beside us."""
+    """Goal: our bounds cost no user a release. How: resolve it alone, and beside us."""
     assert resolved(framework, ROOT / "pyproject.toml") == resolved(framework) != []
 
 
 def test_the_newest_sdk_and_an_agent_work(tmp_path: Path) -> None:
-    """Goal: the next SDK that needs something new is noticed. Method: a new environment runs the
+    """Goal: the next SDK that needs something new is noticed. How: a new environment runs the
     tests of the SDK, and a Pydantic AI agent in virtual time.
     """
     python = tmp_path / "venv" / "bin" / "python"

@@ -68,7 +68,7 @@ def python_with(release: str, directory: Path, *arguments: str | Path) -> str:
 
 
 def test_the_oldest_sdk_works(tmp_path: Path) -> None:
-    """Goal: it works with the fixture, streams and `dev`. Method: tests of each, with it."""
+    """Goal: it works with the fixture, streams and `dev`. How: tests of each, with it."""
     tests = (ROOT / "tests" / name for name in FIXTURE_AND_DEV)
     assert " passed" in python_with(".".join(map(str, OLDEST)), tmp_path, "-m", "pytest", *tests)
 
@@ -82,5 +82,5 @@ def test_the_oldest_sdk_works(tmp_path: Path) -> None:
     ids=["oldest", "older"],
 )
 def test_an_embedded_node(tmp_path: Path, release: str, printed: str) -> None:
-    """Goal: it works, or one line says what to install. Method: a program with each release."""
+    """Goal: it works, or one line says what to install. How: a program with each release."""
     assert python_with(release, tmp_path, "-c", EMBEDDING) == f"{printed}\n"

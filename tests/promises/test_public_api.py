@@ -13,7 +13,7 @@ RECORDED = sorted(Path(__file__).parent.glob("public_api_*.txt"))
 
 @pytest.mark.process
 def test_the_public_api_of_each_release_is_there() -> None:
-    """Goal: a removal fails here. Method: compare today's names with the recorded ones."""
+    """Goal: a removal fails here. How: compare today's names with the recorded ones."""
     today, missing = public_api(), []
     for line in (line for file in RECORDED for line in file.read_text("utf-8").splitlines()):
         owner, _, names = line.partition(" =")

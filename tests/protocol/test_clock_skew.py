@@ -30,7 +30,7 @@ def measure(skews: ClockSkews, ahead_ms: int, since: float) -> bool:
 def test_reports_follow_lasting_changes_only() -> None:
     """Goal: one report for each change, none for slow messages or for a clock at the threshold.
 
-    Method: a clock that drifts about the threshold, jumps, and is set right.
+    How: a clock that drifts about the threshold, jumps, and is set right.
     """
     skews = ClockSkews(GossipOptions())
     drift = (0, 900, -900, 1100, 900, 1100, 3_600_000, 3_600_500, 300, -900, 0)
@@ -76,7 +76,7 @@ def test_wrong_clocks_differ_from_the_middle(
 def test_time_of_the_cluster(
     own_ahead_ms: int, peers: dict[int, int], cluster_ahead_ms: int
 ) -> None:
-    """Goal: a node uses its own clock, unless most others agree on another time. Method: one gossip
+    """Goal: a node uses its own clock, unless most others agree on another time. How: one gossip
     of each node.
     """
     skews = ClockSkews(GossipOptions())
@@ -86,7 +86,7 @@ def test_time_of_the_cluster(
 
 
 def test_a_jump_has_no_effect() -> None:
-    """Goal: no timer fires in the moment at which a clock jumps. Method: the own clock jumps after
+    """Goal: no timer fires in the moment at which a clock jumps. How: the own clock jumps after
     the last gossip.
     """
     skews = ClockSkews(GossipOptions())
@@ -96,7 +96,7 @@ def test_a_jump_has_no_effect() -> None:
 
 
 def test_former_members_have_no_say() -> None:
-    """Goal: the clocks of removed nodes do not count. Method: remove one of two that agree."""
+    """Goal: the clocks of removed nodes do not count. How: remove one of two that agree."""
     skews = ClockSkews(GossipOptions())
     for node in (2, 3):
         hear(skews, node, 5000, 0.0)
@@ -120,7 +120,7 @@ def test_former_members_have_no_say() -> None:
 def test_when_a_starting_node_knows_the_time(
     own_ahead_ms: int, heard: list[int], others: list[int], is_settled: bool
 ) -> None:
-    """Goal: a node waits only while another clock could correct its own. Method: a table."""
+    """Goal: a node waits only while another clock could correct its own. How: a table."""
     skews = ClockSkews(GossipOptions())
     for node in heard:
         hear(skews, node, 0, 1.0, own_ahead_ms)

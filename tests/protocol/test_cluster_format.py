@@ -29,12 +29,12 @@ from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_con
     ],
 )
 def test_what_a_version_tells(binary_version: str | None, expected: int) -> None:
-    """Goal: a node that announces no format supports format 1. Method: a table."""
+    """Goal: a node that announces no format supports format 1. How: a table."""
     assert format_of(binary_version) == expected
 
 
 def test_a_node_tells_its_own() -> None:
-    """Goal: a node announces its supported format. Method: with and without build metadata."""
+    """Goal: a node announces its supported format. How: with and without build metadata."""
     assert format_of(binary_version()) == HIGHEST_FORMAT
     assert format_of(binary_version_of("0.2.0+g12ab")) == HIGHEST_FORMAT
 
@@ -64,7 +64,7 @@ def configuration(*versions: str | None) -> NodesConfiguration:
     ],
 )
 def test_the_oldest_member_decides(versions: tuple[str | None, ...], expected: int) -> None:
-    """Goal: nothing is written that a node cannot read; removed nodes do not count. Method: a
+    """Goal: nothing is written that a node cannot read; removed nodes do not count. How: a
     table, through the form in which nodes exchange it.
     """
     reported = decode_nodes_configuration(encode_nodes_configuration(configuration(*versions)))

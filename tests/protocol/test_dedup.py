@@ -25,12 +25,12 @@ from restate_node.types.wal import IngressProducer, PartitionProducer, SelfPropo
     ],
 )
 def test_rule(highest: Number | None, number: Number, expected: bool) -> None:
-    """Goal: doubles and deposed leaders are dropped. Method: the table of the module."""
+    """Goal: doubles and deposed leaders are dropped. How: the table of the module."""
     assert is_new(highest, number) is expected
 
 
 def test_writers_are_distinguished() -> None:
-    """Goal: numbers of one writer say nothing of another. Method: one of each kind."""
+    """Goal: numbers of one writer say nothing of another. How: one of each kind."""
     dedups = (
         SelfProposal(LeaderEpoch(2), 5),
         IngressProducer(b"a" * 16, 5),
@@ -45,7 +45,7 @@ def test_writers_are_distinguished() -> None:
 def test_resends_after_failovers_change_nothing(
     count: int, attempts: list[tuple[int, int]]
 ) -> None:
-    """Goal: P3. Method: an appender that resends, in order, all that it is not sure of; each
+    """Goal: P3. How: an appender that resends, in order, all that it is not sure of; each
     attempt writes some records and learns of fewer."""
     log: list[int] = []
     acknowledged = 0

@@ -48,11 +48,11 @@ CASES: dict[str, tuple[list[Stretch], list[int]]] = {
 
 @pytest.mark.parametrize("name", CASES)
 def test_the_verdict_changes_only_for_a_lasting_difference(name: str) -> None:
-    """Goal: leaders move when that helps, and do not flap. Method: one judgment each second."""
+    """Goal: leaders move when that helps, and do not flap. How: one judgment each second."""
     stretches, expected = CASES[name]
-    looks = [(own_ms, peers) for seconds, own_ms, peers in stretches for _ in range(seconds)]
+    polls = [(own_ms, peers) for seconds, own_ms, peers in stretches for _ in range(seconds)]
     judge, changes = DiskJudge(), []
-    for second, (own_ms, peers) in enumerate(looks):
+    for second, (own_ms, peers) in enumerate(polls):
         if judge.judge(own_ms, peers, second).is_failing != len(changes) % 2:
             changes.append(second)
     assert changes == expected
@@ -65,5 +65,5 @@ def test_the_verdict_changes_only_for_a_lasting_difference(name: str) -> None:
 def test_only_long_waits_for_a_store_count(
     probe_s: float, store_wait_s: float, expected: int
 ) -> None:
-    """Goal: a large write or a busy store is no slow disk. Method: a table."""
+    """Goal: a large write or a busy store is no slow disk. How: a table."""
     assert delay_ms(probe_s, store_wait_s) == expected

@@ -27,14 +27,14 @@ GIB = 1024**3
 
 
 def test_the_reserve_is_a_small_part_of_any_disk() -> None:
-    """Goal: small containers keep their disk. Method: a large disk, a small one, none."""
+    """Goal: small containers keep their disk. How: a large disk, a small one, none."""
     assert reserve_bytes(100 * GIB) == RESERVE_BYTES_MAX
     assert reserve_bytes(100_000_000) == 5_000_000
     assert reserve_bytes(0) == 0
 
 
 def test_a_node_does_not_change_its_mind_at_the_limit() -> None:
-    """Goal: the file fits again before there is new work, and work again leaves a reserve. Method:
+    """Goal: the file fits again before there is new work, and work again leaves a reserve. How:
     compare both limits with the size of the file.
     """
     closes, opens = room_needed(10, had_room=True), room_needed(10, had_room=False)
@@ -51,7 +51,7 @@ def test_a_node_does_not_change_its_mind_at_the_limit() -> None:
     ],
 )
 def test_full_disks_keep_a_partition_from_new_work(full: set[int], blocking: set[int]) -> None:
-    """Goal: calls that would wait for space are refused, and no others. Method: N4 leads, and two
+    """Goal: calls that would wait for space are refused, and no others. How: N4 leads, and two
     of N1, N2 and N3 must store each record.
     """
     nodes = NodesConfiguration(Version(0), "c")

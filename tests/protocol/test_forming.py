@@ -10,7 +10,7 @@ from restate_node.protocol.forming import (
     Found,
     Join,
     KnownProcess,
-    Look,
+    Poll,
     Verdict,
     Wait,
     WrongCluster,
@@ -42,132 +42,132 @@ def foreign(number: int, seed: int) -> AskedAddress:
     return AskedAddress(f"http://n{number}:5122/", seed, problem="another cluster", is_foreign=True)
 
 
-def look(
-    wish: Standing,
+def poll(
+    goal: Standing,
     me: Standing,
     *asked: AskedAddress,
     known: tuple[KnownProcess, ...] = (),
     looking_s: float = 1.0,
-) -> Look:
+) -> Poll:
     met = tuple(
         KnownProcess(each.answer, NOW, in_person=True)
         for each in asked
         if each.answer is not None and each.answer.process != 2
     )
-    return Look(who(2, me), wish, asked, (*met, *known), NOW - looking_s, NOW - 0.1, NOW)
+    return Poll(who(2, me), goal, asked, (*met, *known), NOW - looking_s, NOW - 0.1, NOW)
 
 
 def gone(number: int, standing: Standing, seconds_ago: float) -> KnownProcess:
     return KnownProcess(who(number, standing), NOW - seconds_ago, in_person=True)
 
 
-TABLE: list[tuple[str, Look, Verdict | str]] = [
+TABLE: list[tuple[str, Poll, Verdict | str]] = [
     # One node.
-    ("alone: claim", look(AUTO, LOOKING, at(2, 0)), Claim(CANDIDATE)),
-    ("alone: found", look(AUTO, CANDIDATE, at(2, 0)), Found()),
-    ("alone, no auto-provision", look(LOOKING, LOOKING, at(2, 0)), "run `restatectl provision`"),
-    ("alone, ordered", look(ORDERED, ORDERED, at(2, 0)), Found()),
+    ("alone: claim", poll(AUTO, LOOKING, at(2, 0)), Claim(CANDIDATE)),
+    ("alone: found", poll(AUTO, CANDIDATE, at(2, 0)), Found()),
+    ("alone, no auto-provision", poll(LOOKING, LOOKING, at(2, 0)), "run `restatectl provision`"),
+    ("alone, ordered", poll(ORDERED, ORDERED, at(2, 0)), Found()),
     # The founder is not the first of the list.
-    ("second of the list", look(AUTO, CANDIDATE, at(1, 0), at(2, 1), at(3, 2)), Found()),
+    ("second of the list", poll(AUTO, CANDIDATE, at(1, 0), at(2, 1), at(3, 2)), Found()),
     (
         "the first is down",
-        look(AUTO, LOOKING, down(1, 0, 99), at(2, 1)),
+        poll(AUTO, LOOKING, down(1, 0, 99), at(2, 1)),
         "may have the cluster's metadata",
     ),
-    ("a candidate steps back", look(AUTO, CANDIDATE, down(1, 0), at(2, 1)), "start it"),
+    ("a candidate steps back", poll(AUTO, CANDIDATE, down(1, 0), at(2, 1)), "start it"),
     # Own address first: the node waits for those behind it, but not without limit.
     (
         "a later one is down",
-        look(AUTO, LOOKING, at(2, 0), down(1, 1)),
+        poll(AUTO, LOOKING, at(2, 0), down(1, 1)),
         "provisioned without it",
     ),
-    ("it stays down", look(AUTO, LOOKING, at(2, 0), down(1, 1, 11)), Claim(CANDIDATE)),
+    ("it stays down", poll(AUTO, LOOKING, at(2, 0), down(1, 1, 11)), Claim(CANDIDATE)),
     # All have auto-provision: one has precedence.
     (
         "n1 first",
-        look(AUTO, CANDIDATE, at(2, 0), at(1, 1, CANDIDATE)),
+        poll(AUTO, CANDIDATE, at(2, 0), at(1, 1, CANDIDATE)),
         "n1:5122/ provisions",
     ),
-    ("before n3", look(AUTO, CANDIDATE, at(2, 0), at(3, 1, CANDIDATE)), Found()),
+    ("before n3", poll(AUTO, CANDIDATE, at(2, 0), at(3, 1, CANDIDATE)), Found()),
     (
         "n3 decided",
-        look(AUTO, CANDIDATE, at(2, 0), at(3, 1, FOUNDING)),
+        poll(AUTO, CANDIDATE, at(2, 0), at(3, 1, FOUNDING)),
         "n3:5122/ provisions",
     ),
     (
         "n3 ordered",
-        look(AUTO, CANDIDATE, at(2, 0), at(3, 1, ORDERED)),
+        poll(AUTO, CANDIDATE, at(2, 0), at(3, 1, ORDERED)),
         "n3:5122/ provisions",
     ),
-    ("both ordered", look(ORDERED, ORDERED, at(2, 0), at(3, 1, ORDERED)), Found()),
+    ("both ordered", poll(ORDERED, ORDERED, at(2, 0), at(3, 1, ORDERED)), Found()),
     # A candidate dies in the middle.
     (
         "a dead candidate is waited for",
-        look(AUTO, CANDIDATE, at(2, 0), known=(gone(3, CANDIDATE, 4),)),
+        poll(AUTO, CANDIDATE, at(2, 0), known=(gone(3, CANDIDATE, 4),)),
         "does not answer now",
     ),
     (
         "not without limit",
-        look(AUTO, CANDIDATE, at(2, 0), known=(gone(3, CANDIDATE, 11),)),
+        poll(AUTO, CANDIDATE, at(2, 0), known=(gone(3, CANDIDATE, 11),)),
         Found(),
     ),
     (
         "a dead founder may hold a cluster",
-        look(ORDERED, ORDERED, at(2, 0), known=(gone(3, FOUNDING, 999),)),
+        poll(ORDERED, ORDERED, at(2, 0), known=(gone(3, FOUNDING, 999),)),
         "has the cluster's metadata",
     ),
     # There is a cluster.
     (
         "join, whatever else",
-        look(AUTO, CANDIDATE, down(1, 0), at(3, 1, MEMBER, "http://n4:5122/"), foreign(5, 2)),
+        poll(AUTO, CANDIDATE, down(1, 0), at(3, 1, MEMBER, "http://n4:5122/"), foreign(5, 2)),
         Join(("http://n4:5122/",)),
     ),
     (
         "a member without news",
-        look(AUTO, LOOKING, at(3, 0, MEMBER)),
+        poll(AUTO, LOOKING, at(3, 0, MEMBER)),
         Join(("http://n3:5122/",)),
     ),
-    ("own data", look(LOOKING, MEMBER, down(1, 0), at(2, 1, MEMBER)), Join(("http://n2:5122/",))),
+    ("own data", poll(LOOKING, MEMBER, down(1, 0), at(2, 1, MEMBER)), Join(("http://n2:5122/",))),
     # An order does not need every address to answer, but gives them time.
-    ("ordered, one is down", look(ORDERED, ORDERED, down(1, 0), at(2, 1)), "not answer yet"),
-    ("it was down before", look(ORDERED, ORDERED, down(1, 0, 60), at(2, 1)), Found()),
-    ("only another's address", look(ORDERED, ORDERED, at(1, 0)), Found()),
+    ("ordered, one is down", poll(ORDERED, ORDERED, down(1, 0), at(2, 1)), "not answer yet"),
+    ("it was down before", poll(ORDERED, ORDERED, down(1, 0, 60), at(2, 1)), Found()),
+    ("only another's address", poll(ORDERED, ORDERED, at(1, 0)), Found()),
     # A node that is not in its list has learned where its cluster is.
-    ("not in the list", look(AUTO, LOOKING, at(1, 0)), "not provisioned yet"),
+    ("not in the list", poll(AUTO, LOOKING, at(1, 0)), "not provisioned yet"),
     (
         "not in the list, it is down",
-        look(AUTO, LOOKING, down(1, 0, 99)),
+        poll(AUTO, LOOKING, down(1, 0, 99)),
         "does not answer (refused)",
     ),
     # Names with two address families, and names that may resolve to more nodes later.
-    ("IPv6 refuses", look(AUTO, CANDIDATE, at(2, 0), down(2, 0, ipv6=True)), Found()),
+    ("IPv6 refuses", poll(AUTO, CANDIDATE, at(2, 0), down(2, 0, ipv6=True)), Found()),
     (
         "a name without other nodes yet",
-        look(AUTO, LOOKING, AskedAddress("http://10.0.0.2:5122/", 0, who(2), is_name=True)),
+        poll(AUTO, LOOKING, AskedAddress("http://10.0.0.2:5122/", 0, who(2), is_name=True)),
         "only this node so far",
     ),
     (
         "and never will",
-        look(AUTO, LOOKING, AskedAddress("http://n:5122/", 0, who(2), is_name=True), looking_s=11),
+        poll(AUTO, LOOKING, AskedAddress("http://n:5122/", 0, who(2), is_name=True), looking_s=11),
         Claim(CANDIDATE),
     ),
     # Other clusters.
     (
         "only foreign addresses",
-        look(AUTO, LOOKING, foreign(1, 0), foreign(3, 1)),
+        poll(AUTO, LOOKING, foreign(1, 0), foreign(3, 1)),
         WrongCluster("http://n1:5122/: another cluster"),
     ),
-    ("one foreign", look(LOOKING, LOOKING, foreign(1, 0), at(2, 1)), "is of another cluster"),
+    ("one foreign", poll(LOOKING, LOOKING, foreign(1, 0), at(2, 1)), "is of another cluster"),
     (
         "one foreign, one down",
-        look(LOOKING, LOOKING, foreign(1, 0), down(3, 1)),
+        poll(LOOKING, LOOKING, foreign(1, 0), down(3, 1)),
         "http://n1:5122/",
     ),
 ]
 
 
 @pytest.mark.parametrize(("case", "seen", "expected"), TABLE, ids=[row[0] for row in TABLE])
-def test_what_follows_from_a_round(case: str, seen: Look, expected: Verdict | str) -> None:
+def test_what_follows_from_a_round(case: str, seen: Poll, expected: Verdict | str) -> None:
     """Goal: one node founds, and each waiting node has a reason. How: table; a text is a reason."""
     verdict = decide(seen)
     if isinstance(expected, str):

@@ -89,7 +89,7 @@ def test_whom_to_believe(
 )
 def test_protocol_versions(spoken: tuple[int, ...], expected: Welcome | str) -> None:
     """Goal: two nodes use the newest version that both support. This includes release 0.1.0, which
-    announces only one number. Method: a table of the peer's announcements.
+    announces only one number. How: a table of the peer's announcements.
     """
     verdict = answer(ME, Hello(spoken[0], "c", 7, None, 0, b"", *spoken[1:]), known)
     if isinstance(expected, Welcome):
@@ -104,7 +104,7 @@ def test_an_answer_in_an_unknown_version() -> None:
 
 
 def test_release_0_1_0_is_greeted_in_its_version() -> None:
-    """Goal: it accepts version 1 only, and ignores what it does not know. Method: the fields of the
+    """Goal: it accepts version 1 only, and ignores what it does not know. How: the fields of the
     greeting that it reads.
     """
     reported = msgspec.msgpack.decode(msgspec.msgpack.encode(hello(ME, 3)))

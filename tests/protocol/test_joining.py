@@ -15,7 +15,7 @@ from restate_node.protocol.joining import (
     first_partition_table,
     join,
 )
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
 from restate_node.types.log.replication import ReplicationProperty

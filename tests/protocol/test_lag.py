@@ -6,7 +6,7 @@ from restate_node.protocol.lag import Lag
 
 
 @pytest.mark.parametrize(
-    ("looks", "seconds"),
+    ("polls", "seconds"),
     [
         pytest.param([(5, 5)] * 9, 0, id="idle"),
         pytest.param([*[(5, 5)] * 9, (5, 6)], 0, id="first record after a pause"),
@@ -17,16 +17,16 @@ from restate_node.protocol.lag import Lag
         pytest.param([(0, 9), (4, 4)], 0, id="the target fell"),
     ],
 )
-def test_lag(looks: list[tuple[int, int]], seconds: int) -> None:
-    """Goal: the lag is the age of the oldest missed target. Method: one look each second."""
+def test_lag(polls: list[tuple[int, int]], seconds: int) -> None:
+    """Goal: the lag is the age of the oldest missed target. How: one poll each second."""
     lag = Lag()
-    for now_s, (position, target) in enumerate(looks):
+    for now_s, (position, target) in enumerate(polls):
         lag.note(position, target, now_s)
-    assert lag.seconds(len(looks) - 1) == seconds
+    assert lag.seconds(len(polls) - 1) == seconds
 
 
 def test_a_long_lag_stays_close() -> None:
-    """Goal: the bound on marks costs little precision. Method: always 1000 s behind."""
+    """Goal: the bound on marks costs little precision. How: always 1000 s behind."""
     lag = Lag()
     for now_s in range(3001):
         lag.note(now_s, now_s + 1001, now_s)

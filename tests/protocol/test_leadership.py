@@ -45,7 +45,7 @@ def reached(state: RunState) -> Leadership:
 
 
 def test_the_way_up() -> None:
-    """Goal: claim, announce, win, lead. Method: each step with what it returns."""
+    """Goal: claim, announce, win, lead. How: each step with what it returns."""
     leadership = Leadership(ME, None)
     assert leadership.campaign()
     assert leadership.claimed(LeaderEpoch(3)) == SelfProposal(LeaderEpoch(3), 0)
@@ -60,7 +60,7 @@ def test_the_way_up() -> None:
 
 @pytest.mark.parametrize("state", list(RunState))
 def test_a_higher_epoch_ends_it(state: RunState) -> None:
-    """Goal: a node that reads a higher epoch stops leading. Method: from each state."""
+    """Goal: a node that reads a higher epoch stops leading. How: from each state."""
     leadership = reached(state)
     verdict = leadership.announced(leader(OTHER, 4))
     owned = state in (RunState.CANDIDATE, RunState.BECOMING_LEADER, RunState.LEADER)
@@ -71,13 +71,13 @@ def test_a_higher_epoch_ends_it(state: RunState) -> None:
 
 @pytest.mark.parametrize("state", list(RunState))
 def test_campaign_begins_once(state: RunState) -> None:
-    """Goal: orders are idempotent. Method: campaign in each state."""
+    """Goal: orders are idempotent. How: campaign in each state."""
     leadership = reached(state)
     assert leadership.campaign() is (state is RunState.FOLLOWER)
 
 
 def test_a_late_claim_is_not_announced() -> None:
-    """Goal: an epoch below one that was read is given up. Method: a rival wins while claiming."""
+    """Goal: an epoch below one that was read is given up. How: a rival wins while claiming."""
     leadership = reached(RunState.CLAIMING)
     leadership.announced(leader(OTHER, 5))
     assert leadership.claimed(LeaderEpoch(4)) is None
@@ -87,7 +87,7 @@ def test_a_late_claim_is_not_announced() -> None:
 @pytest.mark.parametrize("state", list(RunState))
 @pytest.mark.parametrize("event", list(ElectionEvent))
 def test_illegal_events_tell_their_story(state: RunState, event: ElectionEvent) -> None:
-    """Goal: illegal transitions raise. Method: try every pair that is missing from the table."""
+    """Goal: illegal transitions raise. How: try every pair that is missing from the table."""
     leadership = reached(state)
     actions: dict[ElectionEvent, Callable[[], object]] = {
         ElectionEvent.CAMPAIGN: leadership.campaign,
@@ -118,14 +118,14 @@ def test_illegal_events_tell_their_story(state: RunState, event: ElectionEvent) 
     ],
 )
 def test_impossible_announcements(state: RunState, event: Callable[[Leadership], object]) -> None:
-    """Goal: two owners of an epoch, or one read twice, are noticed. Method: a table."""
+    """Goal: two owners of an epoch, or one read twice, are noticed. How: a table."""
     with pytest.raises(IllegalTransition):
         event(reached(state))
 
 
 @given(some.data())
 def test_one_effective_leader_per_epoch(data: some.DataObject) -> None:
-    """Goal: P2. Method: three nodes claim and announce at random, each reads the log at its pace;
+    """Goal: P2. How: three nodes claim and announce at random, each reads the log at its pace;
     of what all of them write, only records of the last announced leader are applied."""
     nodes = [GenerationalNodeId(PlainNodeId(n), 1) for n in range(3)]
     machines = [Leadership(node, None) for node in nodes]

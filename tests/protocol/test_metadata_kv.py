@@ -10,8 +10,7 @@ from restate_node.protocol.metadata_kv import (
     decode_command,
     encode_command,
 )
-from restate_node.types.ids import Version
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata_kv import (
     KEY_BYTES_MAX,
     VALUE_BYTES_MAX,
     ClusterIdentity,
@@ -31,6 +30,7 @@ from restate_node.types.metadata_kv import (
     Unconditional,
     VersionedValue,
 )
+from restate_node.types.ids import Version
 from restate_node.types.raft import Index
 
 ANY, ABSENT = Unconditional(), DoesNotExist()
@@ -87,7 +87,7 @@ def test_preconditions(
     operation: str, existing: int | None, precondition: Precondition, expected: Outcome
 ) -> None:
     """Goal: each precondition decides as the wire promises, word for word, and a failure changes
-    nothing. Method: a table over put and delete."""
+    nothing. How: a table over put and delete."""
     client = Client()
     if existing is not None:
         client.put(existing, ANY)
@@ -99,7 +99,7 @@ def test_preconditions(
 
 
 def test_repeated_command_is_applied_once() -> None:
-    """Goal: a command that is in the log twice acts once. Method: repeat an outdated put."""
+    """Goal: a command that is in the log twice acts once. How: repeat an outdated put."""
     client = Client()
     first = Put(client.request(), "k", value(1), ABSENT)
     assert client.apply(first) == Done()
@@ -109,7 +109,7 @@ def test_repeated_command_is_applied_once() -> None:
 
 
 def test_request_older_than_memory_is_rejected() -> None:
-    """Goal: reject a request that may be a forgotten repeat. Method: overflow a memory of two."""
+    """Goal: reject a request that may be a forgotten repeat. How: overflow a memory of two."""
     client = Client(MetadataLimits(outcomes_max=2))
     first = Put(client.request(), "k", value(1), ANY)
     client.apply(first)
@@ -121,7 +121,7 @@ def test_request_older_than_memory_is_rejected() -> None:
 
 
 def test_silent_client_is_forgotten_first() -> None:
-    """Goal: the memory of clients is bounded, keeps the active. Method: 3 clients, room for 2."""
+    """Goal: the memory of clients is bounded, keeps the active. How: 3 clients, room for 2."""
     kv = MetadataKv(MetadataLimits(clients_max=2))
     commands = [Put(RequestId(client, 1), str(client), value(1), ANY) for client in (1, 2, 3)]
     again = Put(RequestId(1, 2), "other", value(1), ANY)
@@ -133,7 +133,7 @@ def test_silent_client_is_forgotten_first() -> None:
 
 
 def test_provision_only_once() -> None:
-    """Goal: one founder. Method: provision twice with different configurations."""
+    """Goal: one founder. How: provision twice with different configurations."""
     client = Client()
     assert not client.kv.is_provisioned
     first = Provision(client.request(), value(1, b"first"), "cluster", 11)
@@ -157,7 +157,7 @@ def test_provision_only_once() -> None:
     ],
 )
 def test_sizes(key: str, size: int, fits: bool) -> None:
-    """Goal: keys and values are bounded in bytes. Method: a table around the limits."""
+    """Goal: keys and values are bounded in bytes. How: a table around the limits."""
     kv = MetadataKv()
     outcome = kv.apply(Index(1), Put(RequestId(1, 1), key, value(1, bytes(size)), ANY))
     assert isinstance(outcome, Done if fits else Rejected)
@@ -165,7 +165,7 @@ def test_sizes(key: str, size: int, fits: bool) -> None:
 
 
 def test_number_of_keys() -> None:
-    """Goal: a full store takes no new key, but still changes and deletes. Method: room for one."""
+    """Goal: a full store takes no new key, but still changes and deletes. How: room for one."""
     client = Client(MetadataLimits(keys_max=1))
     assert client.put(1, ANY, "a") == Done()
     assert isinstance(client.put(1, ANY, "b"), Rejected)
@@ -175,7 +175,7 @@ def test_number_of_keys() -> None:
 
 
 def test_snapshot_restores_values_and_memory() -> None:
-    """Goal: a restored replica is the same replica. Method: restore, then continue on both."""
+    """Goal: a restored replica is the same replica. How: restore, then continue on both."""
     client = Client()
     first = Put(client.request(), "b", value(1), ABSENT)
     client.apply(first)
@@ -193,7 +193,7 @@ def test_snapshot_restores_values_and_memory() -> None:
 
 
 def test_index_must_rise() -> None:
-    """Goal: an entry is never applied twice by its driver. Method: apply the same index again."""
+    """Goal: an entry is never applied twice by its driver. How: apply the same index again."""
     client = Client()
     client.put(1, ANY)
     with pytest.raises(AssertionError, match="index 1 was applied before"):

@@ -80,7 +80,7 @@ def test_a_rate_stays_unless_it_is_named() -> None:
 
 
 def test_a_change_in_steps_shows_no_third_limit() -> None:
-    """Goal: a counter has its old or its new limit after each step. Method: all pairs of books."""
+    """Goal: a counter has its old or its new limit after each step. How: all pairs of books."""
     patterns = list(patterns_for(("s", "a")))
     assert patterns == ["s/a", "s/*", "*/a", "*/*"]
     choices = product((None, Limits(1), Limits(2)), repeat=len(patterns))
@@ -100,7 +100,7 @@ def test_a_change_in_steps_shows_no_third_limit() -> None:
     ids=str,
 )
 def test_a_rate_is_reached_and_never_exceeded(rate: Rate) -> None:
-    """Goal: both hold although timers are late. Method: take each token up to 15 ms late."""
+    """Goal: both hold although timers are late. How: take each token up to 15 ms late."""
     rng, bucket, now_ms, starts = Random(1), TokenBucket(rate), 1000, list[int]()
     for _ in range(6000):
         if bucket.token_at_ms > now_ms:

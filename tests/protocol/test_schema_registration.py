@@ -69,7 +69,7 @@ def revisions(schema: Schema) -> dict[str, dict[str, int]]:
 
 
 def test_each_registration_is_the_next_revision() -> None:
-    """Goal: per service, over all deployments. Method: three deployments, not the same services."""
+    """Goal: per service, over all deployments. How: three deployments, not the same services."""
     schema = registered(EMPTY, deployment(1, service("A"), service("B"))).schema
     schema = registered(schema, deployment(2, service("A"))).schema
     schema = registered(schema, deployment(3, service("A"), service("B"), service("C"))).schema
@@ -194,7 +194,7 @@ def test_update_moves_a_deployment() -> None:
     ],
 )
 def test_update_must_find_what_runs(found: Deployment) -> None:
-    """Goal: without overwrite, everything that may be running is still there. Method: table."""
+    """Goal: without overwrite, everything that may be running is still there. How: table."""
     schema = registered(EMPTY, deployment(1, service("S", "a"))).schema
     result = update(schema, "dp_11", found, overwrite=False)
     assert "overwrite" in refused(result, RefusalKind.CONFLICT, "META0016")
@@ -209,7 +209,7 @@ def test_update_of_what_is_unknown() -> None:
 
 def test_an_old_deployment_moves_to_the_repaired_code() -> None:
     """Goal: its invocations go on at an address that is registered already. New calls, and another
-    registration of that address, still get the newer deployment. Method: the same with a key. The
+    registration of that address, still get the newer deployment. How: the same with a key. The
     node that registered the first deployment had a clock that was ahead.
     """
     schema = registered(EMPTY, replace(deployment(1), created_at_ms=3)).schema

@@ -13,7 +13,7 @@ from restate_node.protocol.secret_proofs import (
     Accepting,
     Connecting,
 )
-from restate_node.types.cluster_secret import ClusterSecret
+from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import PROTOCOL_VERSION, Hello, Proof, Refused, Welcome
 

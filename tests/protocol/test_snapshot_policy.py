@@ -38,7 +38,7 @@ def test_all_configured_conditions_must_hold(
     policy: SnapshotPolicy, applied: int, newest: int | None, age_ms: int, due: bool
 ) -> None:
     """Goal: each condition, both, and none, also if the newest one is dated into the future.
-    Method: a table; jitter at half of its range.
+    How: a table; jitter at half of its range.
     """
     known = None if newest is None else NewestSnapshot(Lsn(newest), 5000)
     assert is_due(policy, Lsn(applied), known, now_ms=5000 + age_ms, jitter=0.5) is due

@@ -34,7 +34,7 @@ def keys_over(partitions: list[Distance]) -> StickyKeys:
     ],
 )
 def test_the_nearest_partitions_share_the_series(partitions, used) -> None:
-    """Goal: few hops, large batches and an even load. Method: count the partitions of 90 series."""
+    """Goal: few hops, large batches and an even load. How: count the partitions of 90 series."""
     keys, counts = keys_over(partitions), Counter()
     for _ in range(90):
         (key,) = {keys.next("Greeter") for _ in range(SERIES_CALLS)}
@@ -44,7 +44,7 @@ def test_the_nearest_partitions_share_the_series(partitions, used) -> None:
 
 
 def test_a_series_follows_the_limit() -> None:
-    """Goal: a reloaded limit of one spreads the calls. Method: the keys of a former series."""
+    """Goal: a reloaded limit of one spreads the calls. How: the keys of a former series."""
     keys = keys_over([LOCAL, LOCAL])
     keys.fit_to(1)
     assert len({keys.next("Greeter") for _ in range(SERIES_CALLS)}) > 1
@@ -54,7 +54,7 @@ def test_a_series_follows_the_limit() -> None:
     ("before", "after"), [(LOCAL, REMOTE), (REMOTE, UNAVAILABLE), (UNAVAILABLE, UNAVAILABLE)]
 )
 def test_calls_do_not_stay_with_a_lost_leader(before, after) -> None:
-    """Goal: no call waits while another partition is ready. Method: move leaders in a series."""
+    """Goal: no call waits while another partition is ready. How: move leaders in a series."""
     partitions = [before, before]
     keys = keys_over(partitions)
     first = keys.next("Greeter") % 2
@@ -63,7 +63,7 @@ def test_calls_do_not_stay_with_a_lost_leader(before, after) -> None:
 
 
 def test_the_series_of_a_fan_out_go_to_all_available_partitions() -> None:
-    """Goal: large batches and an even load. Method: count the partitions of 90 series."""
+    """Goal: large batches and an even load. How: count the partitions of 90 series."""
     partitions, counts = [LOCAL, UNAVAILABLE, REMOTE], Counter()
     keys = FanOutKeys(lambda key: partitions[key % 3], Random(1))
     for _ in range(90):

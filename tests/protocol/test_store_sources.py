@@ -18,7 +18,7 @@ def status(applied: int, mode=RunMode.FOLLOWER, replay=ReplayStatus.ACTIVE, prob
 
 
 def test_sound_followers_come_before_the_leader() -> None:
-    """Goal: no replica that is behind or has a problem is copied. Method: one of each kind."""
+    """Goal: no replica that is behind or has a problem is copied. How: one of each kind."""
     replicas = {
         1: status(9, RunMode.LEADER),
         2: status(9, replay=ReplayStatus.CATCHING_UP),

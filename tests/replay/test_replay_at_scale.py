@@ -65,7 +65,7 @@ def open_invocations(node: NodeProcess) -> None:
 def test_many_are_checked_while_calls_go_on(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Goal: memory is bounded, and calls are answered. Method: measure during the check."""
+    """Goal: memory is bounded, and calls are answered. How: measure during the check."""
     caplog.set_level("CRITICAL", "restate")  # Otherwise pytest keeps a traceback for each fence.
     with shop.cluster(tmp_path, 1) as [node]:
         address = shop.register(node, serve_here(approvals, shop.greeter))

@@ -99,7 +99,7 @@ CHANGES = {
 
 async def test_the_trial(restate: Cluster) -> None:
     """Goal: a change that breaks the three orders names all three, other code names none, and no
-    step runs. Method: each version of the code against the same orders.
+    step runs. How: each version of the code against the same orders.
     """
     made = await orders(restate, *KINDS)
     before = [await one.journal() for one in made.values()]
@@ -114,7 +114,7 @@ async def test_the_trial(restate: Cluster) -> None:
 
 
 async def test_all_kinds_of_journals_fit_their_own_code(restate: Cluster) -> None:
-    """Goal: no false alarm. Method: large values, more entries than one read returns, a sleep, and
+    """Goal: no false alarm. How: large values, more entries than one read returns, a sleep, and
     a handler that raises after its last command.
     """
     await orders(restate, "large", "long", "sleeps", "has a bug")
@@ -204,7 +204,7 @@ V7 = b"application/vnd.restate.invocation.v7"
     ids=["hangs", "html", "busy", "noise", "cut"],
 )
 async def test_nonsense_is_no_pass(restate: Cluster, answer: Any, detail: str) -> None:
-    """Goal: each invocation is named, within two timeouts. Method: services that are no SDK."""
+    """Goal: each invocation is named, within two timeouts. How: services that are no SDK."""
     await orders(restate)
     for number in range(30):
         await restate.send(f"Order/{number}/run", "waits")
@@ -219,7 +219,7 @@ async def test_nonsense_is_no_pass(restate: Cluster, answer: Any, detail: str) -
 
 @pytest.mark.restate(nodes=3)
 async def test_pages_survive_a_leader(restate: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: each invocation is counted once. Method: small pages, and a node dies after one."""
+    """Goal: each invocation is counted once. How: small pages, and a node dies after one."""
     monkeypatch.setattr(stored, "ROWS_MAX", 3)
     monkeypatch.setattr(pages, "PAGE_INVOCATIONS_MAX", 3)
     await orders(restate, *map(str, range(20)))
@@ -278,7 +278,7 @@ async def test_a_move_takes_what_fits(restate: Cluster) -> None:
 
 
 async def test_misfits_pause_until_they_fit_again(restate: Cluster) -> None:
-    """Goal: code changes at its address. Method: break three orders, and undo the change."""
+    """Goal: code changes at its address. How: break three orders, and undo the change."""
     shop = Shop()
     await restate.register(shop.app)
     made = {kind: await restate.send(f"Order/{kind}/run", kind) for kind in ("a", "b", "held")}
@@ -304,7 +304,7 @@ async def test_misfits_pause_until_they_fit_again(restate: Cluster) -> None:
 
 async def test_misfits_pause_during_an_attempt(restate: Cluster) -> None:
     """Goal: a caller can reach the code by a transport of its own, and the pause waits for no
-    attempt. Method: a transport that leads to other code, and an order inside a step.
+    attempt. How: a transport that leads to other code, and an order inside a step.
     """
     made = await orders(restate, "runs")
     (known,) = await uses(restate)
@@ -350,7 +350,7 @@ async def test_an_export_is_a_regression_test(restate: Cluster, tmp_path: Path) 
 async def test_a_journal_that_is_too_large(
     restate: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: it is named, and not read. Method: a lower limit."""
+    """Goal: it is named, and not read. How: a lower limit."""
     monkeypatch.setattr(stored, "JOURNAL_BYTES_MAX", 2 << 20)
     made = await orders(restate, "large")
     (group,) = (await check(restate, Shop().app)).misfits
@@ -360,7 +360,7 @@ async def test_a_journal_that_is_too_large(
 
 
 async def test_older_nodes_refuse(restate: Cluster) -> None:
-    """Goal: no message of format 4 goes to a node of 0.3.0. Method: a cluster of format 3."""
+    """Goal: no message of format 4 goes to a node of 0.3.0. How: a cluster of format 3."""
     made = await orders(restate, "waits")
     (known,) = await uses(restate)
 

@@ -49,7 +49,7 @@ def waiting_order(node: NodeProcess, key: str) -> tuple[str, str]:
 
 
 def test_bad_arguments_get_one_line(node: NodeProcess) -> None:
-    """Goal: each mistake is named, and none is a pass. Method: a table of commands."""
+    """Goal: each mistake is named, and none is a pass. How: a table of commands."""
     known = node.ctl_json("deployments", "list")["deployments"][0]
     closed = f"http://{HOST}:{free_ports(1)[0]}"
     for *arguments, expected in (
@@ -72,7 +72,7 @@ def test_bad_arguments_get_one_line(node: NodeProcess) -> None:
 
 
 def test_bad_requests_are_refused(node: NodeProcess) -> None:
-    """Goal: no body causes an internal error. Method: a table of them."""
+    """Goal: no body causes an internal error. How: a table of them."""
     uri = Shop().serve()
     for body, status in (
         ({}, 422),
@@ -87,7 +87,7 @@ def test_bad_requests_are_refused(node: NodeProcess) -> None:
 
 
 def test_what_leaves_or_changes_is_audited(node: NodeProcess) -> None:
-    """Goal: the trail names addresses, without passwords, and ids. Method: both ports."""
+    """Goal: the trail names addresses, without passwords, and ids. How: both ports."""
     old, order = waiting_order(node, "audited")
     address = Shop().serve()
     secret = address.replace("//", "//ann:hunter2@")
@@ -137,7 +137,7 @@ async def hold(ctx: restate.ObjectContext) -> None:
 
 
 def test_a_queued_restart_moves(node: NodeProcess) -> None:
-    """Goal: a move leaves nothing that it counts. Method: a restart that waits for its key."""
+    """Goal: a move leaves nothing that it counts. How: a restart that waits for its key."""
     shop.register(node, serve_here(account))
     old = node.ctl_json("deployments", "list")["deployments"][-1]["id"]
     failed = send(node, "Account/ada/pay")
@@ -151,7 +151,7 @@ def test_a_queued_restart_moves(node: NodeProcess) -> None:
 
 
 def test_a_deployment_gets_a_new_address(node: NodeProcess) -> None:
-    """Goal: its open invocations continue there. Method: other code with one more step."""
+    """Goal: its open invocations continue there. How: other code with one more step."""
     deployment, order = waiting_order(node, "pointed")
     node.ctl_json("invocations", "pause", order)
     code = Shop("step added at the end")
@@ -164,7 +164,7 @@ def test_a_deployment_gets_a_new_address(node: NodeProcess) -> None:
 
 @pytest.mark.slow
 def test_an_address_that_hangs(node: NodeProcess) -> None:
-    """Goal: it costs a timeout, and calls go on. Method: a socket that never answers."""
+    """Goal: it costs a timeout, and calls go on. How: a socket that never answers."""
     with socket.create_server((HOST, 0)) as silent, ThreadPoolExecutor() as threads:
         address = f"http://{HOST}:{silent.getsockname()[1]}"
         checking = threads.submit(node.ctl, "deployments", "check", address)
@@ -176,7 +176,7 @@ def test_an_address_that_hangs(node: NodeProcess) -> None:
 
 @pytest.mark.slow
 def test_a_cluster_with_an_older_node(tmp_path: Path) -> None:
-    """Goal: both kinds of node refuse in one line. Method: one of three runs 0.3.0."""
+    """Goal: both kinds of node refuse in one line. How: one of three runs 0.3.0."""
     nodes = trio(tmp_path)
     nodes[0].release = unpack_release(tmp_path / "release", "0.3.0")
     try:

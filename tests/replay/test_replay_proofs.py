@@ -132,7 +132,7 @@ CHANGES: dict[str, tuple[Code, Code, tuple[Fit, str] | None]] = {
 
 @pytest.mark.parametrize("name", CHANGES)
 async def test_a_move_takes_only_what_is_proven(restate: Cluster, name: str) -> None:
-    """Goal: each change gets its answer, and no step runs. Method: a table."""
+    """Goal: each change gets its answer, and no step runs. How: a table."""
     before, after, expected = CHANGES[name]
     old, _ = await begun(restate, app(before))
     assert reasons(await check(restate, app(after))) == ([expected] if expected else [])
@@ -143,7 +143,7 @@ async def test_a_move_takes_only_what_is_proven(restate: Cluster, name: str) -> 
 
 
 async def test_a_second_task_runs_no_step(restate: Cluster) -> None:
-    """Goal: the replay without a fence is safe. Method: one task waits, and another has a step."""
+    """Goal: the replay without a fence is safe. How: one task waits, and another has a step."""
     await begun(restate, app(approval))
     await check(restate, app(audits_meanwhile))
     await passing(1)
@@ -153,7 +153,7 @@ async def test_a_second_task_runs_no_step(restate: Cluster) -> None:
 async def test_the_log_of_unchanged_code(
     restate: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Goal: a waiting invocation costs one record, and no `except` block. Method: count them."""
+    """Goal: a waiting invocation costs one record, and no `except` block. How: count them."""
 
     async def careful(ctx: Any) -> None:
         try:
@@ -170,7 +170,7 @@ async def test_the_log_of_unchanged_code(
 @pytest.mark.parametrize("change", [with_withdrawal, refuses])
 async def test_a_pause_outlasts_the_same_code(restate: Cluster, change: Code) -> None:
     """Goal: a paused invocation no longer says what it waits for, and yet the next check does not
-    resume it into the code that breaks it. Method: code that changes at its address.
+    resume it into the code that breaks it. How: code that changes at its address.
     """
     versions: list[Code] = [approval]
     old, order = await begun(restate, app(lambda ctx: versions[-1](ctx)))
@@ -217,7 +217,7 @@ async def test_the_input_of_a_delayed_call(restate: Cluster) -> None:
 
 
 async def test_a_lost_answer_keeps_the_count(restate: Cluster) -> None:
-    """Goal: a repeated page counts what its first run has moved. Method: ask twice."""
+    """Goal: a repeated page counts what its first run has moved. How: ask twice."""
     old, _ = await begun(restate, app(approval))
     await restate.register(app(approval))
     wanted, moved = MoveInvocations(), 0
@@ -232,7 +232,7 @@ async def test_a_lost_answer_keeps_the_count(restate: Cluster) -> None:
 
 
 async def test_an_unknown_name_is_refused(restate: Cluster) -> None:
-    """Goal: a mistyped `skip` changes nothing. Method: a check and a move."""
+    """Goal: a mistyped `skip` changes nothing. How: a check and a move."""
     old, _ = await begun(restate, app(approval))
     with pytest.raises(CheckRefused, match="cannot skip 'Order/rum'"):
         await check(restate, app(approval), skip=("Order/rum",))
@@ -263,7 +263,7 @@ async def reads_its_cookie(ctx: Any) -> None:
 
 @pytest.mark.parametrize("code", [sends_a_token, reads_its_cookie])
 async def test_a_hidden_header_is_no_misfit(restate: Cluster, tmp_path: Path, code: Code) -> None:
-    """Goal: unchanged code passes with a warning, and other code fails. Method: both places."""
+    """Goal: unchanged code passes with a warning, and other code fails. How: both places."""
     _, order = await begun(restate, app(code), headers={"cookie": "a=b"})
     (path := tmp_path / "order.journal").write_bytes(await export(restate, order))
     with pytest.warns(UserWarning, match="the export hides a header"):

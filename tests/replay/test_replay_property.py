@@ -77,7 +77,7 @@ async def test_what_fits_runs_to_its_end(
     restate: Cluster, seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Goal: unchanged code is never a misfit, no check runs a step, and what a move takes ends
-    without a mismatch, with the right answer for each wait. Method: one cluster for each batch.
+    without a mismatch, with the right answer for each wait. How: one cluster for each batch.
     """
     caplog.set_level("CRITICAL", "restate")
     rng, answered = Random(seed), set[str]()

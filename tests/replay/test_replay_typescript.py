@@ -44,7 +44,7 @@ restate.serve({ services: [order], port: Number(port) });
 @pytest.mark.process
 @pytest.mark.slow
 def test_the_trial_in_typescript(tmp_path: Path) -> None:
-    """Goal: an added step breaks three orders, the same code none, and no step runs. Method: one
+    """Goal: an added step breaks three orders, the same code none, and no step runs. How: one
     process for each version of the code.
     """
     ports = dict(zip(("old", "same", "screen", "field"), free_ports(4), strict=True))

@@ -87,7 +87,7 @@ def test_unknown_loglet_is_an_empty_one() -> None:
 
 
 def test_what_is_stored_sealed_and_trimmed_shows() -> None:
-    """Goal: tails, seal, trim point and runs of this very node. Method: store 5 records, trim 2,
+    """Goal: tails, seal, trim point and runs of this very node. How: store 5 records, trim 2,
     seal; windows inside, outside and around them.
     """
 

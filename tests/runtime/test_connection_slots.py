@@ -20,7 +20,7 @@ from restate_node.runtime.connection_slots import ConnectionSlots
     ],
 )
 def test_who_gives_the_place(busy: str, answered: str, gone: str, closed: str | None) -> None:
-    """Goal: the longest idle connection is evicted, never one with a request. Method: a, b, c hold
+    """Goal: the longest idle connection is evicted, never one with a request. How: a, b, c hold
     the three slots; some make requests, get responses, or leave; then d connects.
     """
     slots = ConnectionSlots[str](3)

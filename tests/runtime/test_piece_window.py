@@ -13,7 +13,7 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 
 @pytest.mark.parametrize("takes_s", [0.1, 0.3, 60.0])
 def test_a_place_is_free_when_its_piece_has_moved_or_is_stuck(takes_s: float) -> None:
-    """Goal: a log that does not answer stops no others, and no slot is given twice. Method: when
+    """Goal: a log that does not answer stops no others, and no slot is given twice. How: when
     three windows of pieces begin.
     """
     began = Counter[float]()

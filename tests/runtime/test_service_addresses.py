@@ -28,7 +28,7 @@ from restate_node.runtime.services import EndpointAddress, FailureCause, Service
     ],
 )
 def test_parts_of_an_address(uri: str, parts: ServiceUri) -> None:
-    """Goal: where to connect, and what requests say. Method: a table."""
+    """Goal: where to connect, and what requests say. How: a table."""
     assert parse_service_uri(uri) == parts
 
 
@@ -64,7 +64,7 @@ def test_parts_of_an_address(uri: str, parts: ServiceUri) -> None:
     ],
 )
 def test_guard(address: str, forbidden: bool) -> None:
-    """Goal: metadata services are out of reach, services are not. Method: a table."""
+    """Goal: metadata services are out of reach, services are not. How: a table."""
     assert is_forbidden(address) is forbidden
 
 
@@ -87,7 +87,7 @@ def test_guard(address: str, forbidden: bool) -> None:
     ],
 )
 def test_hosts_that_need_no_proxy(host: str, entries: list[str], listed: bool) -> None:
-    """Goal: NO_PROXY means what it means to other programs. Method: a table."""
+    """Goal: NO_PROXY means what it means to other programs. How: a table."""
     assert is_listed(host, entries) is listed
 
 

@@ -68,7 +68,7 @@ def no_memory() -> Child:
 
 
 def test_pauses_grow_until_a_child_serves() -> None:
-    """Goal: the parent neither stops nor spins, and replaces a good child at once. Method: starts
+    """Goal: the parent neither stops nor spins, and replaces a good child at once. How: starts
     that fail, a child that ends while it starts, and one that serves first.
     """
     ending = lambda: Child(1, (0.3, STARTING)), lambda: Child(1, (0.3, SERVING))
@@ -78,20 +78,20 @@ def test_pauses_grow_until_a_child_serves() -> None:
 
 
 def test_a_silent_child_is_killed() -> None:
-    """Goal: only lasting silence counts. Method: it answers once after 50 s, and never again."""
+    """Goal: only lasting silence counts. How: it answers once after 50 s, and never again."""
     gaps, log = supervise(lambda: Child(999, *[(2, SILENT)] * 25, (2, SERVING), (2, SILENT)))
     assert gaps == pytest.approx([52 + SILENT_S_MAX], abs=2.5)
     assert log == ["child does not answer: killing it", "child ended signal 9"]
 
 
 def test_a_frozen_parent_does_not_accuse_its_child() -> None:
-    """Goal: no kill, and no warning for an expected end. Method: one check takes ten minutes."""
+    """Goal: no kill, and no warning for an expected end. How: one check takes ten minutes."""
     gaps, log = supervise(lambda: Child(999, (600, SILENT), (2, SERVING), end=None))
     assert gaps[0] > 999 and log == []
 
 
 def test_no_child_outlives_its_supervisor() -> None:
-    """Goal: cancellation stops the child, and starts no other. Method: cancel while one serves."""
+    """Goal: cancellation stops the child, and starts no other. How: cancel while one serves."""
     child = Child(999, (2, SERVING))
     assert supervise(lambda: child, no_memory, seconds=5) == ([], [])
     assert child.has_ended

@@ -71,7 +71,7 @@ async def test_the_first_cause_counts_and_wakes_the_node() -> None:
 
 def test_stages_end_in_order() -> None:
     """Goal: lower stages end before higher ones begin to; `before_stage` comes ahead of each, and
-    its failure stops nothing. Method: one task per kind, spawned in reverse."""
+    its failure stops nothing. How: one task per kind, spawned in reverse."""
 
     async def main(loop: SimLoop) -> None:
         center = TaskCenter()
@@ -144,7 +144,7 @@ async def test_a_stage_that_stops_takes_no_new_tasks() -> None:
 
 @simulated()
 async def test_the_number_of_tasks_is_bounded() -> None:
-    """Goal: tasks above the limit are cancelled. Method: four where two are allowed."""
+    """Goal: tasks above the limit are cancelled. How: four where two are allowed."""
     center = TaskCenter(tasks_max=2)
     tasks = [center.spawn(TaskKind.REQUEST, "t", asyncio.sleep(1)) for _ in range(4)]
     await asyncio.wait(tasks)
@@ -153,7 +153,7 @@ async def test_the_number_of_tasks_is_bounded() -> None:
 
 @simulated()
 async def test_only_requests_are_limited() -> None:
-    """Goal: many invocations neither lose their tasks nor shut out requests. Method: five where two
+    """Goal: many invocations neither lose their tasks nor shut out requests. How: five where two
     requests are allowed, before and after three requests.
     """
     center = TaskCenter(tasks_max=2)
@@ -166,7 +166,7 @@ async def test_only_requests_are_limited() -> None:
 
 
 async def test_a_task_continues_after_its_group_has_failed() -> None:
-    """Goal: later timeouts of the task are timeouts. Method: a child fails while it waits."""
+    """Goal: later timeouts of the task are timeouts. How: a child fails while it waits."""
 
     async def fail() -> None:
         raise ValueError

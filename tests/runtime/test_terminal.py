@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node.__main__ import main
+from restate_node.__main__ import main
 from restate_node.runtime.terminal import print_any_text, visible
 
 

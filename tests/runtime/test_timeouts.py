@@ -17,7 +17,7 @@ from tests.worlds import simulated
 async def test_a_timeout_expires_in_time_unless_cancelled(
     loop: SimLoop, delay_s: float, cancelled_after_s: float
 ) -> None:
-    """Goal: a sweep changes no time. Method: use one callback twice, in virtual time."""
+    """Goal: a sweep changes no time. How: use one callback twice, in virtual time."""
     timeouts, expired = Timeouts(loop), list[float]()
 
     def note() -> None:

@@ -10,7 +10,7 @@ from tests.worlds import simulated
 
 
 def test_no_change_is_slept_through() -> None:
-    """Goal: a reader that passes the revision it saw always reaches the last value. Method: a
+    """Goal: a reader that passes the revision it saw always reaches the last value. How: a
     writer and readers that pause at random, under shuffled schedules."""
 
     async def main(loop: SimLoop) -> None:
@@ -65,7 +65,7 @@ async def test_a_change_before_the_wait_returns_at_once() -> None:
 
 @simulated()
 async def test_until_skips_what_does_not_satisfy() -> None:
-    """Goal: `until` returns for the first value that fits. Method: three values."""
+    """Goal: `until` returns for the first value that fits. How: three values."""
     watch = Watch(0)
     waiting = asyncio.ensure_future(watch.until(lambda value: value > 2))
     for value in (1, 2, 3):
@@ -99,7 +99,7 @@ async def test_cancelled_waits_leave_nothing_behind() -> None:
 @simulated()
 async def test_first_change_of_several() -> None:
     """Goal: a task that waits for several watches wakes for each, and leaves no waiter in the
-    others. Method: change them in turn, once before and once during the wait; abandon one wait."""
+    others. How: change them in turn, once before and once during the wait; abandon one wait."""
     one, other = Watch(0), Watch(0)
     for changed in (one, other):
         seen = ((one, one.revision), (other, other.revision))

@@ -12,7 +12,7 @@ from restate_node.sim.diagnosis.causes import CAUSES
 def test_a_blind_judge_is_noticed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Goal: the figures have teeth. Method: a lost vote, with all rules and with none."""
+    """Goal: the figures have teeth. How: a lost vote, with all rules and with none."""
     seed = str(next(n for n, cause in enumerate(CAUSES) if "metadata store" in cause.name))
     assert main(["--seeds", "1", "--first", seed]) == 0
     monkeypatch.setattr(judge, "RULES", ())
@@ -22,6 +22,6 @@ def test_a_blind_judge_is_noticed(
 
 @pytest.mark.slow
 def test_each_cause_comes_first(capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: each kind of fault gets its finding. Method: one seed for each."""
+    """Goal: each kind of fault gets its finding. How: one seed for each."""
     assert main(["--seeds", str(len(CAUSES))]) == 0
     assert "(100.0%)" in capsys.readouterr().out

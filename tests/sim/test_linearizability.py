@@ -110,7 +110,7 @@ def random_operation(randomness: random.Random) -> Operation:
 
 
 def test_agrees_with_brute_force() -> None:
-    """Goal: search and enumeration agree. Method: random histories of up to six operations."""
+    """Goal: search and enumeration agree. How: random histories of up to six operations."""
     randomness = random.Random(1)
     seen = {True: 0, False: 0}
     for _ in range(1500):

@@ -41,7 +41,7 @@ def louder(inner: Callable[[Speaker], str]) -> Callable[[Speaker], str]:
 
 
 def test_substitutes_wrap_and_are_taken_away() -> None:
-    """Goal: nothing of a mutant stays. Method: two substitutes on one function, and an error."""
+    """Goal: nothing of a mutant stays. How: two substitutes on one function, and an error."""
     original = Speaker.say
     substitution = Substitution(Speaker, "say", louder)
     with pytest.raises(RuntimeError), substituted([substitution, substitution]):
@@ -52,7 +52,7 @@ def test_substitutes_wrap_and_are_taken_away() -> None:
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutants_fit_into_the_product(name: str) -> None:
-    """Goal: a renamed function is noticed. Method: put each mutant in place."""
+    """Goal: a renamed function is noticed. How: put each mutant in place."""
     mutant = MUTANTS[name]
     assert mutant.mistake
     for substitution in mutant.substitutions:
@@ -64,7 +64,7 @@ def test_mutants_fit_into_the_product(name: str) -> None:
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
-    """Goal: a mutant does not count as found because it raises a TypeError. Method: bind the
+    """Goal: a mutant does not count as found because it raises a TypeError. How: bind the
     parameters of the original function to it.
     """
     for substitution in MUTANTS[name].substitutions:
@@ -84,7 +84,7 @@ def first_failure(name: str) -> Report:
 
 
 def test_a_planted_bug_is_found_and_reported() -> None:
-    """Goal: the simulator has teeth, and its report helps. Method: seeds until one fails."""
+    """Goal: the simulator has teeth, and its report helps. How: seeds until one fails."""
     name = "skip-epoch-check"
     report = first_failure(name)
     text = failure_text(report, name)
@@ -227,7 +227,7 @@ CHECKERS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", OCCASIONS)
 def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
-    """Goal: they do not depend on a lucky seed. Method: a fixed schedule, with and without them."""
+    """Goal: they do not depend on a lucky seed. How: a fixed schedule, with and without them."""
     world, budget, faults = OCCASIONS[name]
     monkeypatch.setattr("restate_node.sim.run.plan_all", lambda *_: faults)
     reports = (run_seed(RunOptions(seed, name, world, budget)) for seed in range(1, 31))
@@ -237,7 +237,7 @@ def test_rare_bugs_are_found_with_their_faults(name: str, monkeypatch) -> None:
 
 
 def test_each_rare_bug_has_an_occasion() -> None:
-    """Goal: no mutant is left out of both searches. Method: compare the tables."""
+    """Goal: no mutant is left out of both searches. How: compare the tables."""
     assert sorted(RARE) == sorted(OCCASIONS)
     assert MUTANTS.keys() >= {*RARE, *TELLING, *FIRST_SEEDS}
 
@@ -245,5 +245,5 @@ def test_each_rare_bug_has_an_occasion() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in MUTANTS if name not in RARE])
 def test_every_planted_bug_is_found(name: str) -> None:
-    """Goal: no checker is blind. Method: seeds until one fails, for each other mutant."""
+    """Goal: no checker is blind. How: seeds until one fails, for each other mutant."""
     assert find_seed("cluster", name) is not None

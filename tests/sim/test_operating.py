@@ -81,7 +81,7 @@ def tell(story: Callable[[Office], Awaitable[None]], seed: int = 5) -> Office:
 
 
 def test_nonsense_is_refused_by_every_node() -> None:
-    """Goal: no input makes a server do anything but refuse. Method: all of it, one by one."""
+    """Goal: no input makes a server do anything but refuse. How: all of it, one by one."""
 
     async def story(office: Office) -> None:
         for method, request in NONSENSE:
@@ -92,7 +92,7 @@ def test_nonsense_is_refused_by_every_node() -> None:
 
 
 def test_a_handler_that_breaks_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a panic does not pass for a refusal. Method: a handler that raises a ValueError."""
+    """Goal: a panic does not pass for a refusal. How: a handler that raises a ValueError."""
 
     async def breaks(_: ClusterCtrl, __: object) -> None:
         raise ValueError("unexpected")
@@ -108,7 +108,7 @@ def test_a_handler_that_breaks_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_change_that_nobody_can_satisfy_must_be_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: the operator notices that a node says yes to everything. Method: one that does."""
+    """Goal: the operator notices that a node says yes to everything. How: one that does."""
 
     async def yes(_: ClusterCtrl, __: object) -> ctrl.SetClusterConfigurationResponse:
         return ctrl.SetClusterConfigurationResponse()
@@ -123,7 +123,7 @@ def test_a_change_that_nobody_can_satisfy_must_be_refused(monkeypatch: pytest.Mo
 
 
 def test_members_are_not_removed() -> None:
-    """Goal: a cluster keeps what it needs. Method: try to remove some node."""
+    """Goal: a cluster keeps what it needs. How: try to remove some node."""
 
     async def story(office: Office) -> None:
         with pytest.raises(OperationRefused, match="member of the metadata cluster"):
@@ -133,7 +133,7 @@ def test_members_are_not_removed() -> None:
 
 
 def test_order_is_restored_after_everything() -> None:
-    """Goal: the operator restores the cluster, as the checks after healing require. Method: run
+    """Goal: the operator restores the cluster, as the checks after healing require. How: run
     each command a few times, then restore. Configuration and states are as at the start, and the
     status is healthy."""
 
@@ -164,7 +164,7 @@ def test_order_is_restored_after_everything() -> None:
 
 
 def test_each_method_has_one_handler_of_its_types() -> None:
-    """Goal: handlers are found by name, so a renamed one must be noticed. Method: compare the table
+    """Goal: handlers are found by name, so a renamed one must be noticed. How: compare the table
     of a node with the generated methods, and the annotations of handlers with their messages.
     """
     rows: list[Any] = []

@@ -28,6 +28,6 @@ def trace_in_a_new_process(hash_seed: str) -> str:
 
 
 def test_same_seed_same_trace_in_two_processes() -> None:
-    """Goal: a failure can be replayed. Method: two processes with different hash seeds."""
+    """Goal: a failure can be replayed. How: two processes with different hash seeds."""
     first, second = (trace_in_a_new_process(seed) for seed in ("1", "4242"))
     assert first and first == second

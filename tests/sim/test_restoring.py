@@ -11,7 +11,7 @@ from restate_node.sim.restoring.run import prove_seed, run_seed
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_restored_bank_has_its_money(seed: int) -> None:
-    """Goal: B1 to B5 hold. Method: whole runs; leaders upload in the second, and the third has
+    """Goal: B1 to B5 hold. How: whole runs; leaders upload in the second, and the third has
     large values.
     """
     outcome = run_seed(seed)
@@ -21,7 +21,7 @@ def test_a_restored_bank_has_its_money(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", [1, 2, 4])
 def test_a_healthy_backup_restores(seed: int) -> None:
-    """Goal: B6 and B7 hold. Method: whole runs with wrong clocks and a bad bucket."""
+    """Goal: B6 and B7 hold. How: whole runs with wrong clocks and a bad bucket."""
     restores, findings = prove_seed(seed)
     assert findings == ()
     assert restores > 9
@@ -37,6 +37,6 @@ def test_many_seeds_hold_and_repeat() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_planted_bugs_are_found(name: str) -> None:
-    """Goal: the run has teeth. Method: seeds until one fails, from the one that is known to."""
+    """Goal: the run has teeth. How: seeds until one fails, from the one that is known to."""
     first = {"cut-loses-message": 47, "files-are-not-checked": 13}.get(name, 1)
     assert main(["--seeds", f"{first}-{first + 100}", "--mutant", name]) == 0

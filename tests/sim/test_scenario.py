@@ -32,7 +32,7 @@ def schedules(scenario: Scenario) -> list[tuple[Fault, ...]]:
 
 
 def test_a_seed_has_one_scenario_and_seeds_have_all() -> None:
-    """Goal: replay, and no kind of run that never comes up. Method: 200 seeds, twice."""
+    """Goal: replay, and no kind of run that never comes up. How: 200 seeds, twice."""
     chosen = [choose(Random(seed)) for seed in SEEDS]
     assert chosen == [choose(Random(seed)) for seed in SEEDS]
     assert {scenario.losses for scenario in chosen} == set(Losses)
@@ -45,7 +45,7 @@ def test_a_seed_has_one_scenario_and_seeds_have_all() -> None:
 
 
 def test_every_scenario_is_a_valid_configuration() -> None:
-    """Goal: nodes start. Method: the options' own rules."""
+    """Goal: nodes start. How: the options' own rules."""
     for seed in SEEDS:
         world = WorldOptions(HOSTS, scenario=choose(Random(seed)))
         assert validate(node_options("n1", world)) == []
@@ -53,7 +53,7 @@ def test_every_scenario_is_a_valid_configuration() -> None:
 
 @pytest.mark.parametrize("losses", Losses)
 def test_losses_stay_within_what_the_scenario_says(losses: Losses) -> None:
-    """Goal: a failure is the system's. Method: count the hosts that lose what they had stored."""
+    """Goal: a failure is the system's. How: count the hosts that lose what they had stored."""
     for schedule in schedules(Scenario(losses=losses)):
         lost = {fault.host for fault in schedule if isinstance(fault, StoreLoss)}
         rotten = {fault.host for fault in schedule if isinstance(fault, Rot)}
@@ -65,7 +65,7 @@ def test_losses_stay_within_what_the_scenario_says(losses: Losses) -> None:
 
 
 def test_object_troubles_need_a_repository_and_do_not_overlap() -> None:
-    """Goal: one kind of trouble at a time. Method: ends against begins."""
+    """Goal: one kind of trouble at a time. How: ends against begins."""
     assert not any(
         isinstance(fault, ObjectTrouble) for plan in schedules(Scenario()) for fault in plan
     )
@@ -79,14 +79,14 @@ def test_object_troubles_need_a_repository_and_do_not_overlap() -> None:
 
 
 def test_disks_fill_up_in_some_schedule_and_nothing_breaks_in_a_quiet_one() -> None:
-    """Goal: some schedule fills a disk, and a quiet one has no faults. Method: search the plans."""
+    """Goal: some schedule fills a disk, and a quiet one has no faults. How: search the plans."""
     assert any(isinstance(fault, FullDisk) for plan in schedules(Scenario()) for fault in plan)
     scenario = Scenario(snapshots=SnapshotPolicy(), losses=Losses.STORE)
     assert plan_all(Streams(1), HOSTS, QUIET, scenario) == ()
 
 
 def test_one_kind_of_fault_does_not_move_the_others() -> None:
-    """Goal: a seed can be narrowed down. Method: the schedule with and without losses."""
+    """Goal: a seed can be narrowed down. How: the schedule with and without losses."""
     with_rot, without = (
         plan_all(Streams(5), HOSTS, Budget(), Scenario(losses=losses))
         for losses in (Losses.ROT, Losses.NONE)
@@ -95,7 +95,7 @@ def test_one_kind_of_fault_does_not_move_the_others() -> None:
 
 
 def test_some_hosts_are_cut_off_for_longer_than_news_take() -> None:
-    """Goal: a status that ignores silence can be caught, within the budget. Method: search for long
+    """Goal: a status that ignores silence can be caught, within the budget. How: search for long
     cuts, check which other hosts are down, and inspect runs in which a store is lost.
     """
     shortest, longest = LONG_SECONDS

@@ -16,14 +16,14 @@ SHORT = Budget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
     "seed", [1, 2, 3, *(pytest.param(n, marks=pytest.mark.slow) for n in (4, 5, 6))]
 )
 def test_short_troubles(seed: int) -> None:
-    """Goal: all invariants hold. Method: a few seconds of faults, per seed other ones."""
+    """Goal: all invariants hold. How: a few seconds of faults, per seed other ones."""
     report = run_seed(RunOptions(seed, budget=SHORT))
     assert report.is_green, failure_text(report)
     assert report.acknowledged > 100 and report.patched > 5 and report.swapped > 2
 
 
 def test_a_sunny_day() -> None:
-    """Goal: without faults nothing may complain, not even in passing. Method: no faults."""
+    """Goal: without faults nothing may complain, not even in passing. How: no faults."""
     report = run_seed(RunOptions(1, budget=Budget(3.0, 0, 0, down_seconds_max=1.0)))
     assert report.is_green, failure_text(report)
     assert report.faults == ()
@@ -32,19 +32,19 @@ def test_a_sunny_day() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", (31, 70, 77, *range(100, 120)))
 def test_long_troubles(seed: int) -> None:
-    """Goal: all invariants hold. Method: schedules as the command makes them."""
+    """Goal: all invariants hold. How: schedules as the command makes them."""
     report = run_seed(RunOptions(seed))
     assert report.is_green, failure_text(report)
 
 
 def test_the_command_lists_mutants(capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: a newcomer finds what can be planted. Method: ask."""
+    """Goal: a newcomer finds what can be planted. How: ask."""
     assert main(["--list-plants"]) == 0
     assert "ack-before-fsync" in capsys.readouterr().out
 
 
 def test_the_command_tells_the_story(capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: --verbose is one line per event with a legend. Method: a very short quiet run."""
+    """Goal: --verbose is one line per event with a legend. How: a very short quiet run."""
     assert main(["--seed", "3", "--quiet", "--until", "1", "--verbose"]) == 0
     out = capsys.readouterr().out
     assert "seconds  who       what       details" in out
@@ -52,14 +52,14 @@ def test_the_command_tells_the_story(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_the_command_refuses_nonsense() -> None:
-    """Goal: the command reports a wrong range. Method: texts that are not ranges."""
+    """Goal: the command reports a wrong range. How: texts that are not ranges."""
     for text in ("5-1", "x", "1-x"):
         with pytest.raises(SystemExit):
             main(["--seeds", text])
 
 
 def test_the_command_refuses_flags_of_another_simulator(capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: no flag is ignored. Method: a mutant and a flag that only `cluster` has."""
+    """Goal: no flag is ignored. How: a mutant and a flag that only `cluster` has."""
     for flags in (["--mutant", "ack-before-fsync"], ["--quiet"]):
         with pytest.raises(SystemExit):
             main(["hosts", *flags])
@@ -69,7 +69,7 @@ def test_the_command_refuses_flags_of_another_simulator(capsys: pytest.CaptureFi
 
 
 def test_the_command_finds_mutants(monkeypatch, capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: it prints the first seed at which the right checker reports, or fails. Method: a
+    """Goal: it prints the first seed at which the right checker reports, or fails. How: a
     simulator whose findings depend on the seed alone.
     """
 

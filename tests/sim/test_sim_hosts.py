@@ -9,7 +9,7 @@ from restate_node.sim.hosts.run import run_seed
 
 
 def test_a_cluster_survives_the_loss_of_a_host() -> None:
-    """Goal: W1 to W3 hold. Method: a whole run."""
+    """Goal: W1 to W3 hold. How: a whole run."""
     outcome = run_seed(3)
     assert outcome.findings == ()
     assert outcome.members > 4 and outcome.transfers > 10
@@ -23,5 +23,5 @@ def test_many_seeds_hold() -> None:
 
 @pytest.mark.slow
 def test_the_planted_bug_is_found() -> None:
-    """Goal: the run has teeth. Method: seeds until one fails."""
+    """Goal: the run has teeth. How: seeds until one fails."""
     assert main(["--seeds", "1-5", "--mutant", "members-count-as-copies"]) == 0

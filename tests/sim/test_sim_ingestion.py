@@ -19,7 +19,7 @@ def run(seed: int, mutant: str | None = None) -> Report:
 
 
 def test_records_survive_faults() -> None:
-    """Goal: each offset is invoked once, in order. Method: a short run with all checkers."""
+    """Goal: each offset is invoked once, in order. How: a short run with all checkers."""
     report = run(1)
     assert report.is_green, failure_text(report)
 
@@ -33,5 +33,5 @@ def test_records_survive_faults() -> None:
     ],
 )
 def test_bugs_are_found(mutant: str, text: str) -> None:
-    """Goal: the load reaches duplicates, backlogs and full backlogs. Method: a bug in each."""
+    """Goal: the load reaches duplicates, backlogs and full backlogs. How: a bug in each."""
     assert any(text in finding for seed in range(1, 21) for finding in run(seed, mutant).findings)

@@ -14,10 +14,10 @@ from restate_node.sim.faults.budget import Budget
 from restate_node.sim.load import Kind, Load, choose_load
 from restate_node.sim.run import RunOptions, run_seed
 from restate_node.sim.scenario import Scenario
-from restate_node.sim.workloads.book import Book, Wish
+from restate_node.sim.workloads.book import Book, PlannedCall
+from restate_node.sim.workloads.call_planner import CallPlanner
 from restate_node.sim.workloads.registration import schema
 from restate_node.sim.workloads.tiny_sdk import VERSIONS
-from restate_node.sim.workloads.wishes import Wishes
 from restate_node.sim.world import WorldOptions
 
 ALL = tuple(Kind)
@@ -25,7 +25,7 @@ SHORT = Budget(seconds=4.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
 CALM = Budget(2.0, 0, 0, down_seconds_max=1.0)
 ROUGH = SimServiceOptions(
     window_bytes=128,
-    backlog_bytes_low=64,
+    unsent_bytes_low=64,
     refuse_probability=0.1,
     refuse_stream_probability=0.1,
     cut_probability=0.1,
@@ -37,7 +37,7 @@ def world(load: Load) -> WorldOptions:
 
 
 def test_all_kinds_of_invocations_end_on_a_calm_day() -> None:
-    """Goal: without faults all is answered, and nothing complains. Method: all kinds at once."""
+    """Goal: without faults all is answered, and nothing complains. How: all kinds at once."""
     report = run_seed(RunOptions(1, budget=CALM, world=world(Load(ALL, pause_seconds=0.08))))
     assert report.is_green, failure_text(report)
     assert report.answered > 30
@@ -45,7 +45,7 @@ def test_all_kinds_of_invocations_end_on_a_calm_day() -> None:
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_invocations_survive_troubles(seed: int) -> None:
-    """Goal: all invariants hold while nodes and services come and go. Method: a short run."""
+    """Goal: all invariants hold while nodes and services come and go. How: a short run."""
     load = Load(ALL, pause_seconds=0.08, services=ROUGH, outages_max=2)
     report = run_seed(RunOptions(seed, budget=SHORT, world=world(load)))
     assert report.is_green, failure_text(report)
@@ -54,7 +54,7 @@ def test_invocations_survive_troubles(seed: int) -> None:
 
 @pytest.mark.parametrize("versions", [(5, 6), (6, 5), (7, 7)])
 def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) -> None:
-    """Goal: each version, negotiated by deployment, with lazy state. Method: a short calm run."""
+    """Goal: each version, negotiated by deployment, with lazy state. How: a short calm run."""
     kinds = (Kind.PROGRAM, Kind.COUNTER, Kind.WORKFLOW)
     load = Load(kinds, pause_seconds=0.15, under_way_max=4, versions=versions, is_lazy=True)
     report = run_seed(RunOptions(1, budget=CALM, world=world(load)))
@@ -64,7 +64,7 @@ def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) ->
 
 @pytest.mark.parametrize("is_lazy", [False, True])
 def test_large_values_survive_troubles(is_lazy: bool) -> None:
-    """Goal: all invariants hold when values travel in pieces. Method: nearly all count as large."""
+    """Goal: all invariants hold when values travel in pieces. How: nearly all count as large."""
     load = Load(ALL, 0.08, services=ROUGH, outages_max=2, is_lazy=is_lazy, has_large_values=True)
     report = run_seed(RunOptions(3, budget=SHORT, world=world(load)))
     assert report.is_green, failure_text(report)
@@ -73,7 +73,7 @@ def test_large_values_survive_troubles(is_lazy: bool) -> None:
 
 def test_operators_may_do_anything_to_invocations() -> None:
     """Goal: cancel, kill, pause, resume and purge have lasting effect, and all other invocations
-    end. Ended invocations are restarted. Method: operators act at every turn of every client.
+    end. Ended invocations are restarted. How: operators act at every turn of every client.
     """
     load = Load(ALL, pause_seconds=0.1, meddling_probability=0.7, outages_max=1)
     report = run_seed(RunOptions(1, budget=SHORT, world=world(load)))
@@ -84,7 +84,7 @@ def test_operators_may_do_anything_to_invocations() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_batches_over_chains_survive_troubles(seed: int) -> None:
-    """Goal: no effect twice, and each compensation runs. Method: batches under faults."""
+    """Goal: no effect twice, and each compensation runs. How: batches under faults."""
     load = Load((Kind.ONCE,), pause_seconds=0.4, services=ROUGH, has_batches=True)
     report = run_seed(RunOptions(seed, budget=SHORT, world=world(load)))
     assert report.is_green, failure_text(report)
@@ -94,14 +94,14 @@ def test_batches_over_chains_survive_troubles(seed: int) -> None:
 @pytest.mark.parametrize("kind", ALL)
 @pytest.mark.parametrize("seed", range(300, 306))
 def test_one_kind_alone(seed: int, kind: Kind) -> None:
-    """Goal: no kind hides the mistakes of another. Method: one kind, many calls."""
+    """Goal: no kind hides the mistakes of another. How: one kind, many calls."""
     load = Load((kind,), pause_seconds=0.05, services=ROUGH, outages_max=2)
     report = run_seed(RunOptions(seed, world=world(load)))
     assert report.is_green, failure_text(report)
 
 
 def test_loads_differ() -> None:
-    """Goal: each kind comes up, and runs without invocations, too. Method: many choices."""
+    """Goal: each kind comes up, and runs without invocations, too. How: many choices."""
     loads = [choose_load(Streams(seed).stream("load")) for seed in range(1, 60)]
     assert None in loads
     some = [load for load in loads if load is not None]
@@ -112,32 +112,34 @@ def test_loads_differ() -> None:
 
 
 def test_all_that_is_wished_is_registered() -> None:
-    """Goal: all handlers that clients call are registered. Method: many wishes of each kind."""
+    """Goal: all handlers that clients call are registered. How: many wishes of each kind."""
     book = Book()
     registered = schema(Load(ALL))
     for kind in ALL:
-        wishes = Wishes(Load((kind,)), book, random.Random(7), "n1#1")
-        made = [wish for _ in range(50) if (wish := wishes.next()) is not None]
+        planned_calls = CallPlanner(Load((kind,)), book, random.Random(7), "n1#1")
+        made = [planned for _ in range(50) if (planned := planned_calls.next()) is not None]
         assert len(made) == 50
-        assert all(registered.handler(wish.service, wish.handler) for wish in made)
+        assert all(registered.handler(planned.service, planned.handler) for planned in made)
     assert book.workflows and book.counters
-    assert {wish.handler for wish in book.wishes} == {"confirm"}
+    assert {planned.handler for planned in book.planned_calls} == {"confirm"}
 
 
 def test_single_results_are_named_by_what_makes_them_single() -> None:
-    """Goal: two calls that mean one invocation are compared. Method: wishes of both kinds."""
-    made: list[Wish] = []
+    """Goal: two calls that mean one invocation are compared. How: wishes of both kinds."""
+    made: list[PlannedCall] = []
     for kind in (Kind.WORKFLOW, Kind.ONCE):
-        wishes = Wishes(Load((kind,), keys_max=1), Book(), random.Random(7), "n1#1")
-        made += [wish for _ in range(40) if (wish := wishes.next()) is not None]
-    singles = [(wish.single, wish.key, wish.idempotency_key) for wish in made if wish.single]
+        planned_calls = CallPlanner(Load((kind,), keys_max=1), Book(), random.Random(7), "n1#1")
+        made += [planned for _ in range(40) if (planned := planned_calls.next()) is not None]
+    singles = [
+        (planned.single, planned.key, planned.idempotency_key) for planned in made if planned.single
+    ]
     assert len(set(singles)) < len(singles)
     assert len({single for single, _, _ in singles}) == len(set(singles))
 
 
 @pytest.mark.parametrize("mutant", [None, "schedule-resumes-at-last-run"])
 def test_schedules_survive_troubles(mutant: str | None) -> None:
-    """Goal: each moment runs once, and the checker sees the runs. Method: also with a bug."""
+    """Goal: each moment runs once, and the checker sees the runs. How: also with a bug."""
     scenario = Scenario(load=Load((Kind.COUNTER,), pause_seconds=0.4), has_schedules=True)
     budget = Budget(seconds=10.0, faults_min=1, faults_max=2, down_seconds_max=2.0)
     report = run_seed(RunOptions(1, mutant, WorldOptions(scenario=scenario), budget))

@@ -21,7 +21,7 @@ def run(seed: int, mutant: str | None = None) -> Report:
 
 
 def test_limits_survive_troubles() -> None:
-    """Goal: all invariants hold while rules change and nodes fail. Method: a short run."""
+    """Goal: all invariants hold while rules change and nodes fail. How: a short run."""
     report = run(1)
     assert report.is_green, failure_text(report)
     assert report.answered > 20
@@ -33,6 +33,6 @@ def test_limits_survive_troubles() -> None:
     [("one-slot-too-many", "F1"), ("tokens-pile-up", "F2"), ("last-come-first-served", "F3")],
 )
 def test_each_checker_finds_its_mutant(mutant: str, checker: str) -> None:
-    """Goal: the load reaches the limits. Method: a few seeds with a planted bug."""
+    """Goal: the load reaches the limits. How: a few seeds with a planted bug."""
     findings = (finding for seed in range(1, 10) for finding in run(seed, mutant).findings)
     assert any(finding.startswith(f"{checker} violated") for finding in findings)

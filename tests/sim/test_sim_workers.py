@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_seed_holds_and_decides_everything() -> None:
-    """Goal: K1 to K5, and one trace. Method: a run here, and one with other hashes of strings."""
+    """Goal: K1 to K5, and one trace. How: a run here, and one with other hashes of strings."""
     outcome = run_seed(1)
     assert outcome.findings == () and outcome.calls > 50 and outcome.faults > 15
     command = [sys.executable, "-m", "restate_node.sim", "workers", "--seed", "1"]
@@ -28,6 +28,6 @@ def test_a_seed_holds_and_decides_everything() -> None:
     [("relay-takes-no-slot", "K1"), ("node-ignores-ticket", "K2"), ("leaving-is-failing", "K3")],
 )
 def test_the_planted_bug_is_found(mutant: str, code: str) -> None:
-    """Goal: each by its own invariant. Method: seeds until one fails."""
+    """Goal: each by its own invariant. How: seeds until one fails."""
     outcomes = (run_seed(seed, MUTANTS[mutant].substitutions) for seed in range(1, 11))
     assert any(line.startswith(code) for outcome in outcomes for line in outcome.findings)

@@ -43,7 +43,7 @@ def live(
 
 
 def test_a_node_that_ends_by_itself_is_reported_and_started_again() -> None:
-    """Goal: no silent ends. Method: ask a node to stop behind the world's back."""
+    """Goal: no silent ends. How: ask a node to stop behind the world's back."""
     history, findings = live((), 4.0, stop_at=2.0)
     assert [event.node for event in history.of(NodeStarted)] == ["n1#1", "n1#2"]
     assert [event.node for event in history.of(NodeReady)] == ["n1#1", "n1#2"]
@@ -51,7 +51,7 @@ def test_a_node_that_ends_by_itself_is_reported_and_started_again() -> None:
 
 
 def test_a_crash_is_no_finding() -> None:
-    """Goal: ordered deaths are expected. Method: kill the node, start it again."""
+    """Goal: ordered deaths are expected. How: kill the node, start it again."""
     history, findings = live((Crash(2.0, "n1", Death.KILLED, 0.5),), 3.0)
     assert [event.reason for event in history.of(NodeEnded)] == ["killed"]
     assert [event.node for event in history.of(NodeReady)] == ["n1#1", "n1#2"]
@@ -59,19 +59,19 @@ def test_a_crash_is_no_finding() -> None:
 
 
 def test_a_broken_disk_excuses_its_node() -> None:
-    """Goal: a node may give up over its disk. Method: syncs fail, then the disk works again."""
+    """Goal: a node may give up over its disk. How: syncs fail, then the disk works again."""
     history, findings = live((DiskError(2.0, "n1", DiskOperation.SYNC, 1.0),), 3.0)
     assert findings == []
     assert len(list(history.of(NodeReady))) >= 2
 
 
 def test_simulated_nodes_have_valid_options() -> None:
-    """Goal: simulated nodes could be deployed. Method: validate their options like any others."""
+    """Goal: simulated nodes could be deployed. How: validate their options like any others."""
     assert validate(node_options("n1", WorldOptions())) == []
 
 
 def test_a_host_that_lost_its_store_says_so_and_stays_away() -> None:
-    """Goal: the log server itself detects the loss of its data. Method: one of three loses its log
+    """Goal: the log server itself detects the loss of its data. How: one of three loses its log
     store and starts again: it ends by itself, without a finding, and the others go on.
     """
     findings: list[str] = []

@@ -13,14 +13,14 @@ import restate_node
 from restate_node.cluster.stream_reader import OPENING
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.partition.stream_table import STREAM
-from restate_node.protocol.partition.tables import rows_of
+from restate_node.protocol.partition.rows.stream_table import STREAM
+from restate_node.protocol.partition.rows.tables import rows_of
 from restate_node.roles.http_ingress.streams import SLOW_S_MAX
 from restate_node.roles.worker.leader.stream_readers import ROUND_S
 from restate_node.runtime.asgi_calls import request_scope
 from restate_node.types.data_format import Feature
+from restate_node.types.execution.streams import ADDRESSES, NOT_UPGRADED, STREAM_HEADER
 from restate_node.types.options.ingress import IngressOptions
-from restate_node.types.streams import ADDRESSES, NOT_UPGRADED, STREAM_HEADER
 from tests.streams.readers import all_of, text_of
 from tests.waiting import until
 from tests.workers.shop_app import ONE_ATTEMPT
@@ -73,7 +73,7 @@ def stream_rows(world: WorkerWorld) -> int:
 
 
 def test_workers_and_readers_move_to_other_nodes() -> None:
-    """Goal: a node that stops costs no text. Method: both are at that node, in mid-sentence."""
+    """Goal: a node that stops costs no text. How: both are at that node, in mid-sentence."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster(3)
@@ -93,7 +93,7 @@ def test_workers_and_readers_move_to_other_nodes() -> None:
 
 
 def test_a_stale_attempt_and_a_repeated_write() -> None:
-    """Goal: only the running attempt writes, and each write once. Method: use the addresses of two
+    """Goal: only the running attempt writes, and each write once. How: use the addresses of two
     attempts of one run by hand.
     """
 
@@ -131,7 +131,7 @@ def test_a_stale_attempt_and_a_repeated_write() -> None:
 
 @pytest.mark.parametrize("target", ["Teller/ask", "Story/old/run"])
 def test_a_restart_keeps_the_text_of_its_steps(target: str) -> None:
-    """Goal: also under a new key, and a second time. Method: restart from the second step."""
+    """Goal: also under a new key, and a second time. How: restart from the second step."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
@@ -148,7 +148,7 @@ def test_a_restart_keeps_the_text_of_its_steps(target: str) -> None:
 
 
 def test_a_restart_within_steps_side_by_side() -> None:
-    """Goal: a kept step keeps only its own text. Method: the dropped step has ended before it."""
+    """Goal: a kept step keeps only its own text. How: the dropped step has ended before it."""
     service, words = restate.Service("Both"), iter("xab")
 
     @service.handler()
@@ -177,7 +177,7 @@ def test_a_restart_within_steps_side_by_side() -> None:
 
 
 def test_a_stream_without_retention_stays_for_a_minute() -> None:
-    """Goal: readers get its end, and then no row is left. Method: count the rows."""
+    """Goal: readers get its end, and then no row is left. How: count the rows."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
@@ -198,7 +198,7 @@ def test_a_stream_without_retention_stays_for_a_minute() -> None:
 
 
 def test_nothing_is_stored_before_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: an older node meets nothing that it cannot read. Method: the cluster lacks streams."""
+    """Goal: an older node meets nothing that it cannot read. How: the cluster lacks streams."""
     monkeypatch.setattr(ClusterFormat, "has", lambda _, feature: feature is not Feature.STREAMS)
 
     async def story(world: WorkerWorld) -> None:
@@ -212,7 +212,7 @@ def test_nothing_is_stored_before_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_slow_readers_give_way() -> None:
-    """Goal: readers are bounded, and one that takes nothing frees its slot. Method: room for three
+    """Goal: readers are bounded, and one that takes nothing frees its slot. How: room for three
     readers, which take only the opening.
     """
 

@@ -32,7 +32,7 @@ class SlowNode:
 
 @pytest.mark.parametrize("answer_s", [0.01, 0.08, 0.16])
 def test_a_chunk_waits_for_a_tick_or_for_an_answer(answer_s: float) -> None:
-    """Goal: it never waits for both in turn. Method: a hundred words a second."""
+    """Goal: it never waits for both in turn. How: a hundred words a second."""
     node = SlowNode(answer_s)
 
     async def write() -> None:

@@ -22,7 +22,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.types.streams import NOT_UPGRADED, EventParser, StreamEvent
+from restate_node.types.execution.streams import NOT_UPGRADED, EventParser, StreamEvent
 from tests.access.guarded_node import ENTRIES, entry, running, token, write_tokens
 from tests.page.shop import WITHIN_S, cluster, register, send
 from tests.ports import HOST, free_ports
@@ -134,7 +134,7 @@ def read_on(url: str, events: list[StreamEvent], **headers: str) -> bool:
 
 
 def test_readers_behind_nginx_outlast_leaders_and_writers(tmp_path: Path) -> None:
-    """Goal: the invariant on three real nodes. Method: kill the service, and then two nodes in
+    """Goal: the invariant on three real nodes. How: kill the service, and then two nodes in
     turn, each while twelve new answers are in mid-sentence.
     """
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
@@ -228,7 +228,7 @@ def test_tokens_and_signed_addresses(tmp_path: Path) -> None:
 
 
 def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
-    """Goal: it works with the SDK for TypeScript. Method: a step that is retried once."""
+    """Goal: it works with the SDK for TypeScript. How: a step that is retried once."""
     page, (port,) = (ROOT / "docs" / "streams.md").read_text("utf-8"), free_ports(1)
     (tmp_path / "stream.mts").write_text(*re.findall(r"```ts\n(.*?)```", page, re.DOTALL))
     (tmp_path / "teller.mts").write_text(TYPESCRIPT.replace("PORT", str(port)))
@@ -263,7 +263,7 @@ def read_all(node: NodeProcess, invocation: str) -> list[StreamEvent]:
 
 
 def test_a_service_with_only_the_sdk(tmp_path: Path) -> None:
-    """Goal: it needs no other package, and its very first attempt numbers its steps. Method: a step
+    """Goal: it needs no other package, and its very first attempt numbers its steps. How: a step
     fails after the result of another one, and its retry writes nothing.
     """
     (port,) = free_ports(1)
@@ -275,7 +275,7 @@ def test_a_service_with_only_the_sdk(tmp_path: Path) -> None:
 
 
 def test_streams_begin_with_the_last_upgrade(tmp_path: Path) -> None:
-    """Goal: one line refuses them beside a node of 0.4.0. Method: upgrade three nodes in turn."""
+    """Goal: one line refuses them beside a node of 0.4.0. How: upgrade three nodes in turn."""
     nodes, release = trio(tmp_path), unpack_release(tmp_path / "release", "0.4.0")
 
     def upgrade(node: NodeProcess) -> None:
@@ -308,7 +308,7 @@ def test_streams_begin_with_the_last_upgrade(tmp_path: Path) -> None:
 
 
 def test_a_restore_has_the_streams(tmp_path: Path) -> None:
-    """Goal: an ended stream is whole, and an open one goes on. Method: a backup in mid-sentence,
+    """Goal: an ended stream is whole, and an open one goes on. How: a backup in mid-sentence,
     restored to more partitions.
     """
     url, new = (tmp_path / "backup").as_uri(), NodeProcess(tmp_path, "new")

@@ -9,9 +9,9 @@ import pytest
 
 import restate_node
 from restate_node.protocol.backup.split import Split, children_of
-from restate_node.protocol.partition.stream_table import STREAM, read_head
-from restate_node.protocol.partition.tables import rows_of
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows.stream_table import STREAM, read_head
+from restate_node.protocol.partition.rows.tables import rows_of
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.http_ingress import stream_writes
 from restate_node.roles.http_ingress.paths import (
     IdempotentCall,
@@ -37,7 +37,7 @@ def write(ledger: Ledger, invocation: RawInvocationId, run: int = 1) -> None:
 
 
 def test_only_the_current_run_writes() -> None:
-    """Goal: a write that a later record has overtaken has no effect. Method: two late ones."""
+    """Goal: a write that a later record has overtaken has no effect. How: two late ones."""
     ledger = Ledger()
     invocation = ledger.call(service())
     write(ledger, invocation, run=0)
@@ -48,7 +48,7 @@ def test_only_the_current_run_writes() -> None:
 
 
 def test_a_split_keeps_each_stream_with_its_invocation() -> None:
-    """Goal: a restore with more partitions loses no text. Method: one stream in each half."""
+    """Goal: a restore with more partitions loses no text. How: one stream in each half."""
     ledger = Ledger()
     calls = [ledger.call(service(), invocation=raw_id(key, 1)) for key in (1, 1 << 63)]
     for invocation in calls:
@@ -62,7 +62,7 @@ def test_a_split_keeps_each_stream_with_its_invocation() -> None:
 
 
 def test_kept_text_has_the_format_of_streams() -> None:
-    """Goal: an older release stops at the record, and says why. Method: its first byte."""
+    """Goal: an older release stops at the record, and says why. How: its first byte."""
     carried = wal.CarryOver(raw_id(1, 1), raw_id(2, 2), 0, KeptText(()))
     assert encode_record(wal.Envelope(None, 2, carried))[0] == Format.FIFTH
 
@@ -71,20 +71,20 @@ def test_kept_text_has_the_format_of_streams() -> None:
     "text", ["\ud83d", "\ude00", "\ude00\ud83d😀\ude00", "\\ud83d\ude00", "\\\ud83d\\", "😀"]
 )
 def test_half_an_emoji_is_a_chunk(text: str) -> None:
-    """Goal: readers get it as JavaScript has written it. Method: halves, pairs and backslashes."""
+    """Goal: readers get it as JavaScript has written it. How: halves, pairs and backslashes."""
     body = json.dumps({"part": "😀", "writer": "w", "sequence": 0, "chunks": [text]})
     parsed = stream_writes._parse(body.encode())
     assert (parsed.part, parsed.chunks) == ("😀", (json.dumps(text).encode(),))
 
 
 def test_a_stream_by_idempotency_key() -> None:
-    """Goal: it has the paths of an attach. Method: parse one."""
+    """Goal: it has the paths of an attach. How: parse one."""
     path = parse_path(b"/restate/invocation/A/b/k/stream", lambda _: ServiceType.SERVICE)
     assert path == InvocationPath(IdempotentCall("A", None, "b", "k"), RequestedInfo.STREAM)
 
 
 async def test_an_attempt_without_an_address_writes_nothing() -> None:
-    """Goal: the same handler runs on Restate's server. Method: a context without the header."""
+    """Goal: the same handler runs on Restate's server. How: a context without the header."""
     ctx = SimpleNamespace(request=lambda: SimpleNamespace(attempt_headers={}))
     async with restate_node.stream(ctx, "answer") as out:
         assert await out.write("a") is None

@@ -17,7 +17,7 @@ from restate_node.embedding import StreamEvent
 from restate_node.protocol.invocation import stream_writers
 from restate_node.runtime import python_sdk
 from restate_node.testing import NotFound, NotPossible
-from restate_node.types.streams import CHUNK_BYTES_MAX
+from restate_node.types.execution.streams import CHUNK_BYTES_MAX
 from tests.streams.readers import all_of, text_of
 
 THREE_ATTEMPTS = sdk.InvocationRetryPolicy(max_attempts=3, on_max_attempts="kill")
@@ -204,7 +204,7 @@ TEXTS = {
 
 @pytest.mark.parametrize("body", TEXTS)
 async def test_all_readers_end_with_the_same_text(restate, body: Any) -> None:
-    """Goal: the invariant. Method: a live reader, a late one, and one that resumes at each id."""
+    """Goal: the invariant. How: a live reader, a late one, and one that resumes at each id."""
     await restate.register(app_of(body))
     call = await restate.send("Agent/ask")
     live = await all_of(call.stream())
@@ -219,14 +219,14 @@ async def test_all_readers_end_with_the_same_text(restate, body: Any) -> None:
 
 
 async def test_a_step_without_a_number_replaces_its_text(restate, monkeypatch) -> None:
-    """Goal: the name of a step is enough if its retry writes. Method: no step knows its number."""
+    """Goal: the name of a step is enough if its retry writes. How: no step knows its number."""
     monkeypatch.setattr(python_sdk, "step_number", lambda _: None)
     await restate.register(app_of(whole_before_another_result))
     assert text_of(await all_of((await restate.send("Agent/ask")).stream())) == {"answer": "ab"}
 
 
 async def test_a_reader_sees_a_retry(restate) -> None:
-    """Goal: the events of the manual. Method: all of one invocation."""
+    """Goal: the events of the manual. How: all of one invocation."""
     await restate.register(app_of(lambda script: script.step("ask", "a . !", "b c")))
     events = await all_of((await restate.send("Agent/ask")).stream())
     assert [(event.kind, event.part, event.data) for event in events] == [
@@ -241,7 +241,7 @@ async def test_a_reader_sees_a_retry(restate) -> None:
 @pytest.mark.restate(nodes=3)
 @pytest.mark.parametrize("victim", ["n1", "n2", "n3", "application"])
 async def test_a_crash_in_the_middle(restate, victim: str) -> None:
-    """Goal: writers and readers outlast any process. Method: kill one at the second word."""
+    """Goal: writers and readers outlast any process. How: kill one at the second word."""
     application = await restate.register(app_of(lambda script: script.step("ask", "a . b . . c")))
     events: list[StreamEvent] = []
     async for event in (await restate.send("Agent/ask")).stream():
@@ -255,7 +255,7 @@ async def test_a_crash_in_the_middle(restate, victim: str) -> None:
 
 
 async def test_writes_are_activity(restate) -> None:
-    """Goal: a long answer is not aborted. Method: a word each second, with timeouts of two."""
+    """Goal: a long answer is not aborted. How: a word each second, with timeouts of two."""
     limits = dict.fromkeys(("inactivity_timeout", "abort_timeout"), timedelta(seconds=2))
 
     async def body(script: Script) -> None:
@@ -274,7 +274,7 @@ async def test_writes_are_activity(restate) -> None:
 
 @pytest.mark.parametrize(("stop", "text"), [("kill", {}), ("cancel", {"answer": "a"})])
 async def test_a_stop_in_the_middle(restate, stop: str, text: dict[str, str]) -> None:
-    """Goal: a cancelled attempt counts, and a killed one does not. Method: stop at a chunk."""
+    """Goal: a cancelled attempt counts, and a killed one does not. How: stop at a chunk."""
     await restate.register(app_of(lambda script: script.step("ask", "a . . . b")))
     call, events = await restate.send("Agent/ask"), []
     async for event in call.stream():
@@ -301,7 +301,7 @@ async def test_a_stop_in_the_middle(restate, stop: str, text: dict[str, str]) ->
 async def test_chunks_and_limits(
     restate, monkeypatch, chunks: list[Any], count: int, error: str | None
 ) -> None:
-    """Goal: a chunk arrives as it was written, and no retry repeats a refusal. Method: a table."""
+    """Goal: a chunk arrives as it was written, and no retry repeats a refusal. How: a table."""
     monkeypatch.setattr(stream_writers, "STREAM_BYTES_MAX", 200_000)
 
     async def body(script: Script) -> None:
@@ -319,7 +319,7 @@ async def test_chunks_and_limits(
 
 
 async def test_a_step_cannot_use_the_block_of_its_handler(restate) -> None:
-    """Goal: text that a replay would lose is refused. Method: the error of the attempts."""
+    """Goal: text that a replay would lose is refused. How: the error of the attempts."""
 
     async def body(script: Script) -> None:
         async with restate_node.stream(script.ctx, "answer") as out:
@@ -331,7 +331,7 @@ async def test_a_step_cannot_use_the_block_of_its_handler(restate) -> None:
 
 
 async def test_ids_fit_only_their_stream(restate) -> None:
-    """Goal: no reader gets text with a gap. Method: ids of other streams, and a purge."""
+    """Goal: no reader gets text with a gap. How: ids of other streams, and a purge."""
     await restate.register(app_of(lambda script: script.step("ask", "a")))
     one, other = await restate.send("Agent/ask"), await restate.send("Agent/ask")
     first, _ = await all_of(one.stream())

@@ -88,14 +88,14 @@ async def test_who_reads_lazily(restate: Cluster) -> None:
 async def test_the_size_changes_between_attempts(
     restate: Cluster, before: int, after: int, kind: str
 ) -> None:
-    """Goal: the replay fits. Method: the handler resizes its object, and is suspended."""
+    """Goal: the replay fits. How: the handler resizes its object, and is suspended."""
     await restate.call("Store/a/fill", before)
     assert await reads_of(restate, "Store/a/resize", after) == ([1, after], kind)
 
 
 @pytest.mark.parametrize("count", [1, 3, 60])
 async def test_tasks_that_read_at_once_do_not_stall(restate: Cluster, count: int) -> None:
-    """Goal: no task of the SDK sleeps on its answer until the inactivity timeout. Method: gather
+    """Goal: no task of the SDK sleeps on its answer until the inactivity timeout. How: gather
     lazy reads and a short sleep.
     """
     await restate.call("Store/a/fill", LARGE)

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 import restate as sdk
 
-from restate_node.protocol.partition.value_table import KEPT_MS
+from restate_node.protocol.partition.rows.value_table import KEPT_MS
 from restate_node.testing import Cluster
 from restate_node.types.execution.large_values import INLINE_BYTES_MAX
 from tests.testing.applications import app
@@ -48,7 +48,7 @@ async def submit(ctx: sdk.WorkflowSharedContext) -> None:
 
 @pytest.mark.restate(app=app(archive))
 async def test_arguments_wait_behind_a_limit(restate: Cluster) -> None:
-    """Goal: a call keeps its argument while it waits. Method: a scheduled handler sends two calls
+    """Goal: a call keeps its argument while it waits. How: a scheduled handler sends two calls
     to each scope, which runs one at a time.
     """
     await restate.set_rule("*", concurrency=1)
@@ -62,7 +62,7 @@ async def test_arguments_wait_behind_a_limit(restate: Cluster) -> None:
 
 @pytest.mark.restate(app=app(review), nodes=3)
 async def test_a_promise_outlasts_its_leader(restate: Cluster) -> None:
-    """Goal: each replica has the pieces. Method: kill the leader before the promise is read."""
+    """Goal: each replica has the pieces. How: kill the leader before the promise is read."""
     sent = await restate.send("Review/k/run", scope="a")
     await restate.call("Review/k/submit", scope="a")
     restate.kill(restate.leader("k", scope="a"))

@@ -84,12 +84,12 @@ pytestmark = pytest.mark.restate(app=sdk.app([service]))
 
 
 async def test_anyio_runs_in_virtual_time(restate: Cluster) -> None:
-    """Goal: libraries such as Pydantic AI work. Method: a task group, and a job for a thread."""
+    """Goal: libraries such as Pydantic AI work. How: a task group, and a job for a thread."""
     assert await restate.call("Shop/group") is True
 
 
 async def test_the_loop_names_what_it_lacks(restate: Cluster) -> None:
-    """Goal: no error without a text. Method: no method of the abstract loop is left."""
+    """Goal: no error without a text. How: no method of the abstract loop is left."""
     abstract = inspect.getmembers(asyncio.AbstractEventLoop, inspect.isfunction)
     assert [name for name, method in abstract if getattr(SimLoop, name) is method] == []
     with pytest.raises(RuntimeError, match=r"no sockets .*loop\.getnameinfo"):
@@ -97,7 +97,7 @@ async def test_the_loop_names_what_it_lacks(restate: Cluster) -> None:
 
 
 async def test_calls_have_the_types_of_their_handlers(restate: Cluster) -> None:
-    """Goal: models and serdes in both directions, and dictionaries as before. Method: echoes."""
+    """Goal: models and serdes in both directions, and dictionaries as before. How: echoes."""
     model, plain = Order(due=date(2026, 1, 2)), {"due": "2026-01-02"}
     assert type(typed := await restate.call("Shop/order", model)) is Order and typed == model
     result = await restate.call("Shop/order", plain)
@@ -111,19 +111,19 @@ async def test_calls_have_the_types_of_their_handlers(restate: Cluster) -> None:
 
 
 async def test_an_equal_result_is_not_unequal(restate: Cluster) -> None:
-    """Goal: `!=` agrees with `==`. Method: a struct, which has an operator of its own."""
+    """Goal: `!=` agrees with `==`. How: a struct, which has an operator of its own."""
     result = await restate.call("Shop/point", {"x": 1})
     assert [result != other for other in (Point(1), {"x": 1}, Point(2))] == [False, False, True]
 
 
 async def test_a_model_that_rejects_its_own_json(restate: Cluster) -> None:
-    """Goal: the test gets the JSON, not an error. Method: an alias, which the SDK leaves out."""
+    """Goal: the test gets the JSON, not an error. How: an alias, which the SDK leaves out."""
     assert await restate.call("Shop/account", {"ownerId": 7}) == {"owner_id": 7}
 
 
 @pytest.mark.restate(app=sdk.app([service]), failures_max=5)
 async def test_a_bug_has_one_traceback(restate: Cluster, caplog: pytest.LogCaptureFixture) -> None:
-    """Goal: the call fails, whatever the policy allows. Method: a policy like that of agents."""
+    """Goal: the call fails, whatever the policy allows. How: a policy like that of agents."""
     with pytest.raises(Stuck, match=r"5 times .*failures_max=.*KeyError") as raised:
         await restate.call("Shop/bug")
     [note] = raised.value.__notes__

@@ -89,7 +89,7 @@ def payloads(handler: str, form: Form | None = None) -> Payloads:
     ],
 )
 def test_arguments(handler: str, form: Form | None, argument: object, body: bytes) -> None:
-    """Goal: JSON goes as JSON, unless the test or the serde excludes that. Method: a table."""
+    """Goal: JSON goes as JSON, unless the test or the serde excludes that. How: a table."""
     assert payloads(handler, form).encode(argument)[0] == body
 
 
@@ -104,14 +104,14 @@ def test_arguments(handler: str, form: Form | None, argument: object, body: byte
     ],
 )
 def test_results(handler: str, form: Form | None, body: bytes, equals: list[object]) -> None:
-    """Goal: a result equals each form that a test may expect, and no other. Method: a table."""
+    """Goal: a result equals each form that a test may expect, and no other. How: a table."""
     result = payloads(handler, form).decode(body)
     assert [result] * len(equals) == equals and result != b"other"
 
 
 @pytest.mark.restate(app=app)
 async def test_a_result_goes_back_with_its_changes(restate: Cluster) -> None:
-    """Goal: the handler gets what the test sees. Method: change an item, an attribute, and both."""
+    """Goal: the handler gets what the test sees. How: change an item, an attribute, and both."""
     cart = await restate.call("Shop/save", {"quantity": 1})
     cart["quantity"] = 5
     saved = await restate.call("Shop/save", cart)
@@ -125,13 +125,13 @@ async def test_a_result_goes_back_with_its_changes(restate: Cluster) -> None:
 
 @pytest.mark.restate(app=app, payloads="json")
 async def test_plain_results(restate: Cluster) -> None:
-    """Goal: the marker gives real dictionaries. Method: a library that takes no subclass."""
+    """Goal: the marker gives real dictionaries. How: a library that takes no subclass."""
     cart = await restate.call("Shop/save", {"quantity": 1})
     assert yaml.safe_dump(cart) == "notes: []\nquantity: 1\n"
 
 
 def test_an_error_names_the_option() -> None:
-    """Goal: a test that means the other form learns the remedy. Method: euros for cents."""
+    """Goal: a test that means the other form learns the remedy. How: euros for cents."""
 
     async def main() -> None:
         async with testing.cluster(app) as restate:

@@ -9,7 +9,7 @@ import pytest
 import restate as sdk
 
 from restate_node import testing
-from restate_node.testing import Cluster, NotPossible, Stuck, embedded, waits
+from restate_node.testing import Cluster, NotPossible, Stuck, cluster_handle, waits
 
 PAUSE = timedelta(milliseconds=200)
 FAILURES = 8
@@ -60,7 +60,7 @@ def test_a_modest_policy_runs_to_its_end(
     failures_max: int | None,
     expected: str,
 ) -> None:
-    """Goal: only an endless policy, or the test's limit, ends it. Method: a lower usual limit."""
+    """Goal: only an endless policy, or the test's limit, ends it. How: a lower usual limit."""
     monkeypatch.setattr(waits, "FAILURES_MAX", 5)
     app = polling(attempts, step_attempts)
     assert expected in testing.run(lambda: outcome(app, failures_max=failures_max))
@@ -68,8 +68,8 @@ def test_a_modest_policy_runs_to_its_end(
 
 @pytest.mark.slow
 async def test_so_it_does_in_real_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: the same without virtual time. Method: a lower limit of time."""
-    monkeypatch.setattr(embedded, "FAILING_S_MAX", 1)
+    """Goal: the same without virtual time. How: a lower limit of time."""
+    monkeypatch.setattr(cluster_handle, "FAILING_S_MAX", 1)
     assert await outcome(polling(200)) == "ready"
     assert "kept failing" in await outcome(polling(100_000))
     assert "times in a row" in await outcome(polling(200), failures_max=1)
@@ -78,20 +78,20 @@ async def test_so_it_does_in_real_time(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_a_traceback_is_logged_once(
     restate: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Goal: a test finds the traceback in the log when its call returns. Method: retries."""
+    """Goal: a test finds the traceback in the log when its call returns. How: retries."""
     await restate.register(polling(200))
     await restate.call("Jobs/wait")
     assert caplog.text.count("RuntimeError: not ready") == 1
 
 
 def test_all_tracebacks(caplog: pytest.LogCaptureFixture) -> None:
-    """Goal: the option keeps the SDK's log as it is. Method: count the tracebacks."""
+    """Goal: the option keeps the SDK's log as it is. How: count the tracebacks."""
     testing.run(lambda: outcome(polling(200), all_tracebacks=True))
     assert caplog.text.count("RuntimeError: not ready") == FAILURES
 
 
 @pytest.mark.parametrize("options", [{"failures_max": 0}, {"payloads": "yaml"}], ids=str)
 def test_a_wrong_option_is_refused(options: dict[str, Any]) -> None:
-    """Goal: one line with the remedy. Method: a value out of range for each."""
+    """Goal: one line with the remedy. How: a value out of range for each."""
     with pytest.raises(NotPossible, match=": use "):
         testing.run(lambda: outcome(polling(200), **options))

@@ -122,7 +122,7 @@ def tries() -> Counter[str]:
 
 
 async def test_a_session_keeps_its_rows(restate: Cluster, tries: Counter[str]) -> None:
-    """Goal: sessions answer. Method: across a retry, a suspension, and a kill of the node."""
+    """Goal: sessions answer. How: across a retry, a suspension, and a kill of the node."""
     await restate.register(application(tries))
     assert await restate.call("Notes/one/add", "first") == 1
     sent = await restate.send("Notes/one/count_later")
@@ -134,7 +134,7 @@ async def test_a_session_keeps_its_rows(restate: Cluster, tries: Counter[str]) -
 
 
 async def test_time_waits_for_the_database(restate: Cluster) -> None:
-    """Goal: time does not jump over the SDK's thread. Method: the first query of ten sessions."""
+    """Goal: time does not jump over the SDK's thread. How: the first query of ten sessions."""
     await restate.register(application(Counter()))
     leaps = restate.time.leaps
     for key in range(10):
@@ -150,7 +150,7 @@ async def test_time_waits_for_the_database(restate: Cluster) -> None:
 async def test_the_policy_ends_a_call_that_keeps_failing(
     restate: Cluster, tries: Counter[str], target: str, scope: str | None
 ) -> None:
-    """Goal: no attempt counts as the first. Method: handlers that write before they fail."""
+    """Goal: no attempt counts as the first. How: handlers that write before they fail."""
     await restate.register(application(tries))
     with pytest.raises(HandlerFailed, match="no luck"):
         await restate.call(target, scope=scope)
@@ -159,7 +159,7 @@ async def test_the_policy_ends_a_call_that_keeps_failing(
 
 @pytest.mark.slow
 async def test_the_policy_ends_a_session_that_hangs(restate: Cluster, tries: Counter[str]) -> None:
-    """Goal: starting over after silence is bounded. Method: a handler that waits for nothing."""
+    """Goal: starting over after silence is bounded. How: a handler that waits for nothing."""
     await restate.register(application(tries))
     sent = await restate.send("Notes/a/hangs")
     while (await sent.status()).status != "completed":  # noqa: ASYNC110
@@ -168,7 +168,7 @@ async def test_the_policy_ends_a_session_that_hangs(restate: Cluster, tries: Cou
 
 
 async def test_a_new_leader_continues_the_count(restate: Cluster, tries: Counter[str]) -> None:
-    """Goal: restarts give no further attempts. Method: restart the node after the second."""
+    """Goal: restarts give no further attempts. How: restart the node after the second."""
     await restate.register(application(tries))
     sent = await restate.send("Plain/a/two_steps")
     while tries["handler"] < 2:
@@ -183,14 +183,14 @@ async def test_a_new_leader_continues_the_count(restate: Cluster, tries: Counter
 
 
 async def test_a_repeated_call_is_progress(restate: Cluster, tries: Counter[str]) -> None:
-    """Goal: a handler that polls is not killed. Method: it fails once after each equal call."""
+    """Goal: a handler that polls is not killed. How: it fails once after each equal call."""
     await restate.register(application(tries))
     await restate.call("Plain/a/polls")
     assert len(tries) == 2 * ATTEMPTS_MAX
 
 
 async def test_each_step_has_its_attempts(restate: Cluster, tries: Counter[str]) -> None:
-    """Goal: progress resets the count. Method: equal steps, and one with its own policy."""
+    """Goal: progress resets the count. How: equal steps, and one with its own policy."""
     await restate.register(application(tries))
     await restate.call("Plain/a/long_way")
     assert tries.total() == 4 * ATTEMPTS_MAX + ATTEMPTS_MAX + 2

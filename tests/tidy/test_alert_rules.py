@@ -152,7 +152,7 @@ def unit_test(alert: str, number: int, jobs: str) -> dict[str, Any]:
 @pytest.mark.parametrize("rule", GROUP["rules"], ids=lambda rule: rule["alert"])
 def test_when_a_rule_fires(rule: dict[str, str], tmp_path: Path) -> None:
     """Goal: each rule fires when it should, whether Prometheus scrapes a node once, twice or not
-    at all for a while. Method: a table for `promtool test rules`.
+    at all for a while. How: a table for `promtool test rules`.
     """
     alert = rule["alert"]
     tests = [unit_test(alert, n, jobs) for n in range(len(CASES[alert])) for jobs in ("x", "xy")]

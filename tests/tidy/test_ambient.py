@@ -46,7 +46,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/ctl/client/connection.py": "a program for people: it shuffles addresses",
     "restate_node/ctl/commands/schedules.py": "a program for people: it draws a ticket",
     "restate_node/ctl/commands/tokens.py": "a program for people: it draws a token",
-    "restate_node/ctl/client/link.py": "a program for people: it signs calls with the time",
+    "restate_node/ctl/client/node_client.py": "a program for people: it signs calls with the time",
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",

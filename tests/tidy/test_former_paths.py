@@ -21,12 +21,12 @@ pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated. use:Deprecatio
 
 @pytest.mark.parametrize("former", MOVED)
 def test_former_paths_lead_to_the_modules(former: str) -> None:
-    """Goal: there is one module, with two names. Method: import it by both."""
+    """Goal: there is one module, with two names. How: import it by both."""
     assert import_module(PACKAGE + former) is import_module(PACKAGE + MOVED[former])
 
 
 def test_former_modules_that_are_packages_now_have_their_names() -> None:
-    """Goal: imports from these work, too. Method: the imports of such a program."""
+    """Goal: imports from these work, too. How: the imports of such a program."""
     from restate_node.node.config import ConfigError, load_config
     from restate_node.protocol.gossip import FailureDetector
     from restate_node.runtime.real.control_plane import ControlPlane, ControlPlaneOptions
@@ -51,7 +51,7 @@ def test_former_modules_that_are_packages_now_have_their_names() -> None:
     ],
 )
 def test_former_names_stay(former: str, name: str) -> None:
-    """Goal: classes that programs use keep their names. Method: look them up as such a program."""
+    """Goal: classes that programs use keep their names. How: look them up as such a program."""
     assert isinstance(getattr(import_module(PACKAGE + former), name), type)
 
 
@@ -67,14 +67,14 @@ def test_former_names_stay(former: str, name: str) -> None:
     ],
 )
 def test_a_module_that_became_a_package_keeps_its_names(package: str, name: str) -> None:
-    """Goal: imports from it work as before. Method: look up a class, and an unknown name."""
+    """Goal: imports from it work as before. How: look up a class, and an unknown name."""
     module = import_module(PACKAGE + package)
     assert isinstance(getattr(module, name), type)
     assert not hasattr(module, "Unknown")
 
 
 def test_a_renamed_thing_keeps_its_former_name() -> None:
-    """Goal: programs use it as before. Method: load all such modules; a class and a method."""
+    """Goal: programs use it as before. How: load all such modules; a class and a method."""
     modules = {path: import_module(PACKAGE + path) for path in RENAMED}
     raft, nodes = modules["types.raft"], modules["types.nodes"].NodesConfiguration
     assert raft.Members is raft.Voters and nodes.members is nodes.all_nodes
@@ -84,7 +84,7 @@ def test_a_renamed_thing_keeps_its_former_name() -> None:
 
 
 def test_each_former_name_leads_to_the_current_one() -> None:
-    """Goal: no entry is stale. Method: look for both names in each module and class."""
+    """Goal: no entry is stale. How: look for both names in each module and class."""
     for path, pairs in RENAMED.items():
         module = import_module(PACKAGE + path)
         for former, current in (pair.split("=") for pair in pairs.split()):
@@ -105,7 +105,7 @@ def test_each_former_name_leads_to_the_current_one() -> None:
     ],
 )
 def test_each_use_warns(use: Callable[[], object], current: str) -> None:
-    """Goal: a program learns the new name, at its own line. Method: a use of each kind."""
+    """Goal: a program learns the new name, at its own line. How: a use of each kind."""
     sys.modules.pop(PACKAGE + "types.schema", None)
     with pytest.warns(DeprecationWarning, match=f"use .*{current}$") as warned:
         use()
@@ -113,13 +113,13 @@ def test_each_use_warns(use: Callable[[], object], current: str) -> None:
 
 
 def test_the_tables_are_closed() -> None:
-    """Goal: internal modules move without a further entry. Method: count."""
+    """Goal: internal modules move without a further entry. How: count."""
     names = sum(len(pairs.split()) for pairs in RENAMED.values())
     assert (len(MOVED), len(SPLIT), names) == (246, 15, 68)
 
 
 def test_an_application_pays_nothing() -> None:
-    """Goal: other imports do not pass our finder or load its table. Method: a new interpreter."""
+    """Goal: other imports do not pass our finder or load its table. How: a new interpreter."""
     code = (
         "import sys; before = list(sys.meta_path); import restate_node.types.ids;"
         "assert sys.meta_path[:-1] == before and 'restate_node.moved_modules' not in sys.modules"
@@ -130,13 +130,13 @@ def test_an_application_pays_nothing() -> None:
 
 
 def test_a_log_filter_may_name_a_former_path() -> None:
-    """Goal: configuration files keep their meaning. Method: select a logger by its former name."""
+    """Goal: configuration files keep their meaning. How: select a logger by its former name."""
     selected, _ = parse_log_filter("warn,restate_node.roles.worker.outbox=debug")
     assert selected.admits("restate_node.roles.worker.leader.outbox", logging.DEBUG)
 
 
 def test_the_project_uses_no_former_path() -> None:
-    """Goal: former paths are for other programs only. Method: read all imports."""
+    """Goal: former paths are for other programs only. How: read all imports."""
     used = [
         f"{source.at(node)} imports {name}"
         for source in everything()

@@ -11,7 +11,7 @@ import yaml
 
 from docs.dashboard import DASHBOARD, dashboard
 from docs.generate import DOCS
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 from tests.tidy.sources import ROOT
 
 DECLARED = {metric.name: metric for topic in metrics.TOPICS for metric in topic.metrics}

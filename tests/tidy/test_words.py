@@ -26,6 +26,10 @@ DIALECT = re.compile(
     r"nds? (?!for\b|still\b)"
 )
 OTHER_MEANING = re.compile(r"\bli" r"fe: int\b|\bis_for" r"gotten\b")
+OTHER_WORD = re.compile(
+    r"(?i)(?<![a-z])(look(s|ed)?(?![a-z]|_up)|wish|backlog_(\w+_)?bytes|backlog_max)"
+)
+METHOD = re.compile(r"(?<!class )\bMeth" r"od:")
 TEXTS = ("*.py", "*.md", "*.toml", "*.proto", "Makefile")
 SKIPPED = frozenset({".venv", ".git", "node_modules", "build", "dist", "cluster-data"})
 
@@ -109,6 +113,24 @@ def test_a_life_is_no_number_and_forgotten_is_no_state() -> None:
     argument `life` is an integer, and nothing that still exists can be asked if it is forgotten.
     """
     assert occurrences(OTHER_MEANING) == []
+
+
+def test_names_say_poll_and_options() -> None:
+    """Goal: the usual words, each with one meaning. How: names in the package do not say "look"
+    for a poll, "wish" for an option or a request, or "backlog" for unsent bytes.
+    """
+    found = {
+        f"{source.path} {name}"
+        for source in of_package()
+        for name in (*_names_of_things(source.tree), *(f.name for f in functions(source.tree)))
+        if OTHER_WORD.search(name) and (name, source.layer) != ("BACKLOG_BYTES_MAX", "roles")
+    }
+    assert found == set()
+
+
+def test_tests_say_how() -> None:
+    """Goal: one word introduces the method of a test. How: search for the other."""
+    assert [at for at in occurrences(METHOD) if at.startswith("tests/")] == []
 
 
 def _names_of_things(tree: ast.AST) -> Iterator[str]:

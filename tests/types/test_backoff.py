@@ -27,7 +27,7 @@ STEADY = RetryOptions(initial_interval_ms=100, interval_max_ms=1000, kind=RetryK
     ],
 )
 def test_pauses_grow_to_a_limit(backoff: Backoff, failures: int, about_s: float) -> None:
-    """Goal: retries become rarer and spread. Method: many pauses after the same failure."""
+    """Goal: retries become rarer and spread. How: many pauses after the same failure."""
     rng = Random(1)
     pauses = {backoff.pause_s(failures, rng) / about_s for _ in range(200)}
     assert 0.7 <= min(pauses) < 0.75 and 1.25 < max(pauses) <= 1.3

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from restate_node.types.cluster_configuration import ClusterConfiguration, refused_change
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration, refused_change
 from restate_node.types.ids import Version
 from restate_node.types.log.chains import Logs, ProviderConfiguration, ProviderKind
 from restate_node.types.log.replication import ReplicationProperty
@@ -12,7 +12,7 @@ from restate_node.types.partitions import PartitionTable
 
 
 def test_view_and_refusals() -> None:
-    """Goal: no repartitioning and no way back from replicated logs. Method: change each field."""
+    """Goal: no repartitioning and no way back from replicated logs. How: change each field."""
     two = ReplicationProperty.of_nodes(2)
     logs = Logs(Version(1), configuration=ProviderConfiguration(ProviderKind.REPLICATED, two))
     view = ClusterConfiguration.of(logs, PartitionTable.equal_ranges(4, two))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.types.durations import duration_text, parse_duration_ms
+from restate_node.types.texts.durations import duration_text, parse_duration_ms
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ from restate_node.types.durations import duration_text, parse_duration_ms
     ],
 )
 def test_durations_are_read(text: str, expected_ms: int) -> None:
-    """Goal: the notation of the reference implementation is parsed. Method: table."""
+    """Goal: the notation of the reference implementation is parsed. How: table."""
     assert parse_duration_ms(text) == expected_ms
 
 
@@ -79,7 +79,7 @@ def test_durations_are_read(text: str, expected_ms: int) -> None:
     ],
 )
 def test_what_is_no_duration_is_refused(text: str) -> None:
-    """Goal: invalid text raises only ValueError. Method: table."""
+    """Goal: invalid text raises only ValueError. How: table."""
     with pytest.raises(ValueError):
         parse_duration_ms(text)
 

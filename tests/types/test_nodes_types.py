@@ -27,7 +27,7 @@ def member(node_id: int, *roles: Role, generation: int = 1, name: str = "") -> N
 def test_lookups_and_tombstones() -> None:
     """Goal: nodes are found by id, name and generation, and removed ids stay reserved.
 
-    Method: add and remove nodes.
+    How: add and remove nodes.
     """
     empty = NodesConfiguration(Version(0), "c")
     one = empty.updated(member(1, Role.ADMIN), 7)
@@ -53,7 +53,7 @@ def test_lookups_and_tombstones() -> None:
 
 
 def test_refuses_two_nodes_of_one_name_and_wrong_keys() -> None:
-    """Goal: the two invariants of the map hold. Method: break each."""
+    """Goal: the two invariants of the map hold. How: break each."""
     one = NodesConfiguration(Version(0), "c").updated(member(1, name="a"), None)
     with pytest.raises(ValueError, match="names are unique"):
         one.updated(member(2, name="a"), None)
@@ -62,7 +62,7 @@ def test_refuses_two_nodes_of_one_name_and_wrong_keys() -> None:
 
 
 def test_role_aliases() -> None:
-    """Goal: the older role name is read, others are refused with the list. Method: parse."""
+    """Goal: the older role name is read, others are refused with the list. How: parse."""
     assert Role.parse("metadata-store") is Role.METADATA_SERVER
     assert Role.parse("worker") is Role.WORKER
     with pytest.raises(ValueError, match="use one of http-ingress, admin"):
@@ -89,13 +89,13 @@ def test_storage_states(
     empty: int,
     new: int,
 ) -> None:
-    """Goal: every predicate of every storage state. Method: the table itself."""
+    """Goal: every predicate of every storage state. How: the table itself."""
     found = (state.can_write, state.should_write, state.readable, state.authoritative, state.empty)
     assert (*found, state.in_new_nodesets) == (can, should, readable, authoritative, empty, new)
 
 
 def test_locations() -> None:
-    """Goal: text form, failure domains and containment. Method: examples and refused texts."""
+    """Goal: text form, failure domains and containment. How: examples and refused texts."""
     place = NodeLocation.parse("eu.a")
     assert str(place) == "eu.a"
     assert place.domain(LocationScope.ZONE) == "eu.a"

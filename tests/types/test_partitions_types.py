@@ -27,7 +27,7 @@ N1, N2, N3 = (PlainNodeId(i) for i in (1, 2, 3))
 def test_ranges_match_a_captured_table() -> None:
     """Goal: the same borders as other implementations.
 
-    Method: captured borders of three and four.
+    How: captured borders of three and four.
     """
     three = PartitionTable.equal_ranges(3)
     assert [p.key_range.end for p in three.partitions.values()] == [
@@ -44,7 +44,7 @@ def test_ranges_match_a_captured_table() -> None:
 def test_every_key_has_one_partition(count: int, key: int) -> None:
     """Goal: ranges cover all keys without overlap.
 
-    Method: any count, any key, linear search agrees.
+    How: any count, any key, linear search agrees.
     """
     table = PartitionTable.equal_ranges(count)
     owners = [p for p in table.partitions.values() if key in p.key_range]
@@ -52,7 +52,7 @@ def test_every_key_has_one_partition(count: int, key: int) -> None:
 
 
 def test_gaps_overlaps_and_sizes() -> None:
-    """Goal: a gap gives None, an overlap and a wrong count are rejected. Method: one of each."""
+    """Goal: a gap gives None, an overlap and a wrong count are rejected. How: one of each."""
     low = Partition(PartitionId(0), LogId(0), KeyRange(5, 9))
     table = PartitionTable(Version(1), {low.id: low})
     assert [table.partition_of(k) for k in (4, 5, 9, 10)] == [None, low, low, None]
@@ -68,7 +68,7 @@ def test_gaps_overlaps_and_sizes() -> None:
 def test_epoch_metadata_transitions() -> None:
     """Goal: versions and epochs equal those of other implementations.
 
-    Method: all transitions of a partition.
+    How: all transitions of a partition.
     """
     first = EpochMetadata(Version(0)).set_initial_current(TWO, (N1, N2), 10)
     assert (first.version, first.epoch, first.current) == (
@@ -96,7 +96,7 @@ def test_epoch_metadata_transitions() -> None:
 
 
 def test_illegal_transitions_are_refused() -> None:
-    """Goal: a caller that skips a step gets an error. Method: each transition out of order."""
+    """Goal: a caller that skips a step gets an error. How: each transition out of order."""
     empty = EpochMetadata(Version(0))
     placed = empty.set_initial_current(TWO, (N1, N2), 1)
     with pytest.raises(AssertionError, match="set the initial one"):
@@ -108,7 +108,7 @@ def test_illegal_transitions_are_refused() -> None:
 
 
 def test_a_placeholder_is_not_a_placement() -> None:
-    """Goal: version 0 and empty sets do not count as placed. Method: one of each."""
+    """Goal: version 0 and empty sets do not count as placed. How: one of each."""
     placeholder = ReplicaSetConfiguration(Version(0), TWO, (), 0)
     assert EpochMetadata(Version(1), current=placeholder).placed is None
     emptied = ReplicaSetConfiguration(Version(3), TWO, (), 0)

@@ -12,7 +12,7 @@ from restate_node.types.partition_keys import (
     partition_key_of_idempotency_key,
     partition_key_of_key,
 )
-from restate_node.types.textual_ids import (
+from restate_node.types.texts.textual_ids import (
     IdKind,
     InvocationId,
     fingerprint_text,
@@ -25,7 +25,7 @@ from restate_node.types.textual_ids import (
 
 
 def test_derived_ids_match_a_real_server() -> None:
-    """Goal: workflow and idempotent ids agree with other implementations. Method: captured ids."""
+    """Goal: workflow and idempotent ids agree with other implementations. How: captured ids."""
     greet = InvocationId(
         partition_key_of_idempotency_key("Greeter", "idem1"),
         idempotent_uuid("Greeter", "greet", "idem1"),
@@ -36,7 +36,7 @@ def test_derived_ids_match_a_real_server() -> None:
 
 
 def test_unkeyed_calls_fall_into_a_bucket() -> None:
-    """Goal: the bucket formula for calls without a key. Method: a captured id is one of the 512."""
+    """Goal: the bucket formula for calls without a key. How: a captured id is one of the 512."""
     captured = InvocationId.parse("inv_1amBgxpbyPqB7nrkfDHBrf2egWb6nmphr5")
     keys = {partition_key_of_bucket("Greeter", b) for b in range(SERVICE_BUCKETS)}
     assert captured.partition_key in keys
@@ -53,13 +53,13 @@ def test_unkeyed_calls_fall_into_a_bucket() -> None:
     ],
 )
 def test_object_keys_match_a_real_server(key: str, text: str) -> None:
-    """Goal: the partition key of an object is in its invocation ids. Method: captured ids."""
+    """Goal: the partition key of an object is in its invocation ids. How: captured ids."""
     parsed = InvocationId.parse(text)
     assert (parsed.partition_key, str(parsed)) == (partition_key_of_key(key), text)
 
 
 def test_single_number_ids() -> None:
-    """Goal: snapshot and deployment ids and the fingerprint. Method: captured texts."""
+    """Goal: snapshot and deployment ids and the fingerprint. How: captured texts."""
     text = "snap_17op0PXFljudLYovIZXUzrr"
     value = parse_id(IdKind.SNAPSHOT, text)
     assert id_text(IdKind.SNAPSHOT, value) == text
@@ -71,7 +71,7 @@ def test_single_number_ids() -> None:
 
 @given(st.integers(0, (1 << 64) - 1), st.integers(0, (1 << 128) - 1))
 def test_invocation_ids_round_trip(key: int, uuid: int) -> None:
-    """Goal: no id is lost in text. Method: any pair of numbers."""
+    """Goal: no id is lost in text. How: any pair of numbers."""
     made = InvocationId(key, uuid)
     assert InvocationId.parse(str(made)) == made
 
@@ -80,7 +80,7 @@ def test_invocation_ids_round_trip(key: int, uuid: int) -> None:
 def test_wrong_ids_raise_value_error_only(text: str) -> None:
     """Goal: user input never causes another exception.
 
-    Method: any text; what parses, prints equal.
+    How: any text; what parses, prints equal.
     """
     try:
         assert str(InvocationId.parse(text)) == text
@@ -92,6 +92,6 @@ def test_wrong_ids_raise_value_error_only(text: str) -> None:
     "text", ["dp_1", "snap_1" + "0" * 21, "snap_1" + "-" * 22, "snap_1" + "Z" * 22]
 )
 def test_refused_ids(text: str) -> None:
-    """Goal: prefix, length, alphabet and size are checked. Method: one text for each."""
+    """Goal: prefix, length, alphabet and size are checked. How: one text for each."""
     with pytest.raises(ValueError):
         parse_id(IdKind.SNAPSHOT, text)

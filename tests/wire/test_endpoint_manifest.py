@@ -58,7 +58,7 @@ def plain(known: Service) -> dict[str, Any]:
 
 
 def test_everything_is_read_as_the_reference_reads_it() -> None:
-    """Goal: every option lands where Restate 1.7.12 put it. Method: the manifest that was given to
+    """Goal: every option lands where Restate 1.7.12 put it. How: the manifest that was given to
     it, and the registry that it wrote.
     """
     written = json.loads((BLOBS / "schema_registry.options.json").read_text())
@@ -99,7 +99,7 @@ def test_versions(version: int) -> None:
     ],
 )
 def test_kinds(ty: str, handler: dict[str, Any], kind: TargetKind) -> None:
-    """Goal: the kind of a handler by its service and itself. Method: table."""
+    """Goal: the kind of a handler by its service and itself. How: table."""
     (known,) = parse(manifest(service({"name": "run", **handler}, ty=ty))).services
     assert known.handlers["run"].kind is kind
 
@@ -125,7 +125,7 @@ def test_kinds(ty: str, handler: dict[str, Any], kind: TargetKind) -> None:
     ],
 )  # fmt: skip
 def test_content(handler: dict[str, Any], rules: InputRules, output: OutputRules) -> None:
-    """Goal: absent, empty and given descriptions differ. Method: table."""
+    """Goal: absent, empty and given descriptions differ. How: table."""
     (known,) = parse(manifest(service({"name": "h", **handler}))).services
     assert (known.handlers["h"].input, known.handlers["h"].output) == (rules, output)
 
@@ -145,7 +145,7 @@ RUN, SHARED = TargetKind.WORKFLOW_RUN, TargetKind.WORKFLOW_SHARED
 )
 def test_handlers_of_workflows(types: list[str | None], kinds: list[TargetKind]) -> None:
     """Goal: the user chooses the handler names, and a missing type is inferred from the other
-    handlers. Method: a workflow with two handlers, neither called run.
+    handlers. How: a workflow with two handlers, neither called run.
     """
     first, second = types
     declared = service({"name": "h", "ty": first}, {"name": "i", "ty": second}, ty="WORKFLOW")
@@ -168,7 +168,7 @@ def test_handlers_of_workflows(types: list[str | None], kinds: list[TargetKind])
     ],
 )
 def test_options_at_their_edges(field: str, value: Any, attribute: str, expected: Any) -> None:
-    """Goal: whatever the published schema allows is accepted. Method: table, at a service and at a
+    """Goal: whatever the published schema allows is accepted. How: table, at a service and at a
     handler.
     """
     (known,) = parse(manifest(service({"name": "h", field: value}, **{field: value}))).services
@@ -177,7 +177,7 @@ def test_options_at_their_edges(field: str, value: Any, attribute: str, expected
 
 
 def test_names_may_be_long_and_come_twice() -> None:
-    """Goal: of two with one name the last counts. Method: 300 letters, two services."""
+    """Goal: of two with one name the last counts. How: 300 letters, two services."""
     name = "x" * 300
     first, last = service(name=name), service({"name": name, "ty": None}, {"name": name}, name=name)
     (known,) = parse(manifest(first, last)).services
@@ -202,7 +202,7 @@ def test_state_that_is_sent_with_a_call(
     around: dict[str, Any], own: dict[str, Any], preload: tuple[str, ...] | None
 ) -> None:
     """Goal: the keys that a handler gets, as Restate 1.8.1 shows them; they survive the registry.
-    Method: table; None is all state.
+    How: table; None is all state.
     """
     found = parse(manifest(service({"name": "h", **own}, ty="VIRTUAL_OBJECT", **around)))
     deployment = Deployment(
@@ -245,7 +245,7 @@ def test_state_that_is_sent_with_a_call(
     ],
 )
 def test_what_is_refused(content: Any, reason: str) -> None:
-    """Goal: nothing is guessed, and the text names what is wrong. Method: table."""
+    """Goal: nothing is guessed, and the text names what is wrong. How: table."""
     with pytest.raises(BadManifest, match=reason):
         parse(content)
 

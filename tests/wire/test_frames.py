@@ -9,10 +9,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import Hello, Refused, Welcome
-from restate_node.types.metadata import MetadataVersions
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (
     FrameKind,

@@ -7,15 +7,15 @@ from collections.abc import Callable
 
 import pytest
 
-from restate_node.protocol.partition.invocation_table import decode_invocation
-from restate_node.protocol.partition.journal_table import ENTRY, decode_entry, decode_event
-from restate_node.protocol.partition.outbox_table import OutboxMessage, write_message
-from restate_node.protocol.partition.promise_table import decode_promise
-from restate_node.protocol.partition.queue_table import decode_waiting, write_inbox
-from restate_node.protocol.partition.tables import CorruptTable, StateOwner
+from restate_node.protocol.partition.rows.invocation_table import decode_invocation
+from restate_node.protocol.partition.rows.journal_table import ENTRY, decode_entry, decode_event
+from restate_node.protocol.partition.rows.outbox_table import OutboxMessage, write_message
+from restate_node.protocol.partition.rows.promise_table import decode_promise
+from restate_node.protocol.partition.rows.queue_table import decode_waiting, write_inbox
+from restate_node.protocol.partition.rows.tables import CorruptTable, StateOwner
 from restate_node.runtime.real.services.http2_client import Http2Client, Http2Violation
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.wal import Envelope, TruncateOutbox
 from restate_node.wire.endpoint_manifest import BadManifest, parse_manifest
 from restate_node.wire.frames import MalformedFrame, decode_frame, decode_handshake

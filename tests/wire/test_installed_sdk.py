@@ -33,13 +33,13 @@ NOT_SENT = ("GetStateEphemeralCommandMessage", "NewCommandMessage")
     ],
 )
 def test_each_field_of_the_manifest_is_read(theirs: Any, shape: Any) -> None:
-    """Goal: no option is ignored. Method: the attributes that the SDK writes as JSON."""
+    """Goal: no option is ignored. How: the attributes that the SDK writes as JSON."""
     written = vars(theirs(**dict.fromkeys(inspect.signature(theirs).parameters)))
     assert set(written) <= {field.encode_name for field in msgspec.structs.fields(shape)}
 
 
 def test_the_newest_versions_are_known() -> None:
-    """Goal: the SDK holds nothing back. Method: the versions of protocol and manifest it offers."""
+    """Goal: the SDK holds nothing back. How: the versions of protocol and manifest it offers."""
     manifest = discovery.compute_discovery(restate.endpoint.Endpoint(), "bidi")
     assert manifest.maxProtocolVersion == PROTOCOL_VERSION_MAX
     offered = re.findall(r"endpointmanifest\.v(\d+)", inspect.getsource(server))
@@ -47,7 +47,7 @@ def test_the_newest_versions_are_known() -> None:
 
 
 def test_each_command_is_known() -> None:
-    """Goal: a new command is noticed. Method: the names of messages in the SDK's library."""
+    """Goal: a new command is noticed. How: the names of messages in the SDK's library."""
     library = Path(_internal.__file__).read_bytes()
     ends = [found.end() for found in re.finditer(rb"(?<=[a-z])CommandMessage", library)]
     texts = {library[end - 40 : end].decode("latin-1") for end in ends}  # Names have no separators.

@@ -195,7 +195,7 @@ def test_commands_are_understood(kind: MessageType, message: Message, meaning: M
 
 @pytest.mark.parametrize(("kind", "message", "meaning"), MEANINGS)
 def test_completions_of_commands(kind: MessageType, message: Message, meaning: Meaning) -> None:
-    """Goal: a command is answered under the ids that its message names. Method: the fields of the
+    """Goal: a command is answered under the ids that its message names. How: the fields of the
     protocol that hold such ids, by their names.
     """
     fields = ("invocation_id_notification_idx", "result_completion_id")
@@ -332,7 +332,7 @@ def test_input_round_trips() -> None:
 
 
 def test_an_input_has_the_bytes_that_protobuf_writes() -> None:
-    """Goal: replicas of all releases store the same entry. Method: odd and repeated headers."""
+    """Goal: replicas of all releases store the same entry. How: odd and repeated headers."""
     headers = (Header("", ""), Header("a", "ü"), Header("long", "x" * 5000), Header("a", "ü"))
     fields = [pb.Header(key=header.name, value=header.value) for header in headers]
     message = pb.InputCommandMessage(headers=fields, value=pb.Value(content=b"v"))
@@ -340,7 +340,7 @@ def test_an_input_has_the_bytes_that_protobuf_writes() -> None:
 
 
 def test_headers_are_read_from_the_beginning_of_an_input() -> None:
-    """Goal: the trace of a call is known without its argument. Method: cut the entry at each byte;
+    """Goal: the trace of a call is known without its argument. How: cut the entry at each byte;
     headers that are whole are found.
     """
     headers = (Header("traceparent", "00-1"), Header("x", "y" * 200))

@@ -41,7 +41,7 @@ def read(content: bytes) -> list[Journal]:
 
 
 def test_version_1_stays_readable() -> None:
-    """Goal: kept files work, also with empty lines and later fields. Method: read, write again."""
+    """Goal: kept files work, also with empty lines and later fields. How: read, write again."""
     first, second = read(line() + b"\r\n" + line(later=1).rstrip())
     assert first == second
     assert json.loads(encode_journal(first)) == VERSION_1
@@ -66,7 +66,7 @@ BAD = {
 
 @pytest.mark.parametrize("name", BAD)
 def test_damage_gets_one_line(name: str) -> None:
-    """Goal: the error says where the damage is. Method: a table of files."""
+    """Goal: the error says where the damage is. How: a table of files."""
     content, expected = BAD[name]
     with pytest.raises(BadJournalFile, match=expected) as raised:
         read(content)
@@ -74,7 +74,7 @@ def test_damage_gets_one_line(name: str) -> None:
 
 
 def test_a_huge_file_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: memory is bounded. Method: a lower limit, and the position in the file."""
+    """Goal: memory is bounded. How: a lower limit, and the position in the file."""
     monkeypatch.setattr(journal_files, "LINE_BYTES_MAX", 1 << 20)
     file = BytesIO(bytes(3 << 20))
     with pytest.raises(BadJournalFile, match="longer than 1 MiB"):

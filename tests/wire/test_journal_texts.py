@@ -150,7 +150,7 @@ NOTIFICATIONS: list[tuple[MessageType, pb.NotificationTemplate, dict[str, Any], 
 def test_commands(
     kind: MessageType, message: Message, short: str, full: dict[str, Any], lite: dict[str, Any]
 ) -> None:
-    """Goal: a command reads as it does in Restate 1.7, with and without payloads. Method: messages
+    """Goal: a command reads as it does in Restate 1.7, with and without payloads. How: messages
     of an SDK against texts captured from a released server.
     """
     text = describe(Entry(kind, message.SerializeToString()))
@@ -171,7 +171,7 @@ def test_notifications(
 
 @pytest.mark.parametrize("size", [STEP_BYTES, STEP_BYTES + 1, 3 * STEP_BYTES])
 def test_large_texts_are_written_in_steps(size: int) -> None:
-    """Goal: no payload holds the event loop, and the text is the same. Method: values around one
+    """Goal: no payload holds the event loop, and the text is the same. How: values around one
     step; as many steps as there are pieces, and none for a value that is small enough.
     """
     value = bytes(number % 256 for number in range(size))
@@ -193,7 +193,7 @@ def test_large_texts_are_written_in_steps(size: int) -> None:
 
 def test_a_call_tells_whom_it_calls() -> None:
     """Goal: `restate invocations describe` shows target and id of a call, which it reads below
-    `request`. Method: a call of a workflow's shared handler, with headers and an idempotency key.
+    `request`. How: a call of a workflow's shared handler, with headers and an idempotency key.
     """
     call = pb.CallCommandMessage(
         service_name="Flow",
@@ -234,7 +234,7 @@ def test_a_call_tells_whom_it_calls() -> None:
 
 
 def test_a_call_of_a_handler_that_nobody_knows() -> None:
-    """Goal: a call stays readable when its handler is no longer registered. Method: a call one way,
+    """Goal: a call stays readable when its handler is no longer registered. How: a call one way,
     without and with a key.
     """
     for key, kind in (("", "Service"), ("k", "VirtualObject")):
@@ -249,6 +249,6 @@ def test_a_call_of_a_handler_that_nobody_knows() -> None:
 
 
 def test_what_cannot_be_read_is_shown_as_malformed() -> None:
-    """Goal: a damaged entry does not hide the others. Method: bytes that are no message."""
+    """Goal: a damaged entry does not hide the others. How: bytes that are no message."""
     for kind in (T.CALL_COMMAND, T.RUN_COMMAND, T.GET_EAGER_STATE_KEYS_COMMAND, T.RUN_COMPLETION):
         assert describe(Entry(kind, b"\xff\xff")).type.startswith("Malformed")

@@ -43,7 +43,7 @@ def as_json(name: str) -> dict[str, Any]:
     ["three2.store.bifrost_config", "single.store.bifrost_config", "unprov.GetMetadata.logs"],
 )
 def test_round_trip_is_what_others_write(name: str) -> None:
-    """Goal: byte-equal parameter texts and all fields. Method: captured bytes to our JSON."""
+    """Goal: byte-equal parameter texts and all fields. How: captured bytes to our JSON."""
     logs = decode_logs((BLOBS / f"{name}.bin").read_bytes())
     encoded = encode_logs(logs)
     assert decode_any(encoded) == as_json(name)
@@ -51,14 +51,14 @@ def test_round_trip_is_what_others_write(name: str) -> None:
 
 
 def test_captured_chain_by_itself() -> None:
-    """Goal: the chain that `logs describe` receives. Method: captured bytes, both ways."""
+    """Goal: the chain that `logs describe` receives. How: captured bytes, both ways."""
     name = "three.DescribeLog.chain"
     chain = decode_chain((BLOBS / f"{name}.bin").read_bytes())
     assert decode_any(encode_chain(chain)) == as_json(name)
 
 
 def test_captured_segments() -> None:
-    """Goal: each field lands where it belongs. Method: a captured chain with a seal marker."""
+    """Goal: each field lands where it belongs. How: a captured chain with a seal marker."""
     logs = decode_logs((BLOBS / "three2.store.bifrost_config.bin").read_bytes())
     two = ReplicationProperty.of_nodes(2)
     one, nodes = SegmentIndex(1), tuple(PlainNodeId(n) for n in (2, 1, 3))
@@ -80,7 +80,7 @@ def test_captured_segments() -> None:
 
 
 def test_seal_marker_text_leaves_out_what_says_nothing() -> None:
-    """Goal: the exact text of a bare and of a full marker. Method: compare the strings."""
+    """Goal: the exact text of a bare and of a full marker. How: compare the strings."""
     bare = SealMarker(Lsn(5), SegmentIndex(1), 7)
     assert encode_params(bare) == '{"sealed_at":7,"tail_ts":null}'
     full = SealMarker(Lsn(5), SegmentIndex(1), 7, {"a": "b"}, 9, permanent=True)
@@ -91,7 +91,7 @@ def test_seal_marker_text_leaves_out_what_says_nothing() -> None:
 
 
 def test_scopes_in_parameters() -> None:
-    """Goal: several scopes survive the map form. Method: parse and print."""
+    """Goal: several scopes survive the map form. How: parse and print."""
     text = PARAMS.replace('{"node":2}', '{"node":3,"zone":2}')
     params = decode_replicated_params(text)
     assert params.replication == ReplicationProperty.of(
@@ -127,7 +127,7 @@ def logs_with(params: str = PARAMS, kind: str = "replicated", **fields: Any) -> 
     ],
 )
 def test_missing_configuration_has_a_default(data: bytes, expected: ProviderConfiguration) -> None:
-    """Goal: objects without configuration mean what others take them for. Method: table."""
+    """Goal: objects without configuration mean what others take them for. How: table."""
     logs = decode_logs(data)
     assert logs.configuration == expected
     assert decode_logs(encode_logs(logs)) == logs
@@ -153,6 +153,6 @@ def test_missing_configuration_has_a_default(data: bytes, expected: ProviderConf
     ],
 )
 def test_refused_variants(data: bytes) -> None:
-    """Goal: mixtures of forms and broken chains are refused. Method: table."""
+    """Goal: mixtures of forms and broken chains are refused. How: table."""
     with pytest.raises(CodecError):
         decode_logs(data)

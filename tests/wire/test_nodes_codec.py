@@ -37,7 +37,7 @@ def as_json(name: str) -> dict[str, Any]:
     ["three2.store.nodes_config", "single.store.nodes_config", "unprov.GetMetadata.nodes_config"],
 )
 def test_round_trip_is_what_others_write(name: str) -> None:
-    """Goal: what we write has every field that others write. Method: captured bytes to our JSON."""
+    """Goal: what we write has every field that others write. How: captured bytes to our JSON."""
     configuration = captured(name)
     encoded = encode_nodes_configuration(configuration)
     assert decode_any(encoded) == as_json(name)
@@ -45,7 +45,7 @@ def test_round_trip_is_what_others_write(name: str) -> None:
 
 
 def test_captured_node() -> None:
-    """Goal: each field lands where it belongs. Method: one captured node in full."""
+    """Goal: each field lands where it belongs. How: one captured node in full."""
     configuration = captured("three2.store.nodes_config")
     assert configuration.node(N1) == Node(
         name="node-1",
@@ -64,7 +64,7 @@ def test_captured_node() -> None:
 def test_tombstones_and_large_fingerprints_survive() -> None:
     """Goal: removed nodes and the top bit of a fingerprint.
 
-    Method: change a capture, round trip.
+    How: change a capture, round trip.
     """
     raw = as_json("three2.store.nodes_config")
     raw["nodes"].append([9, "Tombstone"])
@@ -95,7 +95,7 @@ ACCEPTED_NODE: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("change", ACCEPTED.values(), ids=ACCEPTED)
 def test_accepted_variants(change: dict[str, Any]) -> None:
-    """Goal: optional fields have defaults, unknown ones are ignored. Method: table of changes."""
+    """Goal: optional fields have defaults, unknown ones are ignored. How: table of changes."""
     decoded = decode_nodes_configuration(encode_shape(minimal() | change))
     assert (decoded.cluster_fingerprint, decoded.modified_at, decoded.features) == (None, None, ())
     assert decoded.name_lookup == {"a": 1}
@@ -103,7 +103,7 @@ def test_accepted_variants(change: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("change", ACCEPTED_NODE.values(), ids=ACCEPTED_NODE)
 def test_accepted_variants_of_a_node(change: dict[str, Any]) -> None:
-    """Goal: optional fields of a node have defaults. Method: table of changes."""
+    """Goal: optional fields of a node have defaults. How: table of changes."""
     raw = minimal()
     raw["nodes"][0][1]["Node"] |= change
     node = decode_nodes_configuration(encode_shape(raw)).node(N1)
@@ -130,7 +130,7 @@ REFUSED: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 @pytest.mark.parametrize(("change", "node_change"), REFUSED.values(), ids=REFUSED)
 def test_refused_variants(change: dict[str, Any], node_change: dict[str, Any]) -> None:
-    """Goal: this decoder refuses the same input as other readers. Method: table of changes."""
+    """Goal: this decoder refuses the same input as other readers. How: table of changes."""
     raw = minimal() | change
     if node_change:
         raw["nodes"][0][1]["Node"] |= node_change
@@ -139,7 +139,7 @@ def test_refused_variants(change: dict[str, Any], node_change: dict[str, Any]) -
 
 
 def test_name_lookup_is_mandatory() -> None:
-    """Goal: an object without name_lookup is refused, as by other readers. Method: leave it out."""
+    """Goal: an object without name_lookup is refused, as by other readers. How: leave it out."""
     raw = minimal()
     del raw["name_lookup"]
     with pytest.raises(CodecError, match="name_lookup"):
@@ -148,7 +148,7 @@ def test_name_lookup_is_mandatory() -> None:
 
 def test_an_object_of_a_newer_release_names_it() -> None:
     """Goal: a node that joins a newer cluster says which release to start, although it cannot read
-    the object. Method: a role that is not known here, with and without a newer node.
+    the object. How: a role that is not known here, with and without a newer node.
     """
     value = decode_any((BLOBS / "three2.store.nodes_config.bin").read_bytes())
     member = value["nodes"][1][1]["Node"]

@@ -51,7 +51,7 @@ def as_json(name: str) -> dict[str, Any]:
     ],
 )
 def test_table_round_trip_is_what_others_write(name: str) -> None:
-    """Goal: what we write has every field that others write. Method: captured bytes to our JSON."""
+    """Goal: what we write has every field that others write. How: captured bytes to our JSON."""
     table = decode_partition_table((BLOBS / f"{name}.bin").read_bytes())
     encoded = encode_partition_table(table)
     assert decode_any(encoded) == as_json(name)
@@ -68,7 +68,7 @@ def test_table_round_trip_is_what_others_write(name: str) -> None:
     ],
 )
 def test_epoch_round_trip_is_what_others_write(name: str) -> None:
-    """Goal: policies, leaders and sets survive. Method: captured bytes to our JSON."""
+    """Goal: policies, leaders and sets survive. How: captured bytes to our JSON."""
     metadata = decode_epoch_metadata((BLOBS / f"{name}.bin").read_bytes())
     encoded = encode_epoch_metadata(metadata, PartitionId(int(name[-1])))
     assert decode_any(encoded) == as_json(name)
@@ -76,7 +76,7 @@ def test_epoch_round_trip_is_what_others_write(name: str) -> None:
 
 
 def test_captured_epoch_metadata() -> None:
-    """Goal: each field lands where it belongs. Method: one captured object in full."""
+    """Goal: each field lands where it belongs. How: one captured object in full."""
     n3 = PlainNodeId(3)
     assert decode_epoch_metadata((BLOBS / "three2.store.pp_epoch_0.bin").read_bytes()) == (
         EpochMetadata(
@@ -90,7 +90,7 @@ def test_captured_epoch_metadata() -> None:
 
 
 def test_epoch_metadata_in_the_middle_of_things() -> None:
-    """Goal: next set, location affinity, both freezes. Method: round trip of a built object."""
+    """Goal: next set, location affinity, both freezes. How: round trip of a built object."""
     start = EpochMetadata(Version(0)).set_initial_current(TWO, (PlainNodeId(1),), 5)
     metadata = (
         start.reconfigure(TWO, (PlainNodeId(2),), 6)
@@ -103,7 +103,7 @@ def test_epoch_metadata_in_the_middle_of_things() -> None:
 
 
 def test_old_objects() -> None:
-    """Goal: objects of old clusters. Method: no epoch, no policies, replication everywhere."""
+    """Goal: objects of old clusters. How: no epoch, no policies, replication everywhere."""
     old = decode_epoch_metadata(encode_shape({"version": 3, "extra": 1}))
     assert old == EpochMetadata(Version(3), LeaderEpoch(3))
     raw = as_json("three2.store.partition_table") | {"replication": "everywhere"}
@@ -122,7 +122,7 @@ def test_old_objects() -> None:
     ],
 )
 def test_limits(limit: Any, text: str) -> None:
-    """Goal: number, text and map are read; scopes are written as text. Method: table."""
+    """Goal: number, text and map are read; scopes are written as text. How: table."""
     raw = as_json("three2.store.partition_table") | {"replication": {"limit": limit}}
     table = decode_partition_table(encode_shape(raw))
     assert str(table.replication) == text
@@ -133,7 +133,7 @@ def test_limits(limit: Any, text: str) -> None:
 
 
 def test_a_log_of_another_number() -> None:
-    """Goal: an overridden log id is kept. Method: change a capture, round trip."""
+    """Goal: an overridden log id is kept. How: change a capture, round trip."""
     raw = as_json("three2.store.partition_table")
     raw["partitions"][1][1]["log_id"] = 77
     table = decode_partition_table(encode_shape(raw))
@@ -154,7 +154,7 @@ def test_a_log_of_another_number() -> None:
     ],
 )
 def test_refused_tables(change: dict[str, Any]) -> None:
-    """Goal: inconsistent tables are refused. Method: table of changes to a capture."""
+    """Goal: inconsistent tables are refused. How: table of changes to a capture."""
     with pytest.raises(CodecError):
         decode_partition_table(encode_shape(as_json("three2.store.partition_table") | change))
 
@@ -169,6 +169,6 @@ def test_refused_tables(change: dict[str, Any]) -> None:
     ],
 )
 def test_refused_epoch_metadata(change: dict[str, Any]) -> None:
-    """Goal: inconsistent objects are refused. Method: table of changes to a capture."""
+    """Goal: inconsistent objects are refused. How: table of changes to a capture."""
     with pytest.raises(CodecError):
         decode_epoch_metadata(encode_shape(as_json("three2.store.pp_epoch_0") | change))

@@ -75,14 +75,14 @@ def generated(directory: Path) -> dict[str, str]:
 
 
 def test_committed_code_is_what_the_protos_say(tmp_path: Path) -> None:
-    """Goal: the generated code is up to date and unedited. Method: generate and compare."""
+    """Goal: the generated code is up to date and unedited. How: generate and compare."""
     runpy.run_path(str(ROOT / "protos" / "generate.py"))["generate"](tmp_path)
     assert generated(tmp_path) == generated(PACKAGE)
 
 
 @pytest.mark.parametrize("name", sorted(p.stem for p in PACKAGE.glob("*_pb2*.py")))
 def test_every_module_is_importable(name: str) -> None:
-    """Goal: imports between generated modules resolve. Method: import each by its full name."""
+    """Goal: imports between generated modules resolve. How: import each by its full name."""
     assert importlib.import_module(f"restate_node.wire.pb.{name}").__name__.endswith(name)
 
 
@@ -90,7 +90,7 @@ def test_every_module_is_importable(name: str) -> None:
 def test_method_exists_with_its_types(
     file: FileDescriptor, service: str, method: str, request_type: str, response_type: str
 ) -> None:
-    """Goal: every method restatectl calls exists. Method: the descriptor, by name; an empty type
+    """Goal: every method restatectl calls exists. How: the descriptor, by name; an empty type
     stands for `<method>Request` or `<method>Response`."""
     found = file.services_by_name[service].methods_by_name[method]
     assert found.input_type.full_name.endswith(request_type or f".{method}Request")
@@ -100,7 +100,7 @@ def test_method_exists_with_its_types(
 
 @pytest.mark.parametrize("file", {file.name: file for file, *_ in METHODS}.values())
 def test_the_table_has_every_method(file: FileDescriptor) -> None:
-    """Goal: client and server use the path and types of the .proto. Method: the descriptors."""
+    """Goal: client and server use the path and types of the .proto. How: the descriptors."""
     for service in file.services_by_name.values():
         for described in service.methods:
             method = getattr(getattr(methods, service.name), described.name)
@@ -111,7 +111,7 @@ def test_the_table_has_every_method(file: FileDescriptor) -> None:
 
 
 def test_no_method_is_missing_from_the_table() -> None:
-    """Goal: the table above is complete. Method: count the methods of all services."""
+    """Goal: the table above is complete. How: count the methods of all services."""
     files = {file.name: file for file, *_ in METHODS}.values()
     assert sum(len(s.methods) for f in files for s in f.services_by_name.values()) == len(METHODS)
 
@@ -146,12 +146,12 @@ def test_no_method_is_missing_from_the_table() -> None:
     ids=lambda value: type(value).__name__ if not isinstance(value, str) else value,
 )
 def test_encoding_by_hand(message: "common_pb2.NodeId", encoded: str) -> None:
-    """Goal: numbers, wire types and presence are the contract's. Method: bytes written by hand."""
+    """Goal: numbers, wire types and presence are the contract's. How: bytes written by hand."""
     assert message.SerializeToString() == bytes.fromhex(encoded)
 
 
 def test_a_real_ident_survives() -> None:
-    """Goal: optional wrappers keep presence. Method: decode, look, encode again."""
+    """Goal: optional wrappers keep presence. How: decode, look, encode again."""
     ident = node_ctl_svc_pb2.IdentResponse.FromString(bytes.fromhex("0801 1204 0801 1003 5001"))
     assert (ident.status, ident.node_id.id, ident.node_id.generation) == (common_pb2.ALIVE, 1, 3)
     assert ident.nodes_config_version == 1

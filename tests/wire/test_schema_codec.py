@@ -37,7 +37,7 @@ ARN = "arn:aws:lambda:eu-central-1:123456789012:function:my-fn:3"
 
 @pytest.mark.parametrize("name", ["three2.store.schema_registry", "unprov.GetMetadata.schema"])
 def test_round_trip_is_what_others_write(name: str) -> None:
-    """Goal: what we write has every field that others write. Method: captured bytes to our JSON."""
+    """Goal: what we write has every field that others write. How: captured bytes to our JSON."""
     schema = decode_schema((BLOBS / f"{name}.bin").read_bytes())
     encoded = encode_schema(schema)
     assert decode_any(encoded) == json.loads((BLOBS / f"{name}.json").read_text())
@@ -52,7 +52,7 @@ def test_every_option_survives() -> None:
 
 def test_only_what_is_new_is_decoded() -> None:
     """Goal: the cost of a registration depends on the change, not on the size of the schema.
-    Method: services in both schemas are the same objects; changed ones are decoded.
+    How: services in both schemas are the same objects; changed ones are decoded.
     """
     known = KnownServices()
     first = decode_schema(encode_shape(OPTIONS), known)
@@ -68,7 +68,7 @@ def test_only_what_is_new_is_decoded() -> None:
 
 
 def test_many_new_services_take_many_steps() -> None:
-    """Goal: the work of one step is bounded, in both directions. Method: count the steps."""
+    """Goal: the work of one step is bounded, in both directions. How: count the steps."""
     known = KnownServices()
     first = decode_schema(encode_shape(OPTIONS), known)
     (deployment,) = first.deployments.values()
@@ -94,7 +94,7 @@ def test_many_deployments_take_many_steps() -> None:
 
 
 def test_removed_services_are_forgotten() -> None:
-    """Goal: the cache does not grow with past registrations. Method: a service that left the schema
+    """Goal: the cache does not grow with past registrations. How: a service that left the schema
     and returns is another object.
     """
     known = KnownServices()
@@ -106,7 +106,7 @@ def test_removed_services_are_forgotten() -> None:
 
 
 def test_captured_values() -> None:
-    """Goal: each field lands where it belongs. Method: one deployment, one handler in full."""
+    """Goal: each field lands where it belongs. How: one deployment, one handler in full."""
     schema = decode_schema(encode_shape(OPTIONS))
     deployment = schema.deployments["dp_15w9QKvEzqTM5xBIwC9ijHb"]
     assert deployment.uri == "http://127.0.0.1:25080/base"
@@ -168,7 +168,7 @@ def test_functions(declared: dict[str, Any]) -> None:
     ],
 )
 def test_what_is_not_understood_is_refused(shape: dict[str, Any], reason: str) -> None:
-    """Goal: nothing is guessed. Method: table of objects that differ from the capture."""
+    """Goal: nothing is guessed. How: table of objects that differ from the capture."""
     with pytest.raises(CodecError, match=reason):
         decode_schema(encode_shape(shape))
 

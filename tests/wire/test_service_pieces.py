@@ -89,7 +89,7 @@ def frame(kind: T, content: bytes) -> bytes:
 @pytest.mark.parametrize("step", [1, 7, 10_000])
 @pytest.mark.parametrize("kind", MESSAGES)
 def test_references_take_the_place_of_large_values(kind: T, step: int) -> None:
-    """Goal: both directions give what protobuf writes. Method: two large values between others."""
+    """Goal: both directions give what protobuf writes. How: two large values between others."""
 
     def stream(first: bytes, second: bytes) -> bytes:
         return frame(kind, CONTENT[:100]) + frame(kind, first) + frame(kind, second) + END
@@ -100,7 +100,7 @@ def test_references_take_the_place_of_large_values(kind: T, step: int) -> None:
 
 
 def test_a_start_has_several_values() -> None:
-    """Goal: all state is restored. Method: the first value only looks like a reference."""
+    """Goal: all state is restored. How: the first value only looks like a reference."""
 
     def start(*values: bytes) -> bytes:
         state = [pb.StartMessage.StateEntry(key=b"k", value=value) for value in values]
@@ -134,7 +134,7 @@ def test_an_incomplete_frame_is_withheld(length: int) -> None:
 
 
 def test_only_small_whole_frames_may_skip_the_cutter() -> None:
-    """Goal: the cutter never loses its place. Method: ask at each position of a stream."""
+    """Goal: the cutter never loses its place. How: ask at each position of a stream."""
     small, large = frame(T.OUTPUT_COMMAND, b"ok"), frame(T.OUTPUT_COMMAND, CONTENT)
     stream = small + large
     for position in range(1, len(stream) + 1):

@@ -9,11 +9,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.types.data_format import Format
-from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.log.offsets import Lsn
-from restate_node.types.partitions import KeyRange
-from restate_node.types.snapshots import (
+from restate_node.types.archives.snapshots import (
     BucketDestination,
     DirectoryDestination,
     LatestSnapshot,
@@ -27,6 +23,10 @@ from restate_node.types.snapshots import (
     parse_snapshot_path,
     snapshot_path,
 )
+from restate_node.types.data_format import Format
+from restate_node.types.ids import LogId, PartitionId
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.partitions import KeyRange
 from restate_node.wire.snapshots import (
     decode_latest,
     decode_metadata,

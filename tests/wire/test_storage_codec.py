@@ -48,7 +48,7 @@ def framed(value: Any) -> bytes:
 def test_captured_flexbuffers_read_as_their_json(name: str) -> None:
     """Goal: every captured object is read exactly.
 
-    Method: compare with the JSON that came with it.
+    How: compare with the JSON that came with it.
     """
     expected = json.loads((BLOBS / f"{name}.json").read_text())
     data = (BLOBS / f"{name}.bin").read_bytes()
@@ -74,13 +74,13 @@ VALUES = st.recursive(
 
 @given(VALUES)
 def test_reads_what_another_encoder_writes(value: Any) -> None:
-    """Goal: the reader agrees with an independent encoder. Method: any nested value."""
+    """Goal: the reader agrees with an independent encoder. How: any nested value."""
     assert read_flexbuffer(bytes(flexbuffers.Dumps(value))) == value
 
 
 @pytest.mark.parametrize("elements", [[], [0], [1, 2], [1, 2, 3], [1, 2, 3, 4], [1 << 63] * 9])
 def test_reads_typed_vectors(elements: list[int]) -> None:
-    """Goal: vectors without type bytes, sized and fixed. Method: one of each length."""
+    """Goal: vectors without type bytes, sized and fixed. How: one of each length."""
     builder = flexbuffers.Builder()
     if 2 <= len(elements) <= 4:
         builder.FixedTypedVectorFromElements(elements)
@@ -92,7 +92,7 @@ def test_reads_typed_vectors(elements: list[int]) -> None:
 
 
 def test_reads_indirect_scalars_and_key_vectors() -> None:
-    """Goal: the rarer types of the format. Method: one value of each."""
+    """Goal: the rarer types of the format. How: one value of each."""
     builder = flexbuffers.Builder()
     with builder.Vector():
         builder.IndirectInt(-70000)
@@ -127,7 +127,7 @@ def test_reads_indirect_scalars_and_key_vectors() -> None:
     ],
 )
 def test_bad_frames_are_refused(data: bytes) -> None:
-    """Goal: no frame error escapes as something else. Method: table, through every decoder."""
+    """Goal: no frame error escapes as something else. How: table, through every decoder."""
     for decode in DECODERS:
         with pytest.raises(CodecError):
             decode(data)
@@ -138,7 +138,7 @@ def test_bad_frames_are_refused(data: bytes) -> None:
 def test_random_bytes_raise_codec_error_only(body: bytes, codec: bytes, sized: bool) -> None:
     """Goal: hostile bytes cannot break a node.
 
-    Method: any bytes, with and without a right length.
+    How: any bytes, with and without a right length.
     """
     length = len(body).to_bytes(4, "little") if sized else b""
     for decode in DECODERS:
@@ -153,7 +153,7 @@ def test_random_bytes_raise_codec_error_only(body: bytes, codec: bytes, sized: b
 def test_mutated_objects_raise_codec_error_only(data: st.DataObject) -> None:
     """Goal: damage never surfaces as another exception.
 
-    Method: overwrite bytes of captured objects.
+    How: overwrite bytes of captured objects.
     """
     name = data.draw(st.sampled_from(CAPTURED))
     damaged = bytearray((BLOBS / f"{name}.bin").read_bytes())
@@ -170,13 +170,13 @@ def test_mutated_objects_raise_codec_error_only(data: st.DataObject) -> None:
 @pytest.mark.parametrize("kind", [4, 5, 6, 9, 10, 11, 16, 25])
 @pytest.mark.parametrize("distance", [3, 200, 255])
 def test_positions_before_the_buffer_are_refused(kind: int, distance: int) -> None:
-    """Goal: no distance wraps around to the end. Method: each referring type, too far back."""
+    """Goal: no distance wraps around to the end. How: each referring type, too far back."""
     with pytest.raises(FlexError, match=r"lies outside|no end"):
         read_flexbuffer(bytes([0, 0, distance, kind << 2, 1]))
 
 
 def test_depth_is_bounded() -> None:
-    """Goal: nesting cannot exhaust the stack. Method: one level below the limit, and far above."""
+    """Goal: nesting cannot exhaust the stack. How: one level below the limit, and far above."""
     deep: Any = 1
     for _ in range(DEPTH_MAX):
         deep = [deep]
@@ -190,7 +190,7 @@ def test_depth_is_bounded() -> None:
 def test_shared_references_cannot_unfold_without_end() -> None:
     """Goal: a small buffer costs little.
 
-    Method: thirty vectors, each naming the one before twice.
+    How: thirty vectors, each naming the one before twice.
     """
     vector = 10 << 2
     data = bytearray([1, 7, 2 << 2])
@@ -206,7 +206,7 @@ def test_shared_references_cannot_unfold_without_end() -> None:
 
 
 def test_version_and_keys() -> None:
-    """Goal: the small helpers. Method: read back what is written."""
+    """Goal: the small helpers. How: read back what is written."""
     assert decode_version((BLOBS / "unprov.GetMetadata.schema.bin").read_bytes()) == 0
     with pytest.raises(CodecError):
         decode_version(framed({"version": "1"}))

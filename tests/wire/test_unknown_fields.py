@@ -74,7 +74,7 @@ things = some.dictionaries(
 
 @given(things, things)
 def test_an_edit_decides_all_that_is_known(known: dict[str, Any], edited: dict[str, Any]) -> None:
-    """Goal: an edit overwrites all known fields, and adds nothing if no field was unknown. Method:
+    """Goal: an edit overwrites all known fields, and adds nothing if no field was unknown. How:
     any two objects, the first with unknown fields everywhere.
     """
     result = keep_unknown(marked(known), known, edited)
@@ -170,7 +170,7 @@ def test_fields_of_a_later_release_stay(
     places: dict[tuple[Any, ...], tuple[Any, ...]],
 ) -> None:
     """Goal: a node of this release changes an object, and what a newer one has put into it is still
-    there. Method: captured objects with unknown fields in some places, a usual edit, and where each
+    there. How: captured objects with unknown fields in some places, a usual edit, and where each
     field must be then.
     """
     value = decode_any((BLOBS / f"three2.store.{name}.bin").read_bytes())
@@ -186,7 +186,7 @@ def test_fields_of_a_later_release_stay(
 
 
 def test_fields_in_the_text_of_a_segment_stay() -> None:
-    """Goal: parameters of segments are texts, and keep what a newer release has put there. Method:
+    """Goal: parameters of segments are texts, and keep what a newer release has put there. How:
     one with another field.
     """
     value = decode_any((BLOBS / "three2.store.bifrost_config.bin").read_bytes())

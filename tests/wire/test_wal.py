@@ -70,7 +70,7 @@ LONGER = msgspec.msgpack.encode([None, 7, ["patch-state", "s", "k", {}, None, "n
     ],
 )
 def test_round_trip(dedup: Dedup | None, command: Command) -> None:
-    """Goal: nothing is lost on the way. Method: every writer with every command."""
+    """Goal: nothing is lost on the way. How: every writer with every command."""
     envelope = Envelope(dedup, KEY_MAX, command)
     assert decode_record(memoryview(encode_record(envelope))) == envelope
 
@@ -98,7 +98,7 @@ def test_round_trip(dedup: Dedup | None, command: Command) -> None:
     ],
 )
 def test_unreadable_records_say_why(record: bytes, reason: str) -> None:
-    """Goal: the reader stops with a reason. Method: a table of broken records."""
+    """Goal: the reader stops with a reason. How: a table of broken records."""
     decoded = decode_record(record)
     assert isinstance(decoded, Unreadable)
     assert reason in decoded.reason
@@ -106,7 +106,7 @@ def test_unreadable_records_say_why(record: bytes, reason: str) -> None:
 
 
 def test_known_tags_are_those_of_the_commands() -> None:
-    """Goal: a known command is never called unknown. Method: compare with the union itself."""
+    """Goal: a known command is never called unknown. How: compare with the union itself."""
     commands: tuple[type[msgspec.Struct], ...] = Command.__args__
     assert {str(command.__struct_config__.tag) for command in commands} == TAGS
 
@@ -125,7 +125,7 @@ def test_a_record_has_the_lowest_format_that_knows_it(
     command: Command, known: Format, expected: Format
 ) -> None:
     """Goal: a cluster can go back while nothing needed the new format, and an old node reads what
-    it must. Method: a table.
+    it must. How: a table.
     """
     record = encode_record(Envelope(None, 7, command), known)
     assert format_of_record(record) == expected
@@ -134,14 +134,14 @@ def test_a_record_has_the_lowest_format_that_knows_it(
 
 @given(some.binary(max_size=200))
 def test_noise_never_raises(noise: bytes) -> None:
-    """Goal: the decoder is total. Method: random bytes behind a good and a random format byte."""
+    """Goal: the decoder is total. How: random bytes behind a good and a random format byte."""
     for record in (noise, b"\x01" + noise):
         assert isinstance(decode_record(record), Envelope | Unreadable)
 
 
 @given(some.data())
 def test_a_damaged_record_never_raises(data: some.DataObject) -> None:
-    """Goal: a flipped byte is survived. Method: change one byte of a good record."""
+    """Goal: a flipped byte is survived. How: change one byte of a good record."""
     envelope = Envelope(SelfProposal(LeaderEpoch(1), 2), 3, ANNOUNCEMENT)
     record = bytearray(encode_record(envelope))
     record[data.draw(some.integers(0, len(record) - 1))] = data.draw(some.integers(0, 255))
@@ -161,6 +161,6 @@ RELEASED_COMMANDS = {
 
 @pytest.mark.parametrize("released", RELEASED_COMMANDS)
 def test_released_formats_get_no_new_commands(released: Format) -> None:
-    """Goal: a new command names its format. Method: compare all commands with those of releases."""
+    """Goal: a new command names its format. How: compare all commands with those of releases."""
     tags = {kind.__struct_config__.tag for kind in get_args(Command) if kind.since == released}
     assert tags == set(RELEASED_COMMANDS[released].split())

@@ -34,7 +34,7 @@ def work(caller: WorkerProcess, title: object = "", seconds: float = 0.1) -> asy
 
 
 def test_one_slot_is_one_across_all_leaders() -> None:
-    """Goal: `concurrency=1` holds on three nodes, and callers do not starve their callees. Method:
+    """Goal: `concurrency=1` holds on three nodes, and callers do not starve their callees. How:
     one worker gets calls and delegations for all partitions, and large values through a relay.
     """
 
@@ -57,7 +57,7 @@ def test_one_slot_is_one_across_all_leaders() -> None:
 
 
 def test_no_attempt_waits_while_another_node_has_room() -> None:
-    """Goal: a long step holds up nothing else, and load spreads. Method: two workers with one slot
+    """Goal: a long step holds up nothing else, and load spreads. How: two workers with one slot
     at different nodes; then two without a limit.
     """
 
@@ -80,7 +80,7 @@ def test_no_attempt_waits_while_another_node_has_room() -> None:
 
 
 def test_absence_and_orderly_ends_use_no_retries() -> None:
-    """Goal: only a crash is a failure. Method: handlers with one attempt wait for a worker, outlast
+    """Goal: only a crash is a failure. How: handlers with one attempt wait for a worker, outlast
     its stop, its node's stop, and a step that is longer than its time to stop.
     """
 
@@ -105,7 +105,7 @@ def test_absence_and_orderly_ends_use_no_retries() -> None:
 
 
 def test_an_open_call_survives_its_node() -> None:
-    """Goal: it stays one invocation. Method: kill the node of caller and worker during a step."""
+    """Goal: it stays one invocation. How: kill the node of caller and worker during a step."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster(3)
@@ -122,7 +122,7 @@ def test_an_open_call_survives_its_node() -> None:
 
 
 def test_a_silent_worker_is_noticed() -> None:
-    """Goal: within 15 s, and meanwhile it gets no further attempts. Method: its pipes go dead."""
+    """Goal: within 15 s, and meanwhile it gets no further attempts. How: its pipes go dead."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
@@ -141,7 +141,7 @@ def test_a_silent_worker_is_noticed() -> None:
 
 
 def test_new_calls_go_to_the_newest_version() -> None:
-    """Goal: also those that already wait, and whatever starts later. Method: a call waits for the
+    """Goal: also those that already wait, and whatever starts later. How: a call waits for the
     first version when the second arrives; then the first returns, before and after its removal.
     """
 
@@ -165,7 +165,7 @@ def test_new_calls_go_to_the_newest_version() -> None:
 
 
 def test_workers_of_one_version_may_serve_different_services() -> None:
-    """Goal: none takes the other's away, or gets its attempts. Method: one worker for each."""
+    """Goal: none takes the other's away, or gets its attempts. How: one worker for each."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
@@ -180,7 +180,7 @@ def test_workers_of_one_version_may_serve_different_services() -> None:
 
 
 def test_the_application_manages_its_work() -> None:
-    """Goal: schedules, lists and cancellations through the link. Method: each twice."""
+    """Goal: schedules, lists and cancellations through the link. How: each twice."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
@@ -214,7 +214,7 @@ def test_the_application_manages_its_work() -> None:
 
 
 def test_tokens_decide_who_serves() -> None:
-    """Goal: the role, its limits, ownership and revocation. Method: a table of tokens, and then one
+    """Goal: the role, its limits, ownership and revocation. How: a table of tokens, and then one
     is removed under its worker.
     """
     entries = (
@@ -258,7 +258,7 @@ def test_tokens_decide_who_serves() -> None:
 
 
 def test_an_older_node_means_a_clear_refusal() -> None:
-    """Goal: nothing is registered that it cannot serve. Method: the cluster has format 4."""
+    """Goal: nothing is registered that it cannot serve. How: the cluster has format 4."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
@@ -282,7 +282,7 @@ def test_an_older_node_means_a_clear_refusal() -> None:
     ids=["silent", "large", "malformed", "no join"],
 )
 def test_strangers_are_closed(sent: bytes) -> None:
-    """Goal: without a join, a connection gets little time and memory. Method: bytes by hand."""
+    """Goal: without a join, a connection gets little time and memory. How: bytes by hand."""
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
@@ -300,7 +300,7 @@ def test_strangers_are_closed(sent: bytes) -> None:
 
 @pytest.mark.parametrize(("cut_s", "is_repeated"), [(45, True), (68, False)])
 def test_a_call_is_not_repeated_when_its_outcome_may_be_gone(cut_s: int, is_repeated: bool) -> None:
-    """Goal: it never runs twice. Method: a handler keeps no outcome, and ends while its caller is
+    """Goal: it never runs twice. How: a handler keeps no outcome, and ends while its caller is
     cut off for so long.
     """
     forgetful, runs = restate.Service("Forgetful", idempotency_retention=timedelta(0)), []

@@ -19,11 +19,11 @@ from restate_node.protocol.schema_registration import Registered, with_deploymen
 from restate_node.protocol.workers.releases import application_named, unchecked_services
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.registry import SchemaRegistry
-from restate_node.types.embedding import APPLICATION_URI
 from restate_node.types.execution.replays import CHECK_HEADER
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.options.workers import WorkersOptions
+from restate_node.types.workers.embedding import APPLICATION_URI
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 from tests.waiting import until
 from tests.workers.worker_world import NAMES, WorkerProcess, WorkerWorld, run
@@ -158,7 +158,7 @@ def audited(log: list[Any], what: str) -> list[Any]:
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
-    """Goal: a release with the same steps pauses nothing. Method: at the end of the old worker,
+    """Goal: a release with the same steps pauses nothing. How: at the end of the old worker,
     invocations wait or are in a step; some wake while their version has no worker.
     """
 
@@ -194,7 +194,7 @@ def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
 
 @pytest.mark.parametrize("rescue", ["v1", "v3"])
 def test_misfits_are_paused_once_and_go_on(rescue: str, log: list[Any]) -> None:
-    """Goal: each is announced once and then left alone, and an operator's pause stays. Method: a
+    """Goal: each is announced once and then left alone, and an operator's pause stays. How: a
     release renames a step; later the old version returns, or a third one undoes that.
     """
 
@@ -232,7 +232,7 @@ def test_misfits_are_paused_once_and_go_on(rescue: str, log: list[Any]) -> None:
 
 @pytest.mark.slow
 def test_an_unanswered_replay_is_repeated_by_the_next_keeper() -> None:
-    """Goal: no answer pauses nothing, and the keeper needs no memory. Method: the new worker
+    """Goal: no answer pauses nothing, and the keeper needs no memory. How: the new worker
     refuses replays until the controller's node has died.
     """
 
@@ -260,7 +260,7 @@ def test_an_unanswered_replay_is_repeated_by_the_next_keeper() -> None:
 
 
 def test_going_back_and_forward(log: list[Any]) -> None:
-    """Goal: back only after 15 s or by command, and forward at once. Method: the newer worker
+    """Goal: back only after 15 s or by command, and forward at once. How: the newer worker
     restarts, stays away, returns, and is overruled.
     """
 
@@ -296,7 +296,7 @@ def test_going_back_and_forward(log: list[Any]) -> None:
 
 
 def test_a_dropped_service_keeps_its_version_while_it_is_needed(log: list[Any]) -> None:
-    """Goal: no delayed call or schedule loses its handler. Method: end one after the other."""
+    """Goal: no delayed call or schedule loses its handler. How: end one after the other."""
     mail = restate.Service("Mail")
 
     @mail.handler()
@@ -321,7 +321,7 @@ def test_a_dropped_service_keeps_its_version_while_it_is_needed(log: list[Any]) 
 
 
 def test_the_option_turns_it_off_and_an_operator_can_do_it() -> None:
-    """Goal: with `never`, the version stays until a command moves its work. Method: by address."""
+    """Goal: with `never`, the version stays until a command moves its work. How: by address."""
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world, workers=WorkersOptions(move_after_ms=None))
@@ -346,7 +346,7 @@ def test_the_option_turns_it_off_and_an_operator_can_do_it() -> None:
 
 @pytest.mark.parametrize("step", ["reserve", "renamed"])
 def test_the_first_worker_checks_what_an_embedded_node_has_left(step: str) -> None:
-    """Goal: changed code gets no attempt of a misfit. Method: a deployment gets the address of an
+    """Goal: changed code gets no attempt of a misfit. How: a deployment gets the address of an
     embedded node, and its invocation wakes before the worker comes.
     """
 
@@ -378,7 +378,7 @@ def test_the_first_worker_checks_what_an_embedded_node_has_left(step: str) -> No
 
 
 def test_waiting_attempts_and_workers_are_visible() -> None:
-    """Goal: list, metrics, `why` and `doctor` agree. Method: more calls than the node has slots
+    """Goal: list, metrics, `why` and `doctor` agree. How: more calls than the node has slots
     wait for no worker, and then for a busy one at another node.
     """
 
@@ -409,7 +409,7 @@ def test_waiting_attempts_and_workers_are_visible() -> None:
 
 
 def test_why_and_doctor_name_full_workers() -> None:
-    """Goal: a busy worker differs from none. Method: a second call for one slot."""
+    """Goal: a busy worker differs from none. How: a second call for one slot."""
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)

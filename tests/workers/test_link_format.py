@@ -9,8 +9,8 @@ from restate_node.application.dialer import encoded
 from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import WINDOW_BYTES, LinkStream
-from restate_node.types import link as format
-from restate_node.types.link import Joining, Offer
+from restate_node.types.workers import link as format
+from restate_node.types.workers.link import Joining, Offer
 
 
 class Recorded(list[bytes]):
@@ -39,7 +39,7 @@ def linked() -> tuple[LinkConnection, Recorded, list[LinkStream]]:
 
 
 def test_words_of_release_0_5_0() -> None:
-    """Goal: none of them changes. Method: recorded values; later fields may follow these."""
+    """Goal: none of them changes. How: recorded values; later fields may follow these."""
     paths = format.JOIN, format.SERVE, format.SLOTS, format.TOKEN, format.LEAVE, format.MOVE
     assert " ".join(paths) == "link:join link:serve link:slots link:token link:leave link:move"
     assert (format.IDLE, format.METRICS, format.ADMIN) == (
@@ -56,7 +56,7 @@ def test_words_of_release_0_5_0() -> None:
 
 
 async def test_frames_of_release_0_5_0() -> None:
-    """Goal: the bytes stay, and a frame of a later release does no harm. Method: a transcript."""
+    """Goal: the bytes stay, and a frame of a later release does no harm. How: a transcript."""
     link, sent, served = linked()
     asked = link.open("POST", "link:leave", [("a", "b")])
     asked.note("waiting")
@@ -79,7 +79,7 @@ async def test_frames_of_release_0_5_0() -> None:
 
 
 async def test_a_side_that_ignores_the_window_is_closed() -> None:
-    """Goal: its memory is bounded. Method: one byte more than the window, unread."""
+    """Goal: its memory is bounded. How: one byte more than the window, unread."""
     link, _, _ = linked()
     link.data_received(frame(0, 1, b'["POST", "/x", []]') + frame(1, 1, bytes(WINDOW_BYTES)))
     assert link.is_open

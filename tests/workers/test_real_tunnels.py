@@ -64,7 +64,7 @@ def typescript_worker(directory: Path) -> tuple[str, ...]:
 @pytest.mark.parametrize("sdk", ["python", "typescript"])
 def test_the_life_of_a_tunnel(sdk: str, tmp_path: Path) -> None:
     """Goal: it registers itself and serves; no drain fails an attempt or repeats a step; a revoked
-    token ends it. Method: handlers with one attempt, and a SIGTERM for each side during a step.
+    token ends it. How: handlers with one attempt, and a SIGTERM for each side during a step.
     """
     program = PYTHON_WORKER if sdk == "python" else typescript_worker(tmp_path)
     with tunnel_site(tmp_path) as site:
@@ -100,7 +100,7 @@ def test_the_life_of_a_tunnel(sdk: str, tmp_path: Path) -> None:
 
 
 def test_mistakes_get_one_line(tmp_path: Path) -> None:
-    """Goal: both ends show the remedy. Method: a worker with the key of another cluster, a node
+    """Goal: both ends show the remedy. How: a worker with the key of another cluster, a node
     without a key, bad arguments, and ordinary clients.
     """
     (other := tmp_path / "other").mkdir()
@@ -130,7 +130,7 @@ def test_mistakes_get_one_line(tmp_path: Path) -> None:
 
 @pytest.mark.skipif("os.system('unshare -rnm ip link set lo up') != 0", reason="needs namespaces")
 def test_the_public_connect_of_python(tmp_path: Path) -> None:
-    """Goal: the printed key, an SRV record and SSL_CERT_FILE suffice. Method: a network namespace
+    """Goal: the printed key, an SRV record and SSL_CERT_FILE suffice. How: a network namespace
     without routes, with a resolver of its own.
     """
     apart = ["unshare", "--map-root-user", "--net", "--mount"]

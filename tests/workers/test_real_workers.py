@@ -16,7 +16,7 @@ import restate
 import restate_node
 from restate_node.application.cluster_dialer import ClusterDialer
 from restate_node.embedding import EmbeddingError
-from restate_node.types.link import SILENT_S_MAX
+from restate_node.types.workers.link import SILENT_S_MAX
 from tests.access.guarded_node import ENTRIES, entry, running, token, wait_for_line, write_tokens
 from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess
@@ -70,7 +70,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     ],
 )
 def test_bad_arguments(given: dict[str, Any], expected: str) -> None:
-    """Goal: each gets its remedy before any connection. Method: a table."""
+    """Goal: each gets its remedy before any connection. How: a table."""
     given = {"address": "https://127.0.0.1:1", "name": "shop"} | given
     with pytest.raises(EmbeddingError, match=expected):
         restate_node.connect(Steps().app("x"), **given)
@@ -78,7 +78,7 @@ def test_bad_arguments(given: dict[str, Any], expected: str) -> None:
 
 @pytest.mark.process
 def test_both_forms_serve_over_tls(site: Site) -> None:
-    """Goal: the plain case, with a dead address in the list. Method: a blocking worker, and a
+    """Goal: the plain case, with a dead address in the list. How: a blocking worker, and a
     caller with asyncio that sends a large value.
     """
     addresses = [f"https://127.0.0.1:{port}" for port in (*free_ports(1), site.port)]
@@ -95,7 +95,7 @@ def test_both_forms_serve_over_tls(site: Site) -> None:
 
 @pytest.mark.process
 async def test_mistakes_get_one_line(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: with the remedy. Method: a wrong token, name, authority, scheme and port."""
+    """Goal: with the remedy. How: a wrong token, name, authority, scheme and port."""
     monkeypatch.setattr(ClusterDialer, "first_patience_s", 0)
     plain = {"ca_file": None}
     for given, expected in (
@@ -116,7 +116,7 @@ async def test_mistakes_get_one_line(site: Site, monkeypatch: pytest.MonkeyPatch
 @pytest.mark.process
 @pytest.mark.slow
 async def test_a_blocked_loop_and_a_renewed_token(site: Site, tmp_path: Path) -> None:
-    """Goal: neither ends the link. Method: a handler with one attempt blocks the loop for longer
+    """Goal: neither ends the link. How: a handler with one attempt blocks the loop for longer
     than a worker may be silent, after its first token was renewed and revoked.
     """
     blocker = restate.Service("Blocker", invocation_retry_policy=ONE_ATTEMPT)
@@ -137,7 +137,7 @@ async def test_a_blocked_loop_and_a_renewed_token(site: Site, tmp_path: Path) ->
 
 @pytest.mark.process
 async def test_the_log_tells_of_the_return(site: Site, caplog: pytest.LogCaptureFixture) -> None:
-    """Goal: its last line is not that of a loss that is over. Method: close the link."""
+    """Goal: its last line is not that of a loss that is over. How: close the link."""
     async with site.connect(None) as node:
         node._link._state.value.close()
         await until(lambda: "the link to the cluster is open again" in caplog.messages)

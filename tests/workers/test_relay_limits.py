@@ -25,7 +25,7 @@ class SlowFabric:
 
 
 async def test_a_pipe_waits_for_its_checks() -> None:
-    """Goal: the fabric never has so much that it drops some. Method: answer checks by hand."""
+    """Goal: the fabric never has so much that it drops some. How: answer checks by hand."""
     fabric: Any = SlowFabric()
     pipe = FabricPipe(fabric, Any, 1, LinkConnection(lambda *_: None))
     pipe.write(bytes(2 * WINDOW_BYTES + 1))
@@ -38,7 +38,7 @@ async def test_a_pipe_waits_for_its_checks() -> None:
 
 
 def test_a_discovery_between_two_workers() -> None:
-    """Goal: the next worker answers it. Method: the claim arrives while the node has none."""
+    """Goal: the next worker answers it. How: the claim arrives while the node has none."""
     workers, changes = LocalWorkers(lambda: None), list[Any]()
     claim = workers.claim(Wanted("connect://shop/v1", None, needs_slot=False), changes.append)
     workers.add(worker := Worker(Any, "connect://shop/v1", frozenset(), 1))

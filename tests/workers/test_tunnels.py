@@ -110,7 +110,7 @@ async def cause_of(exchange: Any) -> FailureCause:
 
 def test_verdicts() -> None:
     """Goal: only a final refusal ends a worker's retries, and one that follows the discovery is
-    sent, too. Method: a table of introductions, each for two handshakes.
+    sent, too. How: a table of introductions, each for two handshakes.
     """
 
     async def story(world: WorkerWorld, tunnels: Tunnels) -> None:
@@ -136,7 +136,7 @@ def test_verdicts() -> None:
 
 def test_the_limit_of_streams_is_the_capacity() -> None:
     """Goal: it holds while a released stream is still open, and follows new settings. A request
-    that the worker has not begun uses no retry. Method: one stream, which h2 enforces.
+    that the worker has not begun uses no retry. How: one stream, which h2 enforces.
     """
 
     async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
@@ -170,7 +170,7 @@ def test_the_limit_of_streams_is_the_capacity() -> None:
 
 def test_silence() -> None:
     """Goal: an idle worker stays, and a silent one is noticed within 15 s. Until then it gets no
-    further attempts. Method: it stops reading.
+    further attempts. How: it stops reading.
     """
 
     async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
@@ -188,7 +188,7 @@ def test_silence() -> None:
 
 
 def test_strangers_are_closed() -> None:
-    """Goal: without a token, a tunnel gets little time and memory. Method: one never answers, and
+    """Goal: without a token, a tunnel gets little time and memory. How: one never answers, and
     one sends pings without end.
     """
 

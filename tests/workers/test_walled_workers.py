@@ -24,7 +24,7 @@ NAMESPACES = ("--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--
 
 @pytest.mark.skipif("os.system('unshare -rnpf true') != 0", reason="needs user namespaces")
 def test_releases_under_load_and_faults(tmp_path: Path) -> None:
-    """Goal: nothing is lost or doubled, and exactly the misfits are paused. Method: `walled_site`
+    """Goal: nothing is lost or doubled, and exactly the misfits are paused. How: `walled_site`
     has three nodes and six workers, each in a network namespace.
     """
     program = [sys.executable, "-u", "-m", "tests.workers.walled_site", str(tmp_path)]
@@ -32,7 +32,7 @@ def test_releases_under_load_and_faults(tmp_path: Path) -> None:
 
 
 def test_a_worker_serves_after_the_upgrade(tmp_path: Path) -> None:
-    """Goal: beside a node of 0.4.0 it gets a clear refusal, and later it serves. Method: that node
+    """Goal: beside a node of 0.4.0 it gets a clear refusal, and later it serves. How: that node
     founds the cluster, and then starts again with this release.
     """
     (port,), release = free_ports(1), unpack_release(tmp_path / "release", "0.4.0")

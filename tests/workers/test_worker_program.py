@@ -58,7 +58,7 @@ had = "restate httpx httpcore h11 h2 hpack hyperframe anyio certifi idna".split(
 for name in [name for name in sys.modules if name.startswith(("msgspec", "pydantic"))]:
     del sys.modules[name]
 sys.meta_path.insert(0, Slim())
-from restate_node.node.__main__ import main
+from restate_node.__main__ import main
 sys.exit(main())
 """
 """The script, with only the standard library and the SDK with its client."""
@@ -90,7 +90,7 @@ def worker(directory: Path, port: int, name: str, *flags: str) -> Iterator[subpr
     ],
 )
 def test_bad_flags(flags: list[str], expected: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: one line, before the application is loaded. Method: a table."""
+    """Goal: one line, before the application is loaded. How: a table."""
     with pytest.raises(SystemExit, match="2"):
         worker_program.main(["missing:app", *flags])
     (line,) = capsys.readouterr().err.splitlines()
@@ -101,7 +101,7 @@ def test_bad_flags(flags: list[str], expected: str, capsys: pytest.CaptureFixtur
 @pytest.mark.slow
 def test_a_worker_from_its_start_to_its_end(tmp_path: Path) -> None:
     """Goal: it waits for its node, is listed, lets a step end its child, and ends its step at
-    SIGTERM; a wrong token ends it. Method: a slim worker starts before the node.
+    SIGTERM; a wrong token ends it. How: a slim worker starts before the node.
     """
     (port,), steps = free_ports(1), tmp_path / "steps"
     lines = write_tokens(tmp_path, ENTRIES), f"workers.bind-port = {port}", 'auth.mode = "off"'

@@ -15,8 +15,8 @@ from restate_node.node.linking.port import WorkersPort
 from restate_node.runtime.simulated.hosts import Death, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sim.workers.dialing import SimDialer, open_port
-from restate_node.types.link import Offer
 from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.workers.link import Offer
 from tests.node.node_world import NodeWorld
 from tests.waiting import until
 

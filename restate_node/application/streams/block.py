@@ -11,8 +11,13 @@ from restate_node.application.errors import StreamError
 from restate_node.application.streams.carriers import CARRIER, Carrier, HttpCarrier
 from restate_node.application.streams.passage import Passage, encode_chunk
 from restate_node.runtime import python_sdk
-from restate_node.types.link import CHECK_HEADER
-from restate_node.types.streams import NAME_CHARACTERS_MAX, NOT_UPGRADED, STREAM_HEADER, is_name
+from restate_node.types.execution.streams import (
+    NAME_CHARACTERS_MAX,
+    NOT_UPGRADED,
+    STREAM_HEADER,
+    is_name,
+)
+from restate_node.types.workers.link import CHECK_HEADER
 
 INTERRUPTED_S_MAX: Final = 2.0
 """For the rest of a block that was cancelled: its step may still get a result."""

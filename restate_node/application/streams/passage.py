@@ -23,7 +23,7 @@ from restate_node.application.streams.carriers import Carrier
 from restate_node.runtime import python_sdk
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.terminal import visible
-from restate_node.types.streams import ADDRESSES, CHUNK_BYTES_MAX, WRITE_CHUNKS_MAX
+from restate_node.types.execution.streams import ADDRESSES, CHUNK_BYTES_MAX, WRITE_CHUNKS_MAX
 
 TICK_S: Final = 0.075
 GATHERED_BYTES_MAX: Final = 32 * 1024

@@ -11,7 +11,13 @@ from restate_node.application.client import PHRASES
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.kept_link import KeptLink
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
-from restate_node.types.streams import END_ID, RESUME_HEADER, EventParser, StreamEvent, is_name
+from restate_node.types.execution.streams import (
+    END_ID,
+    RESUME_HEADER,
+    EventParser,
+    StreamEvent,
+    is_name,
+)
 
 PAUSE_S: Final = 0.1
 

@@ -36,12 +36,12 @@ from restate_node.protocol.log.sequencer import StoreGroup
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
-from restate_node.types import metrics
 from restate_node.types.backoff import jittered
 from restate_node.types.ids import PlainNodeId, loglet_text
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletTail, TailState
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.log import AppendStatus, LogletHeader, Store, StoredRun
+from restate_node.types.monitoring import metrics
 
 logger = structlog.get_logger(__name__)
 

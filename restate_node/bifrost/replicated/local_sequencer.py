@@ -24,10 +24,10 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import ReplicatedParams
 from restate_node.types.log.offsets import LogletTail, TailState
 from restate_node.types.log.records import RecordBatch
-from restate_node.types.messages.log import AppendStatus, Release
+from restate_node.types.messages.log import AppendStatus, TailNotice
 
-RELEASE_AFTER_S: Final = 0.005
-RELEASE_ALONE_AFTER_S: Final = 0.05
+ANNOUNCE_AFTER_S: Final = 0.005
+ANNOUNCE_ALONE_AFTER_S: Final = 0.05
 """For a nodeset of one. Its only reader is usually on this node, and needs no message."""
 
 
@@ -40,7 +40,7 @@ class LocalSequencer:
         self._sequencer: Sequencer[OnAppended] = Sequencer(options)
         self._release: asyncio.TimerHandle | None = None
         is_alone = len(self.params.nodeset) == 1
-        self._release_after_s = RELEASE_ALONE_AFTER_S if is_alone else RELEASE_AFTER_S
+        self._announce_after_s = ANNOUNCE_ALONE_AFTER_S if is_alone else ANNOUNCE_AFTER_S
         self._carried_tail = 0
         """The global tail in the last store."""
         self._end = AppendStatus.SEALED
@@ -95,15 +95,15 @@ class LocalSequencer:
         if status is not AppendStatus.OK:
             self.seal(status)
             return
-        released = self._sequencer.committed(group)
-        if released.appends:
-            tail = LogletTail(TailState.OPEN, released.known_global_tail)
+        advance = self._sequencer.committed(group)
+        if advance.appends:
+            tail = LogletTail(TailState.OPEN, advance.known_global_tail)
             self.known_tail.set(tail)
-            for placed in released.appends:
+            for placed in advance.appends:
                 placed.token(AppendResult(status, placed.first_offset))
             if self._release is None:
                 self._release = self._context.loop.call_later(
-                    self._release_after_s, self._announce_tail
+                    self._announce_after_s, self._announce_tail
                 )
         self._pump()
 
@@ -114,6 +114,6 @@ class LocalSequencer:
         self._release, tail = None, self.known_tail.value
         if tail.offset == self._carried_tail and not tail.is_sealed:
             return
-        message = Release(self.params.loglet_id, tail.offset)
+        message = TailNotice(self.params.loglet_id, tail.offset)
         for node in self.params.nodeset:
             self._context.fabric.notify(node, message)

@@ -29,7 +29,6 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.loglet_runs import Span, joined, part, span
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
-from restate_node.types import metrics
 from restate_node.types.ids import (
     GenerationalNodeId,
     PlainNodeId,
@@ -53,6 +52,7 @@ from restate_node.types.messages.log import (
     Status,
     WaitForTail,
 )
+from restate_node.types.monitoring import metrics
 
 APPEND_TIMEOUT_S: Final = 10.0
 SEQUENCER_TIMEOUT_S: Final = 0.5

@@ -9,8 +9,8 @@ import msgspec
 
 from restate_node.ctl.client.connection import CallsFailed, Cluster
 from restate_node.ctl.errors import CallFailed, CtlError
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.nodes import Role
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import AdminApiRequest
 

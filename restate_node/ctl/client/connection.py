@@ -29,19 +29,19 @@ from typing import TypeVar
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client.address import Address, parse_address
-from restate_node.ctl.client.link import (
+from restate_node.ctl.client.node_client import (
     DEFAULT_TIMEOUTS,
     NO_CREDENTIALS,
     NOT_A_NODE,
-    Link,
+    NodeClient,
     Timeouts,
 )
 from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
 from restate_node.ctl.settings import Credentials
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.grpc_methods import Request, Response, StreamMethod, UnaryMethod
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration, Role
 from restate_node.types.partitions import PartitionTable
 from restate_node.wire.logs import decode_logs
@@ -77,7 +77,7 @@ Metadata = TypeVar("Metadata", NodesConfiguration, Logs, PartitionTable)
 class Answer:
     """The identity of a node, and the connection to it."""
 
-    link: Link
+    node_client: NodeClient
     ident: IdentResponse
 
     @property
@@ -109,8 +109,8 @@ class Cluster:
         self._timeouts = timeouts
         self._tls = tls
         self._rng = rng or random.Random()
-        self._links: dict[str, Link] = {}
-        self._link_of_node: dict[PlainNodeId, Link] = {}
+        self._node_clients: dict[str, NodeClient] = {}
+        self._client_of_node: dict[PlainNodeId, NodeClient] = {}
         self._unreachable: dict[str, CallFailed] = {}
         self._under_way = asyncio.Semaphore(CALLS_MAX)
         self._answers: list[Answer] = []
@@ -123,7 +123,7 @@ class Cluster:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
-        await asyncio.gather(*(link.close() for link in self._links.values()))
+        await asyncio.gather(*(node_client.close() for node_client in self._node_clients.values()))
 
     # ------------------------------------------------------------ objects
 
@@ -175,7 +175,7 @@ class Cluster:
         """
         deadline = time.monotonic() + self._timeouts.connect_ms / 1000
         while True:
-            answers, failures = await self._idents([self.link(a) for a in self.addresses])
+            answers, failures = await self._idents([self.node_client(a) for a in self.addresses])
             may_change = all(failure.refused for failure in failures)
             if any(map(is_enough, answers)) or not may_change or time.monotonic() > deadline:
                 return answers, failures
@@ -188,10 +188,10 @@ class Cluster:
 
     async def newest_copies(self) -> dict[MetadataKind, bytes]:
         """For a recovery: the newest copy of each object, also from nodes that are not alive."""
-        links = [self.link(address) for address in self.addresses]
+        node_clients = [self.node_client(address) for address in self.addresses]
         if self._nodes is not None and not self.single:
-            links += self._in_order(self._nodes.all_nodes())
-        answers, _ = await self._idents(list(dict.fromkeys(links)))
+            node_clients += self._in_order(self._nodes.all_nodes())
+        answers, _ = await self._idents(list(dict.fromkeys(node_clients)))
         copies: dict[MetadataKind, bytes] = {}
         for kind in MetadataKind:
             with suppress(CallsFailed):
@@ -201,27 +201,31 @@ class Cluster:
 
     # ------------------------------------------------------------ calls
 
-    def link(self, address: Address) -> Link:
+    def node_client(self, address: Address) -> NodeClient:
         """The connection to an address."""
-        link = self._links.get(address.target)
-        if link is None:
-            link = self._links[address.target] = Link(address, self._timeouts, self._tls)
-        return link
+        node_client = self._node_clients.get(address.target)
+        if node_client is None:
+            node_client = self._node_clients[address.target] = NodeClient(
+                address, self._timeouts, self._tls
+            )
+        return node_client
 
-    def link_to(self, node: Node) -> Link:
+    def client_for(self, node: Node) -> NodeClient:
         """The connection to a node: one that is known to lead there, or its address."""
-        known = self._link_of_node.get(node.id)
-        return known if known is not None else self.link(parse_address(node.address))
+        known = self._client_of_node.get(node.id)
+        return known if known is not None else self.node_client(parse_address(node.address))
 
     async def call(
         self,
-        link: Link,
+        node_client: NodeClient,
         method: UnaryMethod[Request, Response],
         request: Request,
         timeout_ms: int | None = None,
     ) -> Response:
         """Call a node. Raises CallFailed, at once if the node was unreachable before."""
-        return await self._guarded(link, lambda: link.call(method, request, timeout_ms))
+        return await self._guarded(
+            node_client, lambda: node_client.call(method, request, timeout_ms)
+        )
 
     def forgive(self) -> None:
         """Ask unreachable nodes again from now on: for commands that wait."""
@@ -241,7 +245,7 @@ class Cluster:
         """
         return await first_success(
             await self._candidates(role),
-            lambda link: self.call(link, method, request, timeout_ms),
+            lambda node_client: self.call(node_client, method, request, timeout_ms),
             lambda failure: _is_final(method, failure) or (ends_at_timeout and failure.timed_out),
         )
 
@@ -269,7 +273,7 @@ class Cluster:
     ) -> dict[PlainNodeId, Response | CtlError]:
         """Call all these nodes at once."""
         answers = await self.each(
-            nodes, lambda node: self.call(self.link_to(node), method, request, timeout_ms)
+            nodes, lambda node: self.call(self.client_for(node), method, request, timeout_ms)
         )
         return {node.id: answer for node, answer in zip(nodes, answers, strict=True)}
 
@@ -283,11 +287,11 @@ class Cluster:
         """The stream of the first node with that role that sends one to its end. NOT_FOUND is
         final: no other node is asked then.
         """
-        links = await self._candidates(role)
+        node_clients = await self._candidates(role)
         async with self._under_way:
             await first_success(
-                links,
-                lambda link: link.follow(method, request, on_response),
+                node_clients,
+                lambda node_client: node_client.follow(method, request, on_response),
                 lambda failure: _is_final(method, failure) or failure.status == "NOT_FOUND",
             )
 
@@ -304,9 +308,11 @@ class Cluster:
         By default a refusal is final, because other nodes would refuse the request, too.
         """
         failures: list[CallFailed] = []
-        for link in await self._candidates(role):
+        for node_client in await self._candidates(role):
             try:
-                return await self._guarded(link, partial(link.collect, method, request, timeout_ms))
+                return await self._guarded(
+                    node_client, partial(node_client.collect, method, request, timeout_ms)
+                )
             except CallFailed as failure:
                 if is_final(failure):
                     raise
@@ -328,8 +334,10 @@ class Cluster:
 
     # ------------------------------------------------------------ inside
 
-    async def _guarded(self, link: Link, ask: Callable[[], Awaitable[Result]]) -> Result:
-        target = link.address.target
+    async def _guarded(
+        self, node_client: NodeClient, ask: Callable[[], Awaitable[Result]]
+    ) -> Result:
+        target = node_client.address.target
         if target in self._unreachable:
             raise self._unreachable[target]
         async with self._under_way:
@@ -344,16 +352,18 @@ class Cluster:
         self, kind: MetadataKind, decode: Callable[[bytes], Metadata]
     ) -> Metadata:
         nodes = (await self.nodes_configuration()).all_nodes()
-        links = [self.link(self.addresses[0])] if self.single else self._in_order(nodes)
-        enough = len(links) // 2 + 1
-        answers, failures = await self._idents(links, enough)
+        node_clients = (
+            [self.node_client(self.addresses[0])] if self.single else self._in_order(nodes)
+        )
+        enough = len(node_clients) // 2 + 1
+        answers, failures = await self._idents(node_clients, enough)
         found = await self._newest(answers, kind, decode) if answers else None
         if found is None:
             name = kind.name.lower().replace("_", " ")
             raise CtlError(failures_text(f"no node answers with its {name}", failures))
         return found
 
-    async def _candidates(self, role: Role | None) -> list[Link]:
+    async def _candidates(self, role: Role | None) -> list[NodeClient]:
         if self.single:
             return [await self._single_with(role)]
         configuration = await self.nodes_configuration()
@@ -363,30 +373,31 @@ class Cluster:
             raise CtlError(f"the cluster has no node{wanted}: see `restatectl nodes list`")
         return self._in_order(nodes, shuffle=False)
 
-    async def _single_with(self, role: Role | None) -> Link:
-        link = self.link(self.addresses[0])
+    async def _single_with(self, role: Role | None) -> NodeClient:
+        node_client = self.node_client(self.addresses[0])
         if role is not None:
-            ident = await self.call(link, NodeCtlSvc.GetIdent, Empty())
+            ident = await self.call(node_client, NodeCtlSvc.GetIdent, Empty())
             if role.value not in ident.roles:
                 raise CtlError(
-                    f"{link.address} does not have the role {role.value}, which the command needs: "
+                    f"{node_client.address} does not have the role {role.value}, "
+                    "which the command needs: "
                     "use --address to let it find one"
                 )
-        return link
+        return node_client
 
-    def _in_order(self, nodes: Sequence[Node], shuffle: bool = True) -> list[Link]:
+    def _in_order(self, nodes: Sequence[Node], shuffle: bool = True) -> list[NodeClient]:
         """Connected nodes first, the others in random order, to spread the load of many users."""
-        connected = [node for node in nodes if node.id in self._link_of_node]
-        rest = [node for node in nodes if node.id not in self._link_of_node]
+        connected = [node for node in nodes if node.id in self._client_of_node]
+        rest = [node for node in nodes if node.id not in self._client_of_node]
         if shuffle:
             self._rng.shuffle(rest)
-        return list(dict.fromkeys(self.link_to(node) for node in [*connected, *rest]))
+        return list(dict.fromkeys(self.client_for(node) for node in [*connected, *rest]))
 
     async def _idents(
-        self, links: Sequence[Link], enough: int | None = None
+        self, node_clients: Sequence[NodeClient], enough: int | None = None
     ) -> tuple[list[Answer], list[CallFailed]]:
         """Ask all nodes. After `enough` living ones have answered, wait only briefly."""
-        pending = {asyncio.create_task(self._ident(link)) for link in links}
+        pending = {asyncio.create_task(self._ident(node_client)) for node_client in node_clients}
         started = list(pending)
         answers: list[Answer] = []
         failures: list[CallFailed] = []
@@ -412,16 +423,16 @@ class Cluster:
             await asyncio.gather(*started, return_exceptions=True)
         return answers, failures
 
-    async def _ident(self, link: Link) -> Answer:
+    async def _ident(self, node_client: NodeClient) -> Answer:
         try:
-            ident = await self.call(link, NodeCtlSvc.GetIdent, Empty())
+            ident = await self.call(node_client, NodeCtlSvc.GetIdent, Empty())
         except CallFailed as failure:
             if failure.status == "UNIMPLEMENTED":  # a gRPC server, but not a node
                 raise CallFailed(failure.address, failure.status, NOT_A_NODE) from None
             raise
         if ident.HasField("node_id"):
-            self._link_of_node.setdefault(PlainNodeId(ident.node_id.id), link)
-        return Answer(link, ident)
+            self._client_of_node.setdefault(PlainNodeId(ident.node_id.id), node_client)
+        return Answer(node_client, ident)
 
     async def _newest(
         self, answers: Sequence[Answer], kind: MetadataKind, decode: Callable[[bytes], Metadata]
@@ -444,17 +455,21 @@ class Cluster:
         known.sort(key=lambda answer: version_of(answer.ident, kind), reverse=True)
         request = GetMetadataRequest(kind=int(kind))  # type: ignore[arg-type]
 
-        async def fetch(link: Link) -> tuple[Address, bytes]:
-            return link.address, (await self.call(link, NodeCtlSvc.GetMetadata, request)).encoded
+        async def fetch(node_client: NodeClient) -> tuple[Address, bytes]:
+            return node_client.address, (
+                await self.call(node_client, NodeCtlSvc.GetMetadata, request)
+            ).encoded
 
-        return await first_success([answer.link for answer in known], fetch) if known else None
+        return (
+            await first_success([answer.node_client for answer in known], fetch) if known else None
+        )
 
     def _no_cluster(self, answers: Sequence[Answer]) -> NodesConfiguration:
         """Nodes answer, but none is alive and has the nodes configuration."""
         awaiting = MetadataServerStatus.MS_AWAITING_PROVISIONING
         if any(answer.ident.metadata_server_status == awaiting for answer in answers):
             raise NotProvisioned(NOT_PROVISIONED)
-        states = [f"{a.link.address} is {_status_text(a.ident)}" for a in answers]
+        states = [f"{a.node_client.address} is {_status_text(a.ident)}" for a in answers]
         said = "; ".join([*states, *(str(failure) for failure in self._failures)])
         raise NotProvisioned(
             f"no cluster metadata: {said}. Has the cluster been provisioned yet? If not, "
@@ -491,15 +506,15 @@ class CallsFailed(CtlError):
 
 
 async def first_success(
-    links: Iterable[Link],
-    ask: Callable[[Link], Awaitable[Result]],
+    node_clients: Iterable[NodeClient],
+    ask: Callable[[NodeClient], Awaitable[Result]],
     is_final: Callable[[CallFailed], bool] = lambda _: False,
 ) -> Result:
     """Ask one node after the other, until one succeeds or a failure is final: CallsFailed."""
     failures: list[CallFailed] = []
-    for link in links:
+    for node_client in node_clients:
         try:
-            return await ask(link)
+            return await ask(node_client)
         except CallFailed as failure:
             failures.append(failure)
             if is_final(failure):

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from restate_node.ctl.client.connection import Cluster
-from restate_node.ctl.client.link import Link
+from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.protocol.diagnosis.documents import joined
 from restate_node.types.diagnosis.facts import ClusterFacts, Silence
@@ -34,27 +34,29 @@ async def collect_facts(cluster: Cluster, *, with_details: bool = False) -> Clus
     """One document. Without details, it takes at most the two timeouts."""
     cluster.forgive()
     request = CollectFactsRequest(with_details=with_details)
-    given = {str(address): cluster.link(address) for address in cluster.addresses}
+    given = {str(address): cluster.node_client(address) for address in cluster.addresses}
     facts = await _ask_each(cluster, given, request, FIRST_TIMEOUT_S)
     if cluster.single:
         return facts
     if facts.layout is None and any(one.reason == UNSUPPORTED for one in facts.silences):
         with suppress(CtlError):  # A node that was upgraded may know the way.
-            links = _links(cluster, (await cluster.nodes_configuration()).all_nodes())
-            facts = joined([facts, await _ask_each(cluster, links, request, FIRST_TIMEOUT_S)])
+            node_clients = _node_clients(cluster, (await cluster.nodes_configuration()).all_nodes())
+            facts = joined(
+                [facts, await _ask_each(cluster, node_clients, request, FIRST_TIMEOUT_S)]
+            )
     answered = {node.name for node in facts.nodes}
     missing = [m for m in facts.layout.members if m.name not in answered] if facts.layout else []
     request.only_own = True
-    direct = await _ask_each(cluster, _links(cluster, missing), request, DIRECT_TIMEOUT_S)
+    direct = await _ask_each(cluster, _node_clients(cluster, missing), request, DIRECT_TIMEOUT_S)
     return joined([facts, _of_the_same_cluster(direct, facts)])
 
 
-def _links(cluster: Cluster, nodes: Iterable[Node]) -> dict[str, Link]:
-    links: dict[str, Link] = {}
+def _node_clients(cluster: Cluster, nodes: Iterable[Node]) -> dict[str, NodeClient]:
+    node_clients: dict[str, NodeClient] = {}
     for node in nodes:
         with suppress(CtlError):  # An address that only its peers can use.
-            links[node.name] = cluster.link_to(node)
-    return links
+            node_clients[node.name] = cluster.client_for(node)
+    return node_clients
 
 
 def _of_the_same_cluster(direct: ClusterFacts, first: ClusterFacts) -> ClusterFacts:
@@ -64,11 +66,17 @@ def _of_the_same_cluster(direct: ClusterFacts, first: ClusterFacts) -> ClusterFa
 
 
 async def _ask_each(
-    cluster: Cluster, links: dict[str, Link], request: CollectFactsRequest, timeout_s: float
+    cluster: Cluster,
+    node_clients: dict[str, NodeClient],
+    request: CollectFactsRequest,
+    timeout_s: float,
 ) -> ClusterFacts:
     timeout_s = DETAILS_TIMEOUT_S if request.with_details else timeout_s
     answers = await asyncio.gather(
-        *(_ask(cluster, name, link, request, timeout_s) for name, link in links.items())
+        *(
+            _ask(cluster, name, node_client, request, timeout_s)
+            for name, node_client in node_clients.items()
+        )
     )
     silences = tuple(answer for answer in answers if isinstance(answer, Silence))
     own = ClusterFacts(silences=silences)
@@ -76,11 +84,15 @@ async def _ask_each(
 
 
 async def _ask(
-    cluster: Cluster, name: str, link: Link, request: CollectFactsRequest, timeout_s: float
+    cluster: Cluster,
+    name: str,
+    node_client: NodeClient,
+    request: CollectFactsRequest,
+    timeout_s: float,
 ) -> ClusterFacts | Silence:
     try:
         async with asyncio.timeout(timeout_s):
-            answer = await cluster.call(link, DiagnosisSvc.CollectFacts, request)
+            answer = await cluster.call(node_client, DiagnosisSvc.CollectFacts, request)
         return msgspec.json.decode(answer.document, type=ClusterFacts)
     except TimeoutError:
         return Silence(name, f"no answer within {timeout_s:g} s")

@@ -9,7 +9,7 @@ The tunnel accepts:
     --tls-ca                     one that these authorities have signed, with only a SPIFFE id
     neither                      one for the host, from an authority that the system trusts
 
-Used by `ctl.client.link`.
+Used by `ctl.client.node_client`.
 """
 
 from __future__ import annotations

@@ -30,8 +30,8 @@ from restate_node.ctl.output.backup_rows import (
     verification_report,
 )
 from restate_node.ctl.output.render import Report
-from restate_node.types.backups import BackupError, Progress
-from restate_node.types.durations import parse_duration_ms
+from restate_node.types.archives.backups import BackupError, Progress
+from restate_node.types.archives.snapshots import parse_destination
 from restate_node.types.messages.backups import (
     Drill,
     Expiry,
@@ -42,7 +42,7 @@ from restate_node.types.messages.backups import (
 )
 from restate_node.types.messages.grpc_methods import Request, StreamMethod
 from restate_node.types.nodes import Role
-from restate_node.types.snapshots import parse_destination
+from restate_node.types.texts.durations import parse_duration_ms
 from restate_node.wire.pb.backup_pb2 import BackupRequest, ExpireRequest
 from restate_node.wire.pb.methods import BackupSvc
 

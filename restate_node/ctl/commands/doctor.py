@@ -21,9 +21,9 @@ from restate_node.protocol.diagnosis.catalog import PASSING
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.diagnosis.findings import Severity, Verdict
-from restate_node.types.durations import parse_duration_ms
+from restate_node.types.texts.durations import parse_duration_ms
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 SETTLE_S: Final = 1.5
 """For so long, it looks again at findings that pass by themselves."""
 EXIT_CODES: Final = {verdict: code for code, verdict in enumerate(Verdict)}
@@ -98,4 +98,4 @@ async def settled_facts(cluster: Cluster, wait_s: float = 0) -> ClusterFacts:
         if wait_s and codes[0] != shown:
             shown = codes[0]
             emit(f"waiting: {one_line(diagnosis.findings[0].summary)}\n", to_stderr=True)
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)

@@ -23,7 +23,7 @@ from restate_node.ctl.arguments import (
     Replication,
 )
 from restate_node.ctl.client.connection import failures_text
-from restate_node.ctl.client.link import Link
+from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.errors import CallFailed, CtlError, UsageError
@@ -99,12 +99,12 @@ async def provision(
     answer = await _dry_run(session, request)
     if answer is None:
         return provision_report("already-provisioned", None)
-    link, preview = answer
+    node_client, preview = answer
     if dry_run:
         return provision_report("dry-run", preview)
     session.show(*preview_lines(preview))
     session.require("Provision cluster with this configuration?")
-    return provision_report(await _for_real(session, link, request, preview), preview)
+    return provision_report(await _for_real(session, node_client, request, preview), preview)
 
 
 def provision_report(outcome: Outcome, preview: ProvisionClusterResponse | None) -> Report:
@@ -154,17 +154,19 @@ def real_request(
 
 async def _dry_run(
     session: Session, request: ProvisionClusterRequest
-) -> tuple[Link, ProvisionClusterResponse] | None:
+) -> tuple[NodeClient, ProvisionClusterResponse] | None:
     """The first node that answers, and its answer; None if it belongs to a cluster."""
     await session.cluster.first_answers(lambda _: True)
     failures: list[CallFailed] = []
     for address in session.cluster.addresses:
-        link = session.cluster.link(address)
+        node_client = session.cluster.node_client(address)
         try:
-            ident = await session.cluster.call(link, NodeCtlSvc.GetIdent, Empty())
+            ident = await session.cluster.call(node_client, NodeCtlSvc.GetIdent, Empty())
             if ident.nodes_config_version:
                 return None
-            return link, await session.cluster.call(link, NodeCtlSvc.ProvisionCluster, request)
+            return node_client, await session.cluster.call(
+                node_client, NodeCtlSvc.ProvisionCluster, request
+            )
         except CallFailed as failure:
             if failure.status == "ALREADY_EXISTS":
                 return None
@@ -176,12 +178,14 @@ async def _dry_run(
 
 async def _for_real(
     session: Session,
-    link: Link,
+    node_client: NodeClient,
     asked: ProvisionClusterRequest,
     preview: ProvisionClusterResponse,
 ) -> Outcome:
     try:
-        await session.cluster.call(link, NodeCtlSvc.ProvisionCluster, real_request(asked, preview))
+        await session.cluster.call(
+            node_client, NodeCtlSvc.ProvisionCluster, real_request(asked, preview)
+        )
     except CallFailed as failure:
         if failure.status == "ALREADY_EXISTS":
             return "already-provisioned"

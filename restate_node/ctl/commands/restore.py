@@ -14,26 +14,26 @@ import typer
 
 from restate_node.ctl.arguments import DryRun, Replication
 from restate_node.ctl.client.connection import failures_text
-from restate_node.ctl.client.link import Link
+from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.errors import CallFailed, CtlError, parsing
 from restate_node.ctl.output.backup_rows import Reports, Steps, restore_report
 from restate_node.ctl.output.render import Report
+from restate_node.types.archives.snapshots import parse_destination
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.backups import RestoreSummary
-from restate_node.types.moments import parse_moment_ms
 from restate_node.types.nodes import Role
 from restate_node.types.partitions import PARTITIONS_MAX
-from restate_node.types.snapshots import parse_destination
+from restate_node.types.texts.moments import parse_moment_ms
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata
 from restate_node.wire.pb.backup_pb2 import RestoreRequest
 from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest
 from restate_node.wire.pb.methods import BackupSvc, MetadataProxySvc
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 FOUNDER_ROLES: Final = frozenset((Role.WORKER.value, Role.METADATA_SERVER.value))
 RUN_AGAIN: Final = "run the command again"
 
@@ -94,19 +94,19 @@ async def restore(
         dry_run=dry_run,
         history=history,
     )
-    link = await _founder(session)
+    node_client = await _founder(session)
     try:
         with Reports(RestoreSummary) as reports:
-            await link.follow(BackupSvc.Restore, request, reports.take)
+            await node_client.follow(BackupSvc.Restore, request, reports.take)
     except CallFailed as failure:
         raise CtlError(_failure_text(failure)) from None
     summary = reports.result()
     if not dry_run:
-        await _wait_for_replicas(link, summary)
+        await _wait_for_replicas(node_client, summary)
     return restore_report(summary)
 
 
-async def _founder(session: Session) -> Link:
+async def _founder(session: Session) -> NodeClient:
     """The node to ask: any, if there is a cluster already, and otherwise the same each time."""
     answers, failures = await session.cluster.first_answers(lambda _: True)
     if not answers:
@@ -117,9 +117,9 @@ async def _founder(session: Session) -> Link:
         key=lambda answer: (
             not answer.ident.nodes_config_version,
             not FOUNDER_ROLES.issubset(answer.ident.roles),
-            order.index(answer.link.address.target),
+            order.index(answer.node_client.address.target),
         ),
-    ).link
+    ).node_client
 
 
 def _failure_text(failure: CallFailed) -> str:
@@ -130,13 +130,13 @@ def _failure_text(failure: CallFailed) -> str:
     return f"nothing was restored: {failure.details}"
 
 
-async def _wait_for_replicas(link: Link, summary: RestoreSummary) -> None:
+async def _wait_for_replicas(node_client: NodeClient, summary: RestoreSummary) -> None:
     """Wait until the founder no longer has the only copy of any partition."""
     wanted, steps = ReplicationProperty.parse(summary.replication), Steps()
     waiting = [PartitionId(number) for number in range(summary.partitions)]
     while waiting:
         try:
-            waiting = [one for one in waiting if not await _is_replicated(link, one, wanted)]
+            waiting = [one for one in waiting if not await _is_replicated(node_client, one, wanted)]
         except CallFailed as failure:
             if failure.refused:
                 steps.end("stopped")
@@ -145,12 +145,16 @@ async def _wait_for_replicas(link: Link, summary: RestoreSummary) -> None:
                 ) from None
         done = summary.partitions - len(waiting)
         steps.show("starting the replicas", done, summary.partitions)
-        await asyncio.sleep(LOOK_S if waiting else 0)
+        await asyncio.sleep(POLL_S if waiting else 0)
     steps.end("done")
 
 
-async def _is_replicated(link: Link, partition: PartitionId, wanted: ReplicationProperty) -> bool:
-    found = await link.call(MetadataProxySvc.Get, GetRequest(key=epoch_metadata_key(partition)))
+async def _is_replicated(
+    node_client: NodeClient, partition: PartitionId, wanted: ReplicationProperty
+) -> bool:
+    found = await node_client.call(
+        MetadataProxySvc.Get, GetRequest(key=epoch_metadata_key(partition))
+    )
     if not found.HasField("value"):
         return False
     epoch = decode_epoch_metadata(found.value.bytes)

@@ -14,7 +14,6 @@ from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.render import Report
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.schedule_documents import (
     SchedulePage,
     ScheduleRun,
@@ -24,6 +23,7 @@ from restate_node.types.execution.schedule_documents import (
 from restate_node.types.execution.schedules import TICKET_BITS, CatchUp, Overlap, unix_ms_of
 from restate_node.types.messages.grpc_methods import Request, UnaryMethod
 from restate_node.types.nodes import Role
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire.pb.methods import SchedulesSvc
 from restate_node.wire.pb.schedules_pb2 import Document, Named
 

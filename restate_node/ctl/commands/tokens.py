@@ -14,14 +14,14 @@ from restate_node.ctl.edits.token_file import edited_tokens, read_tokens
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.render import Report
-from restate_node.types.access import (
+from restate_node.types.cluster.access import (
     TOKEN_PREFIX,
     TokenEntry,
     hash_of,
     parse_moment,
     parse_roles,
 )
-from restate_node.types.durations import parse_duration_ms
+from restate_node.types.texts.durations import parse_duration_ms
 
 TOKEN_BYTES: Final = 32
 LAST_MS: Final = 253_402_300_799_000

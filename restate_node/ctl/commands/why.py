@@ -26,7 +26,7 @@ from restate_node.ctl.output.times import TimeStyle
 from restate_node.runtime.terminal import visible
 from restate_node.types.ids import plain_text
 from restate_node.types.nodes import Role
-from restate_node.types.textual_ids import InvocationId
+from restate_node.types.texts.textual_ids import InvocationId
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import (
     Event,

@@ -20,8 +20,8 @@ from restate_node.types.ids import PlainNodeId, nodes_text
 from restate_node.types.nodes import NodesConfiguration, Role
 from restate_node.wire.pb.methods import NodeCtlSvc
 
-LOOK_S: Final = 0.1
-LOOKS_MAX: Final = 50
+POLL_S: Final = 0.1
+POLLS_MAX: Final = 50
 ANSWER_MS_MAX: Final = 2000
 
 _TEXTS: Final = {
@@ -76,7 +76,7 @@ def _refuse_earlier_releases(nodes: NodesConfiguration) -> None:
 async def _unconfirmed(cluster: Cluster, nodes: NodesConfiguration) -> list[PlainNodeId]:
     """The workers that do not answer, or do not get this version within a few seconds."""
     behind, silent = nodes.with_role(Role.WORKER), set[PlainNodeId]()
-    for _ in range(LOOKS_MAX):
+    for _ in range(POLLS_MAX):
         idents = await cluster.ask_nodes(behind, NodeCtlSvc.GetIdent, Empty(), ANSWER_MS_MAX)
         versions = {
             node: ident.nodes_config_version
@@ -87,5 +87,5 @@ async def _unconfirmed(cluster: Cluster, nodes: NodesConfiguration) -> list[Plai
         behind = [n for n in behind if versions.get(n.id, nodes.version) < nodes.version]
         if not behind:
             break
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return sorted(silent.union(node.id for node in behind))

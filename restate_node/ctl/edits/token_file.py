@@ -20,7 +20,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from restate_node.ctl.errors import CtlError
-from restate_node.types.access import TOKENS_MAX, TokenEntry, parse_tokens, tokens_text
+from restate_node.types.cluster.access import TOKENS_MAX, TokenEntry, parse_tokens, tokens_text
 
 
 def read_tokens(path: Path) -> list[TokenEntry]:

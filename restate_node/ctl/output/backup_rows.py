@@ -15,8 +15,7 @@ from restate_node.ctl.output.columns import Column, Columns
 from restate_node.ctl.output.progress import Progress
 from restate_node.ctl.output.render import Block, Json, Report, size_text
 from restate_node.ctl.output.times import compact, spoken
-from restate_node.types.backups import TimeRange
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.archives.backups import TimeRange
 from restate_node.types.messages.backups import (
     Drill,
     Expiry,
@@ -26,8 +25,9 @@ from restate_node.types.messages.backups import (
     RestoreSummary,
     Verification,
 )
-from restate_node.types.moments import moment_text
-from restate_node.types.plurals import counted
+from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.types.texts.moments import moment_text
+from restate_node.types.texts.plurals import counted
 from restate_node.wire.pb import backup_pb2
 
 Result = TypeVar("Result", bound=msgspec.Struct)

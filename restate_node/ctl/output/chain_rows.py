@@ -18,7 +18,7 @@ from restate_node.types.log.chains import (
     SealMarker,
     Segment,
 )
-from restate_node.types.timestamps import HLC_EPOCH_MS
+from restate_node.types.texts.timestamps import HLC_EPOCH_MS
 from restate_node.wire.logs import encode_params
 
 HLC_LOGICAL_BITS = 22

@@ -14,7 +14,7 @@ from restate_node.types.diagnosis.findings import (
     Severity,
     Verdict,
 )
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 
 def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:

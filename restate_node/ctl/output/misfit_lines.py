@@ -7,7 +7,7 @@ from typing import Final
 
 from restate_node.runtime.terminal import visible
 from restate_node.types.execution.replay_documents import CheckPage, MisfitGroup
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 GROUPS_MAX: Final = 20
 IDS_MAX: Final = 5

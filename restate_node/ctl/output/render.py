@@ -23,7 +23,7 @@ from restate_node.runtime.terminal import visible
 
 Json: TypeAlias = "Mapping[str, Json] | Sequence[Json] | str | int | float | bool | None"
 
-_GAP = "  "
+_SPACING = "  "
 _RESET = "\x1b[0m"
 
 
@@ -145,5 +145,5 @@ def _line(row: tuple[Cell, ...], widths: list[int], colour: bool) -> str:
         if cell.text:
             pieces.append(pending + paint(cell, colour))
             pending = ""
-        pending += " " * (width - len(cell.text)) + _GAP
+        pending += " " * (width - len(cell.text)) + _SPACING
     return "".join(pieces)

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from email.utils import format_datetime
 from enum import StrEnum
 
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 _UNITS_MS = (
     ("year", 31_557_600_000),

@@ -25,10 +25,10 @@ from typing import Any, cast
 from urllib.parse import urlsplit
 
 from restate_node.node.config.variables import structured
-from restate_node.types.durations import parse_duration_ms
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.options.settings import HIDDEN, Kind, Setting
+from restate_node.types.texts.durations import parse_duration_ms
 
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _UNIT_WORDS = {

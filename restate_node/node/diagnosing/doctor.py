@@ -17,9 +17,9 @@ from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.documents import layout_of
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.runtime.meters import Readings
-from restate_node.types import metrics
 from restate_node.types.diagnosis.facts import ClusterFacts, GetFacts, NodeFacts, Silence
 from restate_node.types.diagnosis.findings import Severity
+from restate_node.types.monitoring import metrics
 
 logger = structlog.get_logger(__name__)
 

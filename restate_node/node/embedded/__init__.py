@@ -10,5 +10,5 @@
     idleness      waits until the node has no work
     log_relay     sends the node's log to a process
 
-`application` is the other side, and `types.embedding` has what both agree on.
+`application` is the other side, and `types.workers.embedding` has what both agree on.
 """

@@ -12,7 +12,7 @@ from typing import Final
 from restate_node.node.marker import MARKER_FILE
 from restate_node.runtime.real.file_pieces import sync_directory
 from restate_node.runtime.real.sockets.unix_socket import is_listening, remove_socket
-from restate_node.types.embedding import FABRIC_SOCKET, LINK_SOCKET, START_LOCK
+from restate_node.types.workers.embedding import FABRIC_SOCKET, LINK_SOCKET, START_LOCK
 
 POLL_S: Final = 0.1
 """Much less than the next node needs to open its stores."""

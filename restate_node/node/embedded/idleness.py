@@ -13,8 +13,8 @@ from typing import Final
 
 from restate_node.node.embedded.running_code import RunningCode
 from restate_node.node.node import Node
-from restate_node.protocol.partition.outbox_table import messages_from
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.outbox_table import messages_from
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 

@@ -30,8 +30,8 @@ from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types.embedding import EmbeddedOptions, LocalJoining
-from restate_node.types.link import (
+from restate_node.types.workers.embedding import EmbeddedOptions, LocalJoining
+from restate_node.types.workers.link import (
     JOIN,
     LEFT,
     LOG,

@@ -43,7 +43,7 @@ class LogRelay(io.StringIO):
     def send(self) -> None:
         """Send the waiting lines to the oldest process that keeps up."""
         for reader in self._readers:
-            while self._lines and not reader.is_over and not reader.backlog_bytes:
+            while self._lines and not reader.is_over and not reader.unsent_bytes:
                 reader.send(f"{self._lines.popleft()}\n".encode())
 
     def save(self) -> None:

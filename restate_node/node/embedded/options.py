@@ -20,9 +20,9 @@ from restate_node.node.config.sources import read_text
 from restate_node.node.reloading.reloader import ConfigFile
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.embedding import FABRIC_SOCKET, EmbeddedOptions
 from restate_node.types.nodes import Role
+from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.types.workers.embedding import FABRIC_SOCKET, EmbeddedOptions
 
 LOOPBACK: Final = "127.0.0.1"
 DEFAULTS: Final = {"default-num-partitions": "4", "log-filter": "warn"}

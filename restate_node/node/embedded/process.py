@@ -57,7 +57,7 @@ from restate_node.runtime.real.sockets.link_sockets import accept_links, accept_
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.telemetry import LineFormat, configure, log_uncaught_exceptions
 from restate_node.runtime.watch import first_change, revisions
-from restate_node.types.embedding import (
+from restate_node.types.workers.embedding import (
     APPLICATION_URI,
     FABRIC_SOCKET,
     LINK_SOCKET,

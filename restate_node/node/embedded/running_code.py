@@ -34,10 +34,10 @@ from restate_node.roles.admin.registry import Registration, RegistryRefused, Sch
 from restate_node.roles.admin.replay.checks import CheckRefused
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.decoding import UNDECODABLE
-from restate_node.types.embedding import APPLICATION_URI
 from restate_node.types.execution.schema import Deployment
-from restate_node.types.link import REFUSED, Accepted, Offer
+from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.types.workers.embedding import APPLICATION_URI
+from restate_node.types.workers.link import REFUSED, Accepted, Offer
 from restate_node.workers.worker import GiveWay, Worker, WorkerConnection, WorkerOrigin
 
 logger = structlog.get_logger(__name__)

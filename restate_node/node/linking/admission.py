@@ -22,10 +22,10 @@ from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal
 from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
 from restate_node.protocol.workers.releases import Applicant, admit
 from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.schema import Deployment, Schema
-from restate_node.types.link import NOT_NOW, REFUSED, why_no_name, why_no_version
+from restate_node.types.workers.link import NOT_NOW, REFUSED, why_no_name, why_no_version
 from restate_node.wire.storage_codec import CodecError
 from restate_node.workers.worker import Worker, WorkerConnection, WorkerOrigin
 

@@ -13,7 +13,7 @@ from restate_node.runtime.asgi import TICKET, WHOLE_BODY, AsgiApplication, Scope
 from restate_node.runtime.link.requests import answer_with, respond
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.real.late import LateApplication
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.nodes import Role
 
 NO_ADMIN: Final = "this node lacks the role admin: connect to nodes that have it"

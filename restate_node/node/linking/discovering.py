@@ -6,7 +6,7 @@ from restate_node.node.linking.session import NotAdmitted
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.types.execution.schema import Deployment
-from restate_node.types.link import REFUSED
+from restate_node.types.workers.link import REFUSED
 from restate_node.workers.worker import WorkerConnection
 
 

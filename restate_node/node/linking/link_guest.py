@@ -20,9 +20,9 @@ from restate_node.runtime.link.connection import PAYLOAD_BYTES_MAX, LinkConnecti
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types import link as paths
-from restate_node.types.access import AccessRole
-from restate_node.types.link import LEFT, SILENT_S_MAX, Accepted, Joined, Joining, Offer
+from restate_node.types.cluster.access import AccessRole
+from restate_node.types.workers import link as paths
+from restate_node.types.workers.link import LEFT, SILENT_S_MAX, Accepted, Joined, Joining, Offer
 from restate_node.workers.link_exchange import LinkedProcess
 from restate_node.workers.worker import Worker, WorkerOrigin
 

@@ -25,7 +25,7 @@ from restate_node.node.stop_times import StopTimes
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
-from restate_node.types.link import NOT_NOW
+from restate_node.types.workers.link import NOT_NOW
 from restate_node.workers.worker import Worker
 
 logger = structlog.get_logger(__name__)

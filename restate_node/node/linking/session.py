@@ -24,8 +24,14 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types import link as paths
-from restate_node.types.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER, Accepted, Offer
+from restate_node.types.workers import link as paths
+from restate_node.types.workers.link import (
+    SERIES_BYTES,
+    TICKET_BYTES,
+    TICKET_HEADER,
+    Accepted,
+    Offer,
+)
 from restate_node.workers.link_exchange import LinkedProcess
 from restate_node.workers.worker import Worker
 

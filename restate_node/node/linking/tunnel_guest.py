@@ -1,4 +1,4 @@
-"""One tunnel of an SDK on the workers' port. See `node.linking.port` and `types.tunnel`.
+"""One tunnel of an SDK on the workers' port. See `node.linking.port` and `types.workers.tunnel`.
 
     introduction ─▶ token, names ─▶ verdict ─▶ discovery, registration ─▶ worker
                           ▲                            │ refused: the connection is closed
@@ -24,8 +24,8 @@ from restate_node.runtime.real.services.tunnel import HAS_LEFT, Tunnel, tunnel_o
 from restate_node.runtime.services import FailureCause, ResponseHead, ServiceError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.execution.schema import CONNECTED
-from restate_node.types.link import NOT_NOW, SILENT_S_MAX
-from restate_node.types.tunnel import (
+from restate_node.types.workers.link import NOT_NOW, SILENT_S_MAX
+from restate_node.types.workers.tunnel import (
     BAD_NAME,
     ENVIRONMENT_PREFIX,
     NO_SIGNING_KEY,

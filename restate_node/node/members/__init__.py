@@ -5,6 +5,6 @@
 
 Each member is an ordinary node in a process of its own, with its own partitions, log store and
 port for nodes. The first has all configured roles, and the ports for clients. `first` gives it its
-real processes, `setup` derives the options of the others, `leaving` retires them, and `types.hosts`
-makes all count as one copy.
+real processes, `setup` derives the options of the others, `leaving` retires them, and
+`types.cluster.hosts` makes all count as one copy.
 """

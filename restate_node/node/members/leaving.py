@@ -22,9 +22,9 @@ from restate_node.protocol.controller.retirement import Step
 from restate_node.protocol.member_plan import Fate, fate_of
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.runtime.ports import StoreError
-from restate_node.types.hosts import member_directory, member_name
+from restate_node.types.cluster.hosts import member_directory, member_name
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.grpc_status import GrpcError
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node
 from restate_node.wire.pb.operator_pb2 import RetireNodeRequest, RetireNodeResponse
 

@@ -42,6 +42,7 @@ from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.terminal import print_any_text
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processes import (
     CheckMember,
@@ -51,7 +52,6 @@ from restate_node.types.messages.processes import (
     ReadMemberMetrics,
     RequestsEnded,
 )
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Role
 
 logger = structlog.get_logger(__name__)

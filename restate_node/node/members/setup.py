@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from restate_node import __version__
 from restate_node.node.config.values import join_address
-from restate_node.types.hosts import DIRECTORY_PREFIX, MEMBERS_MAX, member_name
+from restate_node.types.cluster.hosts import DIRECTORY_PREFIX, MEMBERS_MAX, member_name
 from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.node import NodeOptions
 

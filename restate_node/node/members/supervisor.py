@@ -27,7 +27,8 @@ from restate_node.runtime.supervisor import CHECK_S_MAX, ChildState, Supervisor
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
-from restate_node.types.hosts import member_name
+from restate_node.types.cluster.hosts import member_name
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processes import (
     CheckMember,
@@ -37,7 +38,6 @@ from restate_node.types.messages.processes import (
     ReadMemberMetrics,
     RequestsEnded,
 )
-from restate_node.types.metadata import MetadataKind
 
 logger = structlog.get_logger(__name__)
 
@@ -48,7 +48,7 @@ CHECK_STARTING_S: Final = 0.05
 ANSWER_TIMEOUT_S: Final = 2.0
 START_S_MAX: Final = 20.0
 """The ports for clients open after this time, even if a member still starts."""
-LOOK_AGAIN_S: Final = 2.0
+POLL_AGAIN_S: Final = 2.0
 REMOVED: Final = "it was removed from the cluster: delete its data directory to start it anew"
 
 assert CHECK_INTERVAL_S + ANSWER_TIMEOUT_S <= CHECK_S_MAX, "all silence of a member counts"
@@ -251,7 +251,7 @@ class MemberSupervisor:
                 log.warning("member not started", reason=obstacle)
             logged = obstacle
             self._has_started(number)
-            await asyncio.sleep(LOOK_AGAIN_S)
+            await asyncio.sleep(POLL_AGAIN_S)
 
     def _obstacle(self, fate: Fate, leaving: Leaving) -> str | None:
         if fate is Fate.LEAVE_ALONE:

@@ -18,7 +18,7 @@ import signal
 from collections.abc import Callable
 from typing import Final
 
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 APART_S_MAX: Final = 2.0
 """A signal and the loss of the terminal are one event if they are this close."""
 
@@ -47,12 +47,12 @@ async def follow_hangups(reload: Callable[[], None], stop: Callable[[], None] | 
     if stop is None:
         return
     while _has_terminal():  # noqa: ASYNC110 (no event reports its loss)
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     lost_s = loop.time()
     while signalled_s < lost_s - APART_S_MAX:
         if loop.time() > lost_s + APART_S_MAX:
             return
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     stop()
 
 

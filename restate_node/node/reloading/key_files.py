@@ -9,7 +9,7 @@ from typing import Final
 
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.sources import read_text
-from restate_node.types.access import TokenEntry, parse_tokens
+from restate_node.types.cluster.access import TokenEntry, parse_tokens
 from restate_node.types.options.auth import JwtOptions
 from restate_node.types.options.node import NodeOptions
 

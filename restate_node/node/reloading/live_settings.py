@@ -21,7 +21,7 @@ from restate_node.protocol.access.keyring import Keyring, Verify
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import TokenEntry
+from restate_node.types.cluster.access import TokenEntry
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.options.node import NodeOptions
 

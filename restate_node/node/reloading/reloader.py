@@ -46,7 +46,7 @@ from restate_node.types.options.validation import validate
 
 logger = structlog.get_logger(__name__)
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 
 Content = TypeVar("Content")
 _Stamps = Mapping[str, tuple[int, ...]]
@@ -102,7 +102,7 @@ class Reloader:
         loaded: _Stamps = {}
         while True:
             await (
-                wait_at_most(LOOK_S, self._asked.wait()) if self._stamps() else self._asked.wait()
+                wait_at_most(POLL_S, self._asked.wait()) if self._stamps() else self._asked.wait()
             )
             before, seen, is_asked = seen, self._stamps(), self._asked.is_set()
             self._asked.clear()

@@ -41,7 +41,7 @@ from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.real.control_plane.application import SENDER
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.options.node import NodeOptions
 
 OPERATOR_CHARACTERS_MAX = 128

@@ -25,9 +25,9 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.control_plane.application import SENDER, RequestSender
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, UnaryHandler
 from restate_node.runtime.service_addresses import without_credentials
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import ACTED_ON_AT_ONCE_MAX
 from restate_node.types.messages.grpc_status import GrpcError
+from restate_node.types.texts.decoding import UNDECODABLE
 
 READS: Final = re.compile(
     r"(Get|List|Describe|Find|Plan|Explain|Query|Status|Verify|Read|Tail|Diagnose|Collect|Report"

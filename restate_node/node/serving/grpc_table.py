@@ -42,7 +42,7 @@ from restate_node.runtime.real.control_plane.handlers import (
     StreamHandler,
     UnaryHandler,
 )
-from restate_node.types.decision_events import DecisionEvent
+from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId
 from restate_node.types.messages.backups import RestoreOrder
 from restate_node.types.messages.grpc_methods import StreamMethod

@@ -22,7 +22,7 @@ from restate_node.runtime.real.late import LateApplication
 from restate_node.runtime.real.processes import RealProcesses
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsPort
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 
 ADMIN_MODULE: Final = "restate_node.node.serving.admin_api"
 ADMIN_PART: Final = 4

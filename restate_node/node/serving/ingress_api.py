@@ -27,7 +27,7 @@ from restate_node.runtime.real.http.server import (
 )
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsPort
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
 
 RECORD_OVERHEAD_BYTES: Final = 256 * 1024

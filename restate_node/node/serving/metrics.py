@@ -1,4 +1,4 @@
-"""Collects the metrics of a node for a scrape. `types.metrics` declares them.
+"""Collects the metrics of a node for a scrape. `types.monitoring.metrics` declares them.
 
     events ─▶ `Meters` ────────────┬▶ series, by metric ─▶ families of prometheus_client
     state of the components, now ──┘
@@ -27,10 +27,10 @@ from restate_node.runtime.real.control_plane.metrics import joined_metrics, metr
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
 from restate_node.runtime.summary import Distribution, Summary
-from restate_node.types import metrics
-from restate_node.types.hosts import host_of
+from restate_node.types.cluster.hosts import host_of
 from restate_node.types.messages.gossip import NodeLiveness
-from restate_node.types.metric import QUANTILES, Metric, MetricKind
+from restate_node.types.monitoring import metrics
+from restate_node.types.monitoring.metric import QUANTILES, Metric, MetricKind
 
 _Rows: TypeAlias = dict[tuple[str | int, ...], float | Distribution | Summary]
 """The series of a metric, by the values of their labels."""

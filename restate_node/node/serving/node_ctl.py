@@ -29,7 +29,8 @@ from restate_node.roles.admin.grpc.configuration_message import (
     read_replication,
 )
 from restate_node.runtime.ports import Clock, StoreError
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
 from restate_node.types.messages.grpc_status import (
     GrpcError,
@@ -37,7 +38,6 @@ from restate_node.types.messages.grpc_status import (
     as_status,
     invalid_argument,
 )
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState, Role
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.partitions import PARTITIONS_MAX

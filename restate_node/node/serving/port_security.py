@@ -17,7 +17,7 @@ from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
 from restate_node.runtime.real.sockets.certificates import Certificates
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsCalls, TlsPort
-from restate_node.types.cluster_secret import secret_of
+from restate_node.types.cluster.cluster_secret import secret_of
 from restate_node.types.diagnosis.facts import SecurityFacts
 from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
@@ -94,7 +94,7 @@ class PortSecurity:
         """Warn now, and when a reload leads to it, if this port leads around the tokens."""
         was_open = False
 
-        def look(options: NodeOptions) -> None:
+        def poll(options: NodeOptions) -> None:
             nonlocal was_open
             if is_side_door_open(options) and not was_open:
                 logger.warning(
@@ -104,8 +104,8 @@ class PortSecurity:
                 )
             was_open = is_side_door_open(options)
 
-        look(live.options)
-        live.follow(look)
+        poll(live.options)
+        live.follow(poll)
 
     def facts(self, addresses: Mapping[str, ListenAddress], options: NodeOptions) -> SecurityFacts:
         """What a diagnosis needs to know of certificates and tokens."""

@@ -22,7 +22,7 @@ from restate_node.runtime.real.sockets.front import Front, FrontOptions
 from restate_node.runtime.real.sockets.front_address import ListenAddress
 from restate_node.runtime.real.sockets.tls import TlsPort
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.link import MAGIC
+from restate_node.types.workers.link import MAGIC
 
 FILES_PART: Final = 3
 """Workers may use a third of the open files."""

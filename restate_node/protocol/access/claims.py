@@ -15,7 +15,7 @@ from typing import Any, Final, cast
 from unicodedata import category
 
 from restate_node.protocol.access.principals import NEVER_MS, Principal, with_included
-from restate_node.types.access import AccessRole, InvalidToken
+from restate_node.types.cluster.access import AccessRole, InvalidToken
 from restate_node.types.options.auth import JwtOptions
 
 NAME_CHARACTERS_MAX: Final = 256

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 
 from restate_node.protocol.access.claims import principal_of
 from restate_node.protocol.access.principals import NEVER_MS, Principal, Stranger, with_included
-from restate_node.types.access import TOKEN_PREFIX, AccessRole, InvalidToken, TokenEntry
+from restate_node.types.cluster.access import TOKEN_PREFIX, AccessRole, InvalidToken, TokenEntry
 from restate_node.types.options.auth import AuthOptions, NetworkOptions
 
 VERIFIED_MAX: Final = 4096

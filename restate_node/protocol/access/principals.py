@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 
 NEVER_MS: Final = 1 << 63
 ANONYMOUS: Final = "anonymous"

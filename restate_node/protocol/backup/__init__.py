@@ -1,4 +1,4 @@
-"""The decisions of backup and restore. `types.backups` explains their words.
+"""The decisions of backup and restore. `types.archives.backups` explains their words.
 
 claims         which cluster may write to a destination
 series         whether a log still continues what was uploaded

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.types.backups import Claim
+from restate_node.types.archives.backups import Claim
 
 SILENT_INTERVALS: Final = 3
 SILENT_MS_MIN: Final = 15_000

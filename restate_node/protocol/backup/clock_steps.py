@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 from typing import Final, NamedTuple
 
-from restate_node.types.backups import ClockStep, FullBackup, Increment, TimeRange
+from restate_node.types.archives.backups import ClockStep, FullBackup, Increment, TimeRange
 
 TOLERANCE_MS: Final = 2000
 """Clocks that agree differ by less. Within it, the times of increments stop for a moment."""

@@ -19,9 +19,9 @@ from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.outbox_table import messages_from
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.outbox_table import messages_from
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.partitions import PartitionTable

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.partition.invocation_table import read_invocation, running
-from restate_node.protocol.partition.outbox_table import OUTBOX
-from restate_node.protocol.partition.tables import KIND_BYTES, TableReader, rows_between, rows_of
-from restate_node.protocol.partition.timer_table import TIMER, read_timer
+from restate_node.protocol.partition.rows.invocation_table import read_invocation, running
+from restate_node.protocol.partition.rows.outbox_table import OUTBOX
+from restate_node.protocol.partition.rows.tables import (
+    KIND_BYTES,
+    TableReader,
+    rows_between,
+    rows_of,
+)
+from restate_node.protocol.partition.rows.timer_table import TIMER, read_timer
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.messages.backups import Outlook
 from restate_node.types.steps import WEIGHT_PER_STEP, Steps

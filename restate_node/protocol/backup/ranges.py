@@ -27,7 +27,7 @@ from restate_node.protocol.backup.clock_steps import (
     spans_of,
     united,
 )
-from restate_node.types.backups import (
+from restate_node.types.archives.backups import (
     BackupError,
     Claim,
     ClockStep,
@@ -37,7 +37,7 @@ from restate_node.types.backups import (
     history_name,
 )
 from restate_node.types.messages.backups import ListedFull
-from restate_node.types.moments import moment_text
+from restate_node.types.texts.moments import moment_text
 
 EXTRAS_KEPT: Final = 2
 """An extra full backup stays while it is among this many newest: a restore may be reading it."""

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections import deque
 from zlib import crc32
 
-from restate_node.protocol.log.read_cursor import Gap, RecordRun
-from restate_node.types.backups import Position
+from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
+from restate_node.types.archives.backups import Position
 from restate_node.types.log import records
 from restate_node.types.log.offsets import Lsn
 
@@ -21,9 +21,9 @@ class SeriesEnds(Exception):
     """The message says what has happened to the log."""
 
 
-def new_records(position: Position, delivery: RecordRun | Gap) -> RecordRun | None:
+def new_records(position: Position, delivery: RecordRun | TrimGap) -> RecordRun | None:
     """The part of a delivery that lies above the position. Raises SeriesEnds."""
-    if isinstance(delivery, Gap):
+    if isinstance(delivery, TrimGap):
         if delivery.last > position.lsn:
             raise SeriesEnds("was trimmed before its upload")
         return None

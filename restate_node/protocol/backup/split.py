@@ -20,7 +20,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition import (
+from restate_node.protocol.partition.flow import rule_table, tree
+from restate_node.protocol.partition.flow.scheduler import ROOT_ID
+from restate_node.protocol.partition.rows import (
     backlog_table,
     bookmark_table,
     carried_table,
@@ -35,10 +37,13 @@ from restate_node.protocol.partition import (
     timer_table,
     value_table,
 )
-from restate_node.protocol.partition.flow import rule_table, tree
-from restate_node.protocol.partition.flow.scheduler import ROOT_ID
-from restate_node.protocol.partition.tables import KIND_BYTES, CorruptTable, Mutation, TableReader
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows.tables import (
+    KIND_BYTES,
+    CorruptTable,
+    Mutation,
+    TableReader,
+)
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.large_values import LargeValue, Piece, Reference, reference_in
 from restate_node.types.execution.schedules import SCHEDULES_KEY
@@ -117,7 +122,7 @@ class Split:
         for key, row in tables.all_rows(self._rows):
             self._copy(key, row)
             yield
-        yield from self._link_scopes()
+        yield from self._attach_scopes()
         for child in self._holders:
             yield from self._copy_values(child)
 
@@ -171,7 +176,7 @@ class Split:
             if own := [call for call in calls if partition_key_of_id(call.id) in keys]:
                 into.put(backlog_table.push(into, producer, own))
 
-    def _link_scopes(self) -> Steps[None]:
+    def _attach_scopes(self) -> Steps[None]:
         root = tree.Tree(self._rows).find(tree.Root, tree.ROOT)
         if root is None:
             return

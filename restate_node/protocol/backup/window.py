@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from restate_node.protocol.backup.clock_steps import LEAP_MS_MIN, is_in_future
 from restate_node.protocol.backup.ranges import Base, Catalog, advice_to_stop_at, doubt_text
-from restate_node.types.backups import (
+from restate_node.types.archives.backups import (
     BackupError,
     Increment,
     MetadataVersion,

@@ -16,7 +16,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.protocol.partition import (
+from restate_node.protocol.partition.flow import rule_table, tree
+from restate_node.protocol.partition.rows import (
     backlog_table,
     invocation_table,
     journal_table,
@@ -28,12 +29,11 @@ from restate_node.protocol.partition import (
     tables,
     value_table,
 )
-from restate_node.protocol.partition.flow import rule_table, tree
 from restate_node.types.data_format import NewerFormat
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import Invocation
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.schedules import ScheduleRecord
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.wal import Invoke
 
 RECORDS: Final[dict[bytes, Any]] = {

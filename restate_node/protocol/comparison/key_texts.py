@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from restate_node.protocol.partition import (
+from restate_node.protocol.partition.rows import (
     invocation_table,
     journal_table,
     promise_table,

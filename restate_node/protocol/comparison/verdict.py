@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.protocol.partition.tables import LastComparison
+from restate_node.protocol.partition.rows.tables import LastComparison
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.comparisons import RowHashes

@@ -6,7 +6,7 @@ or failing disk, and if an operator wants it on another node. Leaders also move 
 can take over at once, until each node leads between floor(P / N) - 1 and ceil(P / N) + 1
 partitions. The lower limit gives a restarted node its share again: in a large cluster, its absence
 overloads no other node. These moves happen only in a steady cluster: while nodes come and go,
-leaders would move back and forth. An ordered move counts as done; otherwise each look until then
+leaders would move back and forth. An ordered move counts as done; otherwise each poll until then
 would order more of them.
 
 A replica that can lead now is preferred to one that has to catch up first:
@@ -41,7 +41,7 @@ from restate_node.types.partitions import (
 )
 
 BALANCING_PASSES_MAX: Final = 8
-"""A move can make room for another one. The next look finds those that remain."""
+"""A move can make room for another one. The next poll finds those that remain."""
 _HASH_SEED = 1609587929392839161
 
 

@@ -14,9 +14,9 @@ and continued on any admin node. Only the first remaining step may be taken, bec
 A dead log server becomes data-loss instead of read-only if an open segment cannot end without it.
 The other nodes can then end that segment alone (`log.tail`).
 
-The further members of a host end with its first (`types.hosts`), so they retire with it. They take
-each step together, or their data would move from one to the other. So do the nodes that an operator
-names in one command, such as those of a zone.
+The further members of a host end with its first (`types.cluster.hosts`), so they retire with it.
+They take each step together, or their data would move from one to the other. So do the nodes that
+an operator names in one command, such as those of a zone.
 
 Invariant: all data has its full replication on other nodes before the node is removed.
 

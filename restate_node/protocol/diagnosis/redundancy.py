@@ -19,7 +19,7 @@ from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState, Role, StorageState
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 NODES_ADVISED: Final = 3
 _LEFT: Final = (StorageState.GONE, StorageState.DISABLED)

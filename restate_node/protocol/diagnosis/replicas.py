@@ -19,7 +19,7 @@ from restate_node.types.diagnosis.facts import Obstacle, ReplicaFacts
 from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.nodes import Role, WorkerState
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 Replicas: TypeAlias = Sequence[tuple[PlainNodeId, ReplicaFacts]]
 
@@ -45,11 +45,11 @@ def obstacles(situation: Situation) -> Iterator[Finding]:
 
 
 def _way_out(situation: Situation, obstacle: Obstacle, partition: int) -> Remedy:
-    look = "restatectl partitions list"
+    hint = "restatectl partitions list"
     if obstacle is Obstacle.RECORD:
         return Remedy("Report this defect, with the file from", "restatectl doctor --bundle b.json")
     if obstacle is Obstacle.OTHER:
-        return Remedy("Fix what the evidence names. To see the replicas, run", look)
+        return Remedy("Fix what the evidence names. To see the replicas, run", hint)
     if not situation.active(partition):
         return Remedy("Start a node with another replica, or restore a backup. Then run", WAIT)
     if obstacle is Obstacle.DAMAGE:

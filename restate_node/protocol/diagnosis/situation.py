@@ -19,6 +19,7 @@ import msgspec
 
 from restate_node.protocol.diagnosis.words import by_number, listed, nodes_listed, some
 from restate_node.protocol.log.quorum import NodesetChecker
+from restate_node.types.cluster.hosts import host_of
 from restate_node.types.diagnosis.facts import (
     ClusterFacts,
     Copies,
@@ -29,11 +30,10 @@ from restate_node.types.diagnosis.facts import (
     VoteFacts,
 )
 from restate_node.types.diagnosis.findings import Severity
-from restate_node.types.hosts import host_of
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import TOMBSTONE, NodesConfiguration, StorageState, by_host
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 SYNC_MS_MAX: Final = 3_000
 """A disk that needs longer for one fsync counts as failed."""

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from restate_node.types.ids import PlainNodeId, plain_text
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 NAMED_MAX: Final = 4
 _TIME_UNITS: Final = ((86_400_000, "days"), (3_600_000, "h"), (60_000, "min"))

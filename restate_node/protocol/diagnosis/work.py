@@ -18,7 +18,7 @@ from restate_node.protocol.diagnosis.words import (
 )
 from restate_node.types.diagnosis.facts import AwaitedWorkers, Blame, Failing, HeldKey, WorkFacts
 from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 PATIENCE_MS: Final = {Blame.DEPLOYMENT: 2_000, Blame.HANDLER: 10_000}
 """Shorter failures are what retries are for."""
@@ -70,7 +70,7 @@ def _examples(group: Sequence[Failing]) -> Iterator[str]:
     return (f"{one.example} of {one.handler} failed with {_why(one)}" for one in group)
 
 
-def _look_at(invocation: str, action: str) -> Remedy:
+def _inspect(invocation: str, action: str) -> Remedy:
     return Remedy(f"{action} For details, run", f"restatectl why invocation {invocation}")
 
 
@@ -101,7 +101,7 @@ def deployments(situation: Situation) -> Iterator[Finding]:
             f"{span(first.for_ms)} ({_why(first)}): {counted(count, 'call')} of {listed(handlers)} "
             f"{by_number(count, 'waits', 'wait')}.",
             _examples(group),
-            _look_at(first.example, "Start the service, or register its new address."),
+            _inspect(first.example, "Start the service, or register its new address."),
         )
 
 
@@ -143,7 +143,7 @@ def stranded(situation: Situation) -> Iterator[Finding]:
             "paused after a release: the old version has no worker, and the current one is not "
             "proven to fit.",
             (f"{one.example}: {one.message or one.error_code}" for one in group),
-            _look_at(
+            _inspect(
                 first.example, "Start a worker of the old version, or release code that fits."
             ),
         )
@@ -159,7 +159,7 @@ def mismatches(situation: Situation) -> Iterator[Finding]:
             f"{first.handler} has a journal mismatch, because its code has changed or is not "
             f"deterministic: {counted(_count(group), 'invocation')} cannot continue.",
             _examples(group),
-            _look_at(first.example, "Deploy the former code again, or kill the invocations."),
+            _inspect(first.example, "Deploy the former code again, or kill the invocations."),
         )
 
 
@@ -172,7 +172,7 @@ def handlers(situation: Situation) -> Iterator[Finding]:
             f"Attempts of {first.handler} have failed for {span(first.for_ms)} ({_why(first)}): "
             f"{counted(count, 'call')} {by_number(count, 'waits', 'wait')} for a retry.",
             _examples(group),
-            _look_at(first.example, "Fix the handler, or what it calls."),
+            _inspect(first.example, "Fix the handler, or what it calls."),
         )
 
 
@@ -213,7 +213,7 @@ def held_keys(situation: Situation) -> Iterator[Finding]:
             f"{key.holder} is {key.status} and holds {name}: other calls have waited for that key "
             f"for {span(key.waiting_ms)}.",
             [f"the holder has made no progress for {span(key.unchanged_ms)}"],
-            _look_at(key.holder, "Resume, cancel or kill the holder."),
+            _inspect(key.holder, "Resume, cancel or kill the holder."),
         )
 
 
@@ -280,7 +280,7 @@ def schedules(situation: Situation) -> Iterator[Finding]:
         remedy = Remedy("To see its state, run", "restatectl schedules list")
         if one.running is not None and one.problem is None:
             cause = f"its run {one.running} has not ended"
-            remedy = _look_at(one.running, "End that run, or change the overlap of the schedule.")
+            remedy = _inspect(one.running, "End that run, or change the overlap of the schedule.")
         yield Code.SCHEDULE_MISSES_RUNS.finding(
             Severity.WARNING,
             [one.schedule],

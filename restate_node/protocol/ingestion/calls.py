@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import xxhash
 
-from restate_node.types.access import CALLER_HEADER
+from restate_node.types.cluster.access import CALLER_HEADER
 from restate_node.types.execution.invocations import Header, Invocation, Retention, raw_id
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
 from restate_node.types.execution.scopes import parse_limit_key, parse_scope

@@ -41,7 +41,7 @@ from restate_node.types.messages.ingestion import (
     StreamError,
 )
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.textual_ids import digest_of
+from restate_node.types.texts.textual_ids import digest_of
 from restate_node.types.wal import PRODUCER_ID_BYTES
 
 BURST_RECORDS: Final = 200

@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.replays import Doubt, Misfit, MisfitCause, not_proven
 from restate_node.types.execution.schema import Body, InputRules, NoBody
+from restate_node.types.texts.decoding import UNDECODABLE
 
 INPUT_BYTES_MAX: Final = 1024 * 1024
 COMPARISONS_MAX: Final = 5000

@@ -22,12 +22,12 @@ from typing import Final
 
 import msgspec
 
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import Failure, Outcome, RawInvocationId
 from restate_node.types.execution.stream_rows import Chunks, Reset
+from restate_node.types.execution.streams import END_ID
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.streams import ReadStatus, ReadStream, StreamPage
-from restate_node.types.streams import END_ID
+from restate_node.types.texts.decoding import UNDECODABLE
 
 MARK_BITS: Final = 32
 UNKNOWN_PAGES_MAX: Final = 3

@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.types.execution.stream_rows import StreamWrite, size_of
+from restate_node.types.execution.streams import STREAM_BYTES_MAX
 from restate_node.types.messages.streams import WriteStatus
-from restate_node.types.streams import STREAM_BYTES_MAX
 
 WRITERS_MAX: Final = 10_000
 

@@ -6,10 +6,11 @@ committed part:
     chain      | segment 0, sealed | segment 1, sealed     | segment 2, open ...
     LSN        1                   40                      90
                trimmed ─── 25       ^ position                    ^ global tail
-    delivers   Gap(1..25)  Run(26) Run(33) | Run(40) ...
+    delivers TrimGap(1..25) Run(26) Run(33) | Run(40) ...
 
 - Below the head of the chain, or below a loglet's trim point, records are deleted. The cursor
-  delivers one `Gap`, and the consumer decides whether it can continue, for example from a snapshot.
+  delivers one `TrimGap`, and the consumer decides whether it can continue, for example from a
+  snapshot.
 - In the open segment, the limit is the global tail: the highest value in any answer.
 - In a sealed segment, the limit is the base of the next segment, which the chain has fixed. All
   records below it are replicated, but log servers may not know that. So such reads ask for records
@@ -64,7 +65,7 @@ class AwaitChain(msgspec.Struct, frozen=True):
     """The log is sealed here. Wait for the next segment."""
 
 
-class Gap(msgspec.Struct, frozen=True):
+class TrimGap(msgspec.Struct, frozen=True):
     """The LSNs `[first, last]`, inclusive, are trimmed."""
 
     first: Lsn
@@ -78,7 +79,7 @@ class RecordRun(msgspec.Struct, frozen=True):
     batch: RecordBatch
 
 
-ReadStep: TypeAlias = ReadFrom | AwaitTail | AwaitChain | Gap
+ReadStep: TypeAlias = ReadFrom | AwaitTail | AwaitChain | TrimGap
 
 
 class ReadCursor:
@@ -123,7 +124,7 @@ class ReadCursor:
             return AwaitTail(segment, LogletOffset(window.first + 1))
         return ReadFrom(segment, window.first, window.tail, self._end is not None)
 
-    def received(self, asked: ReadFrom, answer: Records) -> tuple[Gap | RecordRun, ...]:
+    def received(self, asked: ReadFrom, answer: Records) -> tuple[TrimGap | RecordRun, ...]:
         """Deliver the records that continue at the position, and ignore the rest of the answer."""
         self.tail_moved(asked.segment, answer.header.known_global_tail)
         segment = self._segment
@@ -182,8 +183,8 @@ class ReadCursor:
         tail = self._global_tail if end is None else to_offset(base, end)
         return Span(to_offset(base, self.position), tail)
 
-    def _skip(self, to: Lsn) -> Gap:
+    def _skip(self, to: Lsn) -> TrimGap:
         """Skip to `to`, and return the gap."""
-        gap = Gap(self.position, Lsn(to - 1))
+        gap = TrimGap(self.position, Lsn(to - 1))
         self._advance(to)
         return gap

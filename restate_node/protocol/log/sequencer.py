@@ -100,7 +100,7 @@ class StoreGroup(msgspec.Struct, Generic[Token], frozen=True):
         return LogletOffset(self.first_offset + self.batch.count)
 
 
-class Released(msgspec.Struct, Generic[Token], frozen=True):
+class TailAdvance(msgspec.Struct, Generic[Token], frozen=True):
     """Answer these appends with OK, in this order, and announce the global tail. Empty if an
     earlier group is pending.
     """
@@ -179,16 +179,16 @@ class Sequencer(Generic[Token]):
         self._groups.append(group)
         return group
 
-    def committed(self, group: StoreGroup[Token]) -> Released[Token]:
+    def committed(self, group: StoreGroup[Token]) -> TailAdvance[Token]:
         """Record that a write quorum has the group. Repeated calls, and calls after a seal, have no
         effect.
         """
         if self.phase is not SequencerPhase.SEALED and group.first_offset >= self.known_global_tail:
             self._committed.add(group.first_offset)
-        released: tuple[Placed[Token], ...] = ()
+        answerable: tuple[Placed[Token], ...] = ()
         while self.known_global_tail in self._committed:
-            released += self._release()
-        return Released(released, self.known_global_tail)
+            answerable += self._release()
+        return TailAdvance(answerable, self.known_global_tail)
 
     def seal(self) -> Unresolved[Token]:
         """Stop permanently, and return the appends without an answer. Repeated calls return an

@@ -17,7 +17,6 @@ from __future__ import annotations
 from typing import Final, get_args
 
 from restate_node.protocol.dedup import is_new, number_of, producer_of
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.commands import (
     announce_leader,
     comparisons,
@@ -36,9 +35,10 @@ from restate_node.protocol.partition.commands import (
     workflow_restart,
 )
 from restate_node.protocol.partition.effects import Effect
-from restate_node.protocol.partition.lifecycle import start_admitted
+from restate_node.protocol.partition.invocations.lifecycle import start_admitted
 from restate_node.protocol.partition.machine import JournalCodec, Machine
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.ids import PartitionId

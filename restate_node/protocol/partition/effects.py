@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import Outcome, RawInvocationId
 from restate_node.types.execution.journal import Entry

@@ -24,9 +24,9 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from restate_node.protocol.partition.invocation_table import decode_invocation
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import INDEX, TableReader, successor
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import decode_invocation
+from restate_node.protocol.partition.rows.tables import INDEX, TableReader, successor
 from restate_node.types.execution.invocations import RAW_ID_BYTES, Failure, RawInvocationId
 from restate_node.types.execution.targets import TargetKind
 

@@ -40,10 +40,10 @@ from restate_node.protocol.partition.invocation_groups import (
     index_entry_of,
     index_keys,
 )
-from restate_node.protocol.partition.invocation_table import INVOCATION, running, stage_of
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.invoked_now import InvokedNow
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, running, stage_of
+from restate_node.protocol.partition.rows.tables import (
     INDEX,
     KIND_BYTES,
     LAST_KEY,
@@ -53,9 +53,9 @@ from restate_node.protocol.partition.tables import (
     rows_of,
     successor,
 )
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.log.offsets import Lsn
+from restate_node.types.texts.decoding import UNDECODABLE
 
 VERSION: Final = 8
 """The version of these rows. An index of another version is rebuilt."""

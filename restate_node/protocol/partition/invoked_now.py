@@ -19,7 +19,7 @@ from restate_node.protocol.partition.invocation_groups import (
     Traits,
     index_entry_of,
 )
-from restate_node.protocol.partition.tables import KIND_BYTES
+from restate_node.protocol.partition.rows.tables import KIND_BYTES
 from restate_node.types.execution.invocations import RawInvocationId
 
 UNREAD_MAX: Final = 256

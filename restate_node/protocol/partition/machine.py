@@ -16,14 +16,14 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, Protocol, TypeAlias
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import Effect, MessageSent, TimerSet
 from restate_node.protocol.partition.flow.scheduler import Scheduler
-from restate_node.protocol.partition.outbox_table import OutboxMessage, write_message
-from restate_node.protocol.partition.tables import Mutation
-from restate_node.protocol.partition.timer_table import Timer, write_timer
-from restate_node.protocol.partition.transaction import Transaction
-from restate_node.protocol.partition.value_table import HOLDERS, count_holders
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.outbox_table import OutboxMessage, write_message
+from restate_node.protocol.partition.rows.tables import Mutation
+from restate_node.protocol.partition.rows.timer_table import Timer, write_timer
+from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.protocol.partition.rows.value_table import HOLDERS, count_holders
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Header, Outcome
 from restate_node.types.execution.journal import (

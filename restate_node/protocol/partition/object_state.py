@@ -14,11 +14,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import PatchRejected, StatePatched
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.partition.tables import StateEntry, StateOwner
-from restate_node.protocol.partition.value_table import whole
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
+from restate_node.protocol.partition.rows.value_table import whole
 
 _INDEX: Final = struct.Struct(">Q")
 

@@ -21,7 +21,6 @@ from restate_node.protocol.schedules.timetable import (
     Timetable,
     Zones,
 )
-from restate_node.types.durations import duration_text, parse_duration_ms
 from restate_node.types.execution.invocations import Retention, id_text
 from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
 from restate_node.types.execution.schedules import (
@@ -40,6 +39,7 @@ from restate_node.types.execution.schedules import (
 from restate_node.types.execution.schema import ResolvedHandler
 from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
 from restate_node.types.execution.targets import Target
+from restate_node.types.texts.durations import duration_text, parse_duration_ms
 
 BODY_BYTES_MAX: Final = 32 * 1024
 TEXT_CHARACTERS_MAX: Final = 512

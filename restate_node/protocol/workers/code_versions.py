@@ -19,14 +19,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from restate_node.types.link import OUTDATED
+from restate_node.types.workers.link import OUTDATED
 
 VERSIONS_MAX: Final = 32
 """Code from before so many versions counts as new."""
 
 
 class Code(msgspec.Struct, frozen=True):
-    """What a process has offered. See `types.link.Offer`."""
+    """What a process has offered. See `types.workers.link.Offer`."""
 
     label: str | None
     sources: dict[str, str]

@@ -22,8 +22,8 @@ from urllib.parse import quote
 from restate_node.protocol import schema_registration
 from restate_node.protocol.schema_differences import differences
 from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
-from restate_node.types.embedding import APPLICATION_URI
 from restate_node.types.execution.schema import CONNECTED, Deployment, Schema, Service
+from restate_node.types.workers.embedding import APPLICATION_URI
 
 APPLICATION_KEY: Final = "restate-node.application"
 VERSION_KEY: Final = "restate-node.version"

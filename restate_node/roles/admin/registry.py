@@ -36,6 +36,8 @@ from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import VALUE_BYTES_MAX
 from restate_node.types.execution.schema import (
     CONNECTED,
     Deployment,
@@ -44,9 +46,7 @@ from restate_node.types.execution.schema import (
     Schema,
 )
 from restate_node.types.ids import Version
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import VALUE_BYTES_MAX
-from restate_node.types.textual_ids import IdKind, id_text, ulid
+from restate_node.types.texts.textual_ids import IdKind, id_text, ulid
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.schema import KnownServices, decode_schema_in_steps, encode_schema_in_steps
 

@@ -70,7 +70,7 @@ from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.attempts import MalformedMessage
 from restate_node.types.execution.invocations import (
     NOT_FOUND,
@@ -93,7 +93,7 @@ from restate_node.types.execution.schema import (
 from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope
 from restate_node.types.execution.targets import ServiceType
 from restate_node.types.messages.invocations import Attached, AttachStatus, Submitted
-from restate_node.types.timestamps import moment_text
+from restate_node.types.texts.timestamps import moment_text
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
 

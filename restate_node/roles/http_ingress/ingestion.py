@@ -36,7 +36,7 @@ from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.schema import HandlerDefaults

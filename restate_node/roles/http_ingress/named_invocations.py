@@ -23,8 +23,8 @@ from restate_node.roles.http_ingress.paths import (
     WorkflowRun,
     invocation_of_text,
 )
-from restate_node.types.decoding import UNDECODABLE, utf8_json
 from restate_node.types.execution.scopes import parse_scope
+from restate_node.types.texts.decoding import UNDECODABLE, utf8_json
 
 
 class _Named(msgspec.Struct, tag_field="target", rename="camel"):

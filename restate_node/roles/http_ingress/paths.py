@@ -33,7 +33,7 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.invocations import RawInvocationId, parse_id_text
 from restate_node.types.execution.scopes import parse_scope
 from restate_node.types.execution.targets import ServiceType

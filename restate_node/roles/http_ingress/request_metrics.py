@@ -8,7 +8,7 @@ from restate_node.roles.http_ingress.answers import IngressResponse
 from restate_node.roles.http_ingress.paths import CallPath
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 
 _ADMITTED: Final = (metrics.INGRESS_REQUESTS, "admitted")
 

@@ -16,10 +16,10 @@ from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import CallPath
 from restate_node.runtime.asgi import TICKET, WHOLE_BODY, Receive, Scope
 from restate_node.runtime.memory_budget import Share
-from restate_node.types.access import CALLER_HEADER
-from restate_node.types.durations import parse_duration_ms
+from restate_node.types.cluster.access import CALLER_HEADER
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.scopes import parse_limit_key
+from restate_node.types.texts.durations import parse_duration_ms
 
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 16 * 1024
 DELAY_MS_MAX: Final = 5_000 * 366 * 24 * 60 * 60 * 1000

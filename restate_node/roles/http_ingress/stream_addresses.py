@@ -19,7 +19,7 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.runtime.ports import Clock
 from restate_node.types.execution.invocations import RawInvocationId, id_text
-from restate_node.types.streams import ADDRESSES
+from restate_node.types.execution.streams import ADDRESSES
 from restate_node.wire.metadata_keys import STREAM_SIGNING_KEY
 from restate_node.wire.storage_codec import decode_shape, encode_shape
 

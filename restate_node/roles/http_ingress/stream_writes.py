@@ -17,17 +17,17 @@ import msgspec
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.invocation.stream_reading import on_one_line
 from restate_node.roles.http_ingress.answers import Refused
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.stream_rows import StreamWrite
-from restate_node.types.messages.streams import SubmitWrite, WriteAnswer, WriteStatus
-from restate_node.types.streams import (
+from restate_node.types.execution.streams import (
     CHUNK_BYTES_MAX,
     NAME_CHARACTERS_MAX,
     STREAM_BYTES_MAX,
     WRITE_CHUNKS_MAX,
     is_name,
 )
+from restate_node.types.messages.streams import SubmitWrite, WriteAnswer, WriteStatus
+from restate_node.types.texts.decoding import UNDECODABLE
 
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 

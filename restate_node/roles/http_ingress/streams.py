@@ -30,12 +30,12 @@ from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answ
 from restate_node.runtime.asgi import Receive, Send
 from restate_node.runtime.memory_budget import Share
 from restate_node.runtime.timeouts import Timeouts
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
-from restate_node.types.durations import parse_duration_ms
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.streams import NOT_UPGRADED, RESUME_HEADER, WRITE_BYTES_MAX
-from restate_node.types.timestamps import moment_text
+from restate_node.types.execution.streams import NOT_UPGRADED, RESUME_HEADER, WRITE_BYTES_MAX
+from restate_node.types.texts.durations import parse_duration_ms
+from restate_node.types.texts.timestamps import moment_text
 
 SLOW_S_MAX: Final = 30.0
 """A reader that takes nothing for so long is disconnected."""

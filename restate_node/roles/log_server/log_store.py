@@ -36,7 +36,6 @@ from restate_node.runtime.ports import (
     StoreOptions,
 )
 from restate_node.runtime.scrubbing import scrub
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import (
     LogId,
     LogletId,
@@ -48,6 +47,7 @@ from restate_node.types.ids import (
 from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
 from restate_node.types.log.storage_marker import RESTORE_ADVICE
 from restate_node.types.messages.log import StoredRun
+from restate_node.types.texts.decoding import UNDECODABLE
 
 DATA: Final = "data"
 METADATA: Final = "metadata"

@@ -57,11 +57,11 @@ from restate_node.types.messages.log import (
     GetRecords,
     LogletInfo,
     Records,
-    Release,
     Seal,
     Status,
     Store,
     StoredRun,
+    TailNotice,
     TrimLoglet,
     Trimmed,
     WaitForTail,
@@ -131,7 +131,7 @@ class LogletWorker:
         """Store records. The answer comes when they are durable, or at once if the store is
         rejected.
         """
-        if self._writer.is_full or not self._can_look(store):
+        if self._writer.is_full or not self._can_read(store):
             reply(self.state.header(Status.DROPPED))
             return
         decision = self.state.admit(store, sender, now_ms)
@@ -150,7 +150,7 @@ class LogletWorker:
                 assert_never(decision)
         self._wake_tail_waiters()
 
-    def handle_release(self, message: Release) -> None:
+    def handle_tail_notice(self, message: TailNotice) -> None:
         """The global tail has advanced."""
         self.state.release(message.known_global_tail)
         self._wake_tail_waiters()
@@ -316,7 +316,7 @@ class LogletWorker:
         self._writes -= 1
         on_durable(done)
 
-    def _can_look(self, store: Store) -> bool:
+    def _can_read(self, store: Store) -> bool:
         """Whether stored rows can be read for this store. If it may fill a gap, they must include
         the staged rows.
         """

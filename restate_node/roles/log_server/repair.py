@@ -23,10 +23,10 @@ from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.service import LogServer, LogServerState
 from restate_node.roles.log_server.start import CannotStart, update_me, write_own_marker
 from restate_node.runtime.ports import Clock, StoreBusy, StoreError
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.log import Status, TrimLoglet
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, StorageState
 
 BUSY_PAUSE_S: Final = 0.2

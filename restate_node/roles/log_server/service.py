@@ -38,10 +38,10 @@ from restate_node.types.messages.log import (
     GetDigest,
     GetLogletInfo,
     GetRecords,
-    Release,
     Seal,
     Status,
     Store,
+    TailNotice,
     TrimLoglet,
     Trimmed,
     WaitForTail,
@@ -53,7 +53,7 @@ Read = TypeVar("Read", GetRecords, GetDigest, GetChecksums)
 
 SERVED: Final = (
     Store,
-    Release,
+    TailNotice,
     Seal,
     TrimLoglet,
     WaitForTail,
@@ -113,7 +113,7 @@ class LogServer:
         if self.state is not LogServerState.STARTING_UP:
             return
         router = self._fabric.router
-        router.on(Release, self._on_release)
+        router.on(TailNotice, self._on_tail_notice)
         router.on(Seal, lambda _, seal, reply: self.worker(seal.loglet).handle_seal(seal, reply))
         router.on(
             TrimLoglet, lambda _, trim, reply: self.worker(trim.loglet).handle_trim(trim, reply)
@@ -189,8 +189,8 @@ class LogServer:
             return
         worker.handle_store(store, peer.node, self._clock.unix_ms(), reply)
 
-    def _on_release(self, _: Peer, release: Release, reply: Reply) -> None:
-        self.worker(release.loglet).handle_release(release)
+    def _on_tail_notice(self, _: Peer, notice: TailNotice, reply: Reply) -> None:
+        self.worker(notice.loglet).handle_tail_notice(notice)
         reply(None)
 
     def _on_wait_for_tail(self, _: Peer, wait: WaitForTail, reply: Reply) -> None:

@@ -25,12 +25,12 @@ from restate_node.protocol.log.storage_start import (
 )
 from restate_node.roles.log_server.log_store import DIRECTORY, REPLACE_ADVICE, LogStore
 from restate_node.runtime.ports import Clock, StoreDamaged
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.data_format import NewerFormat, objection
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.log.storage_marker import StorageMarker, decode_marker, encode_marker
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration, StorageState
-from restate_node.types.timestamps import hlc
+from restate_node.types.texts.timestamps import hlc
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 
 logger = structlog.get_logger(__name__)

@@ -23,6 +23,23 @@ from restate_node.cluster.metadata_errors import (
     PreconditionNotMet,
 )
 from restate_node.roles.metadata_server.service import MetadataServer
+from restate_node.types.cluster.metadata_kv import (
+    NODES_CONFIGURATION_KEY,
+    Delete,
+    DoesNotExist,
+    Done,
+    MatchesVersion,
+    Outcome,
+    Precondition,
+    PreconditionFailed,
+    Provision,
+    Provisioned,
+    Put,
+    Rejected,
+    Unconditional,
+    VersionedValue,
+    request_ids,
+)
 from restate_node.types.ids import PlainNodeId, Version, plain_text
 from restate_node.types.messages.grpc_status import (
     GrpcError,
@@ -46,23 +63,6 @@ from restate_node.types.messages.metadata import (
     TryAgain,
     ValueFound,
     VersionFound,
-)
-from restate_node.types.metadata_kv import (
-    NODES_CONFIGURATION_KEY,
-    Delete,
-    DoesNotExist,
-    Done,
-    MatchesVersion,
-    Outcome,
-    Precondition,
-    PreconditionFailed,
-    Provision,
-    Provisioned,
-    Put,
-    Rejected,
-    Unconditional,
-    VersionedValue,
-    request_ids,
 )
 from restate_node.wire.nodes import decode_nodes_configuration, with_dropped_fields
 from restate_node.wire.pb import common_pb2, metadata_pb2

@@ -25,6 +25,13 @@ from restate_node.roles.metadata_server.registry import reconciled, wants_to_joi
 from restate_node.roles.metadata_server.replica import Replica, Unserved
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
+from restate_node.types.cluster.metadata_kv import (
+    NODES_CONFIGURATION_KEY,
+    MatchesVersion,
+    Put,
+    VersionedValue,
+    request_ids,
+)
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.metadata import (
@@ -35,21 +42,14 @@ from restate_node.types.messages.metadata import (
     MetadataServerPhase,
     RemoveFromMetadataCluster,
 )
-from restate_node.types.metadata_kv import (
-    NODES_CONFIGURATION_KEY,
-    MatchesVersion,
-    Put,
-    VersionedValue,
-    request_ids,
-)
 from restate_node.types.nodes import MetadataServerState, Node, Role
-from restate_node.types.timestamps import hlc
+from restate_node.types.texts.timestamps import hlc
 from restate_node.wire.nodes import encode_nodes_configuration
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
 
-LOOK_INTERVAL_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 JOIN_TIMEOUT_S: Final = 5.0
 JOIN_BACKOFF: Final = Backoff(first_s=0.1, longest_s=5.0)
 SERVERS_ASKED_MAX: Final = 16
@@ -75,10 +75,10 @@ class VoteKeeper:
         """
         while True:
             self._server.changed.clear()
-            await self._look()
-            await wait_at_most(LOOK_INTERVAL_S, self._server.changed.wait())
+            await self._poll()
+            await wait_at_most(POLL_INTERVAL_S, self._server.changed.wait())
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         server = self._server
         me = server.cache.nodes.value.by_name(server.node_name)
         if me is not None:

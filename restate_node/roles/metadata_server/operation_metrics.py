@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
-from restate_node.types import metrics
 from restate_node.types.messages.metadata import Operation, ReadValue, ReadVersion
+from restate_node.types.monitoring import metrics
 
 
 @contextmanager

@@ -66,16 +66,8 @@ from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, StoreError
 from restate_node.runtime.steps import start_steps
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.messages.fabric import Peer
-from restate_node.types.messages.metadata import (
-    GroupRecovered,
-    LeaderHint,
-    MetadataServerPhase,
-    MetadataServerStatus,
-)
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import (
     NODES_CONFIGURATION_KEY,
     VALUE_BYTES_MAX,
     ClusterIdentity,
@@ -83,6 +75,14 @@ from restate_node.types.metadata_kv import (
     Provisioned,
     Rejected,
     VersionedValue,
+)
+from restate_node.types.ids import PlainNodeId, Version
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.metadata import (
+    GroupRecovered,
+    LeaderHint,
+    MetadataServerPhase,
+    MetadataServerStatus,
 )
 from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
 from restate_node.types.options.metadata_server import MetadataServerOptions
@@ -97,7 +97,7 @@ from restate_node.types.raft import (
     Voters,
 )
 from restate_node.types.steps import Steps
-from restate_node.types.timestamps import hlc
+from restate_node.types.texts.timestamps import hlc
 from restate_node.wire.nodes import decode_nodes_configuration
 from restate_node.wire.storage_codec import CodecError
 

@@ -27,9 +27,9 @@ from restate_node.protocol.metadata_kv import MetadataKv, decode_command, encode
 from restate_node.protocol.raft import recovery
 from restate_node.protocol.raft.ready import RestoredState
 from restate_node.roles.metadata_server.registry import reconciled
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import Put, RequestId, Unconditional, VersionedValue
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version, plain_text
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import Put, RequestId, Unconditional, VersionedValue
 from restate_node.types.raft import EntryKind, Voters
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import RULE_BOOK_KEY, partition_of_key

@@ -13,8 +13,8 @@ from restate_node.roles.metadata_server.recovery import RecoveredKey, RecoveryPl
 from restate_node.roles.metadata_server.recovery_standing import RecoveryStanding
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.ports import StoreError
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, invalid_argument
-from restate_node.types.metadata import MetadataKind
 from restate_node.wire.pb import operator_pb2 as messages
 
 

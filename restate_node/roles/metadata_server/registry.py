@@ -15,13 +15,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from restate_node.types.cluster.metadata_kv import ClusterIdentity
 from restate_node.types.ids import PlainNodeId, Version, plain_text
 from restate_node.types.messages.metadata import (
     ChangeReply,
     ChangeVerdict,
     JoinMetadataCluster,
 )
-from restate_node.types.metadata_kv import ClusterIdentity
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.types.raft import Voters
 

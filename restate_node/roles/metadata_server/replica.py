@@ -42,8 +42,7 @@ from restate_node.protocol.raft.ready import (
     VoterChange,
 )
 from restate_node.roles.metadata_server.storage import RaftStorage
-from restate_node.types.ids import PlainNodeId
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata_kv import (
     NODES_CONFIGURATION_KEY,
     Command,
     Delete,
@@ -55,6 +54,7 @@ from restate_node.types.metadata_kv import (
     Rejected,
     VersionedValue,
 )
+from restate_node.types.ids import PlainNodeId
 from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.types.raft import (
     Entry,

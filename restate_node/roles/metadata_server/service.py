@@ -21,6 +21,12 @@ from restate_node.roles.metadata_server.registry import (
 )
 from restate_node.roles.metadata_server.replica import ChangeRefused, NotLeading, Replica, Unserved
 from restate_node.runtime.tasks import TaskKind
+from restate_node.types.cluster.metadata_kv import (
+    Delete,
+    Provision,
+    Provisioned,
+    Put,
+)
 from restate_node.types.messages import metadata as messages
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.metadata import (
@@ -43,12 +49,6 @@ from restate_node.types.messages.metadata import (
     TryAgain,
     ValueFound,
     VersionFound,
-)
-from restate_node.types.metadata_kv import (
-    Delete,
-    Provision,
-    Provisioned,
-    Put,
 )
 from restate_node.types.nodes import MetadataServerState
 

@@ -40,9 +40,9 @@ from restate_node.runtime.ports import (
     WriteBatch,
 )
 from restate_node.runtime.steps import run_steps
+from restate_node.types.cluster.metadata_kv import ClusterIdentity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.storage_marker import RESTORE_ADVICE
-from restate_node.types.metadata_kv import ClusterIdentity
 from restate_node.types.raft import Entry, HardState, Index, Snapshot
 from restate_node.types.steps import pause_if_large
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from restate_node.protocol.diagnosis.documents import replica_of
 from restate_node.protocol.diagnosis.trends import Trend
 from restate_node.protocol.invocation.hooks import hook_problems
-from restate_node.protocol.partition.tables import CorruptTable
+from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.waiting_work import FACTS_MAX, WaitingWork
 from restate_node.roles.worker.replica.processor import PartitionProcessor

@@ -48,7 +48,6 @@ from restate_node.roles.worker.snapshots.taking import remove_leftovers
 from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
-from restate_node.types import metrics
 from restate_node.types.backoff import jittered
 from restate_node.types.execution.rules import RulesSynced, SyncRules
 from restate_node.types.ids import GenerationalNodeId, PartitionId
@@ -73,6 +72,7 @@ from restate_node.types.messages.processors import (
     RunMode,
     SnapshotCreated,
 )
+from restate_node.types.monitoring import metrics
 from restate_node.types.nodes import WorkerState
 from restate_node.types.partitions import EpochMetadata, Partition, PartitionTable
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY

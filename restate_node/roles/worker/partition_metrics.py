@@ -12,19 +12,19 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from restate_node.protocol.lag import Lag
-from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.invocation_groups import Group, Order, in_order
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.backlog_table import waiting_calls
 from restate_node.protocol.workers.releases import applications
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorLife
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import StoreError
-from restate_node.types import metrics
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.processors import ReplayStatus
-from restate_node.types.metric import QUANTILES, Metric
+from restate_node.types.monitoring import metrics
+from restate_node.types.monitoring.metric import QUANTILES, Metric
 
 
 class PartitionMetrics:

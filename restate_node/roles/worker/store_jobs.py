@@ -15,11 +15,11 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from restate_node.protocol.partition.tables import CorruptTable
+from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.runtime.ports import Disk, StoreDamaged, StoreError
 from restate_node.runtime.processes import Coprocess, ProcessEnded
 from restate_node.runtime.watch import Watch
-from restate_node.types.backups import BackupError
+from restate_node.types.archives.backups import BackupError
 from restate_node.types.data_format import NewerFormat
 
 LENGTH_BYTES: Final = 4

@@ -5,6 +5,6 @@ connection  frames, and the streams that they belong to
 stream      one request and its response, with flow control
 requests    a whole request as a caller makes it, or as an ASGI application answers it
 
-A link needs only an ordered stream of bytes, so the simulator runs it, too. `types.link` has the
-requests. Applications import this package, so it MUST need only the standard library.
+A link needs only an ordered stream of bytes, so the simulator runs it, too. `types.workers.link`
+has the requests. Applications import this package, so it MUST need only the standard library.
 """

@@ -87,7 +87,7 @@ class _ServedRequest:
         stream = self._stream
         if message["type"] == "http.response.body":
             stream.send(bytes(message.get("body", b"")), is_last=not message.get("more_body"))
-            if stream.backlog_bytes:
+            if stream.unsent_bytes:
                 await stream.drained()
         elif message["type"] == "http.response.start":
             stream.start(message["status"], response_headers(message))

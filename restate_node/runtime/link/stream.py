@@ -79,8 +79,8 @@ class LinkStream:
         self._room_bytes = WINDOW_BYTES
         self._owed_bytes = 0
         self._has_all = False
-        self._backlog = deque[memoryview]()
-        self.backlog_bytes = 0
+        self._unsent = deque[memoryview]()
+        self.unsent_bytes = 0
         self._credit_bytes = WINDOW_BYTES
         self.is_finished = False
         self._has_sent_all = False
@@ -102,12 +102,12 @@ class LinkStream:
         if self.is_finished or self.is_over or not (data or is_last):
             return
         self.is_finished = is_last
-        if not self._backlog and len(data) <= self._credit_bytes:
+        if not self._unsent and len(data) <= self._credit_bytes:
             self._put(data, is_last)
             return
-        self._backlog.append(memoryview(data))
-        self.backlog_bytes += len(data)
-        self._send_backlog()
+        self._unsent.append(memoryview(data))
+        self.unsent_bytes += len(data)
+        self._send_unsent()
 
     def finish(self) -> None:
         """End the body. Idempotent."""
@@ -115,7 +115,7 @@ class LinkStream:
 
     async def drained(self) -> None:
         """Wait until all that was queued has left, or the stream is over."""
-        while self._backlog:
+        while self._unsent:
             await self._changes.wait()
 
     def abort(self, reason: str = "") -> None:
@@ -125,14 +125,14 @@ class LinkStream:
             self.is_aborted = True
             self.end(reason)
 
-    def _send_backlog(self) -> None:
-        while self._backlog and self._credit_bytes:
-            first = self._backlog.popleft()
+    def _send_unsent(self) -> None:
+        while self._unsent and self._credit_bytes:
+            first = self._unsent.popleft()
             piece, rest = first[: self._credit_bytes], first[self._credit_bytes :]
             if rest:
-                self._backlog.appendleft(rest)
-            self.backlog_bytes -= len(piece)
-            self._put(bytes(piece), self.is_finished and not self._backlog)
+                self._unsent.appendleft(rest)
+            self.unsent_bytes -= len(piece)
+            self._put(bytes(piece), self.is_finished and not self._unsent)
 
     def _put(self, data: bytes, is_last: bool) -> None:
         self._credit_bytes -= len(data)
@@ -220,7 +220,7 @@ class LinkStream:
                 self.head, self.is_answered = _head_in(payload, self._first_types), True
             case FrameKind.CREDIT:
                 self._credit_bytes = min(self._credit_bytes + int.from_bytes(payload), WINDOW_BYTES)
-                self._send_backlog()
+                self._send_unsent()
             case FrameKind.RESET:
                 self.end(payload[:REASON_BYTES_MAX].decode(errors="replace"))
             case FrameKind.NOTE:
@@ -234,8 +234,8 @@ class LinkStream:
         """End the stream in both directions. What has arrived can still be read."""
         if not self.is_over:
             self.is_over, self.reason = True, reason
-            self._backlog.clear()
-            self.backlog_bytes = 0
+            self._unsent.clear()
+            self.unsent_bytes = 0
             self._forget()
             self._changes.wake()
             on_end, self.on_end, self.on_note = self.on_end, None, None

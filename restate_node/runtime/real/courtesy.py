@@ -7,7 +7,7 @@ logs make more than `BUSY_SYNCS_PER_S` syncs. (If the disk is the bottleneck, sy
 their number stays low.) Then all transfers together move `BUSY_BYTES_PER_S_MAX`, one piece at a
 time. Otherwise they have no limit.
 
-    piece ─▶ since the last look, did the node ─┬─ little ─▶ go on
+    piece ─▶ since the last poll, did the node ─┬─ little ─▶ go on
                                                 └─ much   ─▶ take turns, and rest after each
 
 A transfer between nodes passes through the loop, so at full speed it makes an idle node look busy.
@@ -32,7 +32,7 @@ BUSY_SHARE: Final = 0.25
 """An idle loop is at 0.02; one that competes for a processor gets less of it than it wants."""
 BUSY_SYNCS_PER_S: Final = 20.0
 BUSY_BYTES_PER_S_MAX: Final = 64 * 1024 * 1024
-LOOK_SECONDS_MIN: Final = 0.1
+POLL_SECONDS_MIN: Final = 0.1
 """Shorter spans are ignored, because an idle node also works in bursts."""
 OWN_WORK_S: Final = 2.0
 
@@ -50,7 +50,7 @@ class Courtesy:
         self._computed: Callable[[], float] | None = None
         self._state = threading.Lock()
         self._turns = threading.Lock()
-        self._last_look = self._last_computed = 0.0
+        self._last_poll = self._last_computed = 0.0
         self._syncs = self._last_syncs = 0
         self._is_busy = False
         self._own_work_until = 0.0
@@ -77,8 +77,8 @@ class Courtesy:
     def _node_is_busy(self, computed: Callable[[], float]) -> bool:
         with self._state:
             now = self._monotonic()
-            span = now - self._last_look
-            if span >= LOOK_SECONDS_MIN:
+            span = now - self._last_poll
+            if span >= POLL_SECONDS_MIN:
                 total, syncs = computed(), self._syncs
                 share = (total - self._last_computed) / span
                 rate = (syncs - self._last_syncs) / span
@@ -86,7 +86,7 @@ class Courtesy:
                 was_busy, self._is_busy = self._is_busy, computes or rate > BUSY_SYNCS_PER_S
                 if was_busy and not self._is_busy and share <= BUSY_SHARE:
                     self._own_work_until = now + OWN_WORK_S
-                self._last_look, self._last_computed, self._last_syncs = now, total, syncs
+                self._last_poll, self._last_computed, self._last_syncs = now, total, syncs
             return self._is_busy
 
 

@@ -143,7 +143,7 @@ class LoopWatchdog:
         loop = asyncio.get_running_loop()
         self._watched_thread = threading.get_ident()
         self._schedule(loop)
-        threading.Thread(target=self._look_now_and_then, name="loop watchdog", daemon=True).start()
+        threading.Thread(target=self._poll, name="loop watchdog", daemon=True).start()
 
     def stop(self) -> None:
         """Stop watching. Idempotent."""
@@ -189,7 +189,7 @@ class LoopWatchdog:
             self.stalls[cause] += 1
             self._report(LoopStall(late_ms, cause, stack))
 
-    def _look_now_and_then(self) -> None:
+    def _poll(self) -> None:
         hang = self._options.hang_ms / 1000
         while not self._stopped.wait(hang):
             if time.monotonic() - self._due > hang and not self._stack:

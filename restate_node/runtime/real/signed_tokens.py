@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 import jwt
 
-from restate_node.types.access import InvalidToken
+from restate_node.types.cluster.access import InvalidToken
 from restate_node.types.options.auth import JwtOptions
 
 KEYS_MAX: Final = 64

@@ -87,7 +87,7 @@ class SimConnection:
         self.twin: SimConnection = self
         self.pipe = Pipe(self)
         self._peer = peer.address
-        self._backlog_bytes = 0
+        self._unsent_bytes = 0
         self._outbox: list[bytes] = []
         self._inbox: deque[Segment] = deque()
         self._waiters = Waiters()
@@ -103,8 +103,8 @@ class SimConnection:
         return self._peer
 
     @property
-    def backlog_bytes(self) -> int:
-        return self._backlog_bytes
+    def unsent_bytes(self) -> int:
+        return self._unsent_bytes
 
     @property
     def usable(self) -> bool:
@@ -116,13 +116,13 @@ class SimConnection:
             raise ValueError(f"frame of {len(frame)} bytes is above the limit: split it")
         if not self.usable:
             return
-        self._backlog_bytes += len(frame)
+        self._unsent_bytes += len(frame)
         self._outbox.append(bytes(frame))
         if len(self._outbox) == 1:
             self.context.soon(self._flush)
 
     async def drained(self) -> None:
-        while self.usable and self._backlog_bytes > self.context.options.backlog_bytes_low:
+        while self.usable and self._unsent_bytes > self.context.options.unsent_bytes_low:
             await self._waiters.wait()
 
     def close(self, reason: str) -> None:
@@ -144,9 +144,9 @@ class SimConnection:
         """The peer's process took `size` bytes."""
         if self.state is SideState.CLOSED:
             return
-        self._backlog_bytes -= size
-        assert self._backlog_bytes >= 0
-        if self._backlog_bytes <= self.context.options.backlog_bytes_low:
+        self._unsent_bytes -= size
+        assert self._unsent_bytes >= 0
+        if self._unsent_bytes <= self.context.options.unsent_bytes_low:
             self._waiters.wake()
 
     # ------------------------------------------------------------ receiving
@@ -203,7 +203,7 @@ class SimConnection:
         self.state = SideState.CLOSED
         self._inbox.clear()
         self._outbox.clear()
-        self._backlog_bytes = 0
+        self._unsent_bytes = 0
         self._waiters.wake()
         self.context.trace(f"lost {self!r}: {reason}")
         if self.receiver is not None:

@@ -58,7 +58,7 @@ class NetworkOptions:
     late_seconds_max: float = 1.0
     """The two sides of a broken connection notice it up to this far apart. Until then, frames in
     flight still arrive late, perhaps after newer ones on the next connection."""
-    backlog_bytes_low: int = 64 * 1024
+    unsent_bytes_low: int = 64 * 1024
     """`drained` waits until the backlog is not above this."""
 
 

@@ -32,7 +32,7 @@ class SimPipe:
         return self._connection is None
 
     def get_write_buffer_size(self) -> int:
-        return 0 if self._connection is None else self._connection.backlog_bytes
+        return 0 if self._connection is None else self._connection.unsent_bytes
 
     def frames_received(self, frames: Sequence[bytes]) -> None:
         self._link.data_received(b"".join(frames))

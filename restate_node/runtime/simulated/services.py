@@ -57,7 +57,7 @@ class SimServiceOptions:
     delay_seconds_min: float = 0.000_1
     delay_seconds_max: float = 0.005
     window_bytes: int = 2 * 1024 * 1024
-    backlog_bytes_low: int = 256 * 1024
+    unsent_bytes_low: int = 256 * 1024
     refuse_probability: float = 0.0
     refuse_stream_probability: float = 0.0
     cut_probability: float = 0.0
@@ -98,7 +98,7 @@ class _Pipe:
     # ------------------------------------------------------------ sender
 
     @property
-    def backlog_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         return len(self._unsent)
 
     def send(self, data: bytes) -> None:
@@ -125,7 +125,7 @@ class _Pipe:
             self._waiters.wake()
 
     async def drained(self) -> None:
-        while not self.is_closed and len(self._unsent) > self._services.options.backlog_bytes_low:
+        while not self.is_closed and len(self._unsent) > self._services.options.unsent_bytes_low:
             await self._waiters.wait()
 
     def _pump(self) -> None:
@@ -252,8 +252,8 @@ class SimExchange:
         self._request.send(data)
 
     @property
-    def backlog_bytes(self) -> int:
-        return self._request.backlog_bytes
+    def unsent_bytes(self) -> int:
+        return self._request.unsent_bytes
 
     async def drained(self) -> None:
         await self._request.drained()

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import (
     Acknowledged,
-    GapRead,
     History,
     ReadEnded,
     ReadStarted,
     RecordRead,
+    TrimGapRead,
     Trimming,
 )
 
@@ -32,7 +32,7 @@ def _lost(history: History) -> Iterator[str]:
         match event:
             case RecordRead():
                 read.setdefault((event.reader, event.log), {})[event.lsn] = event.payload
-            case GapRead():
+            case TrimGapRead():
                 gap = dict.fromkeys(range(event.lsn, event.end))
                 read.setdefault((event.reader, event.log), {}).update(gap)
             case _:
@@ -65,7 +65,7 @@ def _holes(history: History) -> Iterator[str]:
         match event:
             case Trimming():
                 trimmed[event.log] = max(event.lsn, trimmed.get(event.log, 0))
-            case GapRead() if event.end - 1 > trimmed.get(event.log, 0):
+            case TrimGapRead() if event.end - 1 > trimmed.get(event.log, 0):
                 yield (
                     f"log {event.log}: reader {event.reader} on {event.node} learned at "
                     f"{event.at:.3f}s that LSN {event.lsn} to {event.end - 1} are trimmed; "

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import Acknowledged, History, ReadStarted, RecordRead
-from restate_node.sim.history.events import GapRead as Gap
+from restate_node.sim.history.events import TrimGapRead as TrimGap
 
 
 def find(history: History) -> Iterator[str]:
@@ -37,7 +37,7 @@ def _disorder(history: History) -> Iterator[str]:
     for event in history.events:
         if isinstance(event, ReadStarted):
             position[event.reader, event.log] = event.lsn
-        elif isinstance(event, RecordRead | Gap):
+        elif isinstance(event, RecordRead | TrimGap):
             expected = position[event.reader, event.log]
             end = event.lsn + 1 if isinstance(event, RecordRead) else event.end
             if event.lsn != expected:

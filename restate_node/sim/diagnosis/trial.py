@@ -46,8 +46,8 @@ from restate_node.types.partition_keys import partition_key_of_key
 FORMING_SECONDS: Final = 6.0
 NOTICE_SECONDS: Final = 10.0
 """For failure detectors and scrubbers. It is also the longest pause between two writes."""
-LOOKS: Final = 2
-LOOK_SECONDS: Final = 1.0
+POLLS: Final = 2
+POLL_SECONDS: Final = 1.0
 WRITE_SECONDS: Final = 0.5
 KEYS: Final = 12
 LOAD: Final = Load((Kind.COUNTER, Kind.PROGRAM), pause_seconds=1.5)
@@ -63,7 +63,7 @@ class TrialResult:
     wrong_cause: list[str] = field(default_factory=list[str])
     falsely_healthy: list[str] = field(default_factory=list[str])
     false_alarms: list[str] = field(default_factory=list[str])
-    red_looks: int = 0
+    red_polls: int = 0
 
 
 class _Trial:
@@ -112,8 +112,8 @@ class _Trial:
         world, outcome = self._world, self.outcome
         await form_cluster(world, world.options.forms, self._rng)
         await asyncio.sleep(FORMING_SECONDS)
-        for _ in range(LOOKS):
-            await asyncio.sleep(LOOK_SECONDS)
+        for _ in range(POLLS):
+            await asyncio.sleep(POLL_SECONDS)
             if (quiet := await self._diagnose()).verdict is not Verdict.HEALTHY:
                 outcome.false_alarms.append(quiet.findings[0].summary)
         hosts = self._rng.sample(world.hosts, len(world.hosts))
@@ -121,17 +121,17 @@ class _Trial:
         victims = {ids[host] for host in hosts[: self._cause.victims]}
         fault = asyncio.ensure_future(self._cause.strike(Scene(self._console, hosts, self._rng)))
         await asyncio.sleep(NOTICE_SECONDS)
-        for _ in range(LOOKS):
-            await asyncio.sleep(LOOK_SECONDS)
-            await self._look(victims)
+        for _ in range(POLLS):
+            await asyncio.sleep(POLL_SECONDS)
+            await self._poll(victims)
         fault.cancel()
 
-    async def _look(self, victims: set[str]) -> None:
+    async def _poll(self, victims: set[str]) -> None:
         diagnosis, red = await self._diagnose(), await self._red()
         first = diagnosis.findings[0] if diagnosis.findings else None
         if not first or first.code != self._cause.code.text or victims - set(first.subjects):
             self.outcome.wrong_cause.append(first.summary if first else "no finding")
-        self.outcome.red_looks += bool(red)
+        self.outcome.red_polls += bool(red)
         if diagnosis.verdict is Verdict.HEALTHY:
             self.outcome.falsely_healthy += red
 

@@ -18,8 +18,8 @@ from restate_node.sim.faults.storage import Rollback
 from restate_node.sim.history.events import CopyDamaged
 from restate_node.sim.world import LOG_STORE, NodeLife, World
 
-LOOK_SECONDS: Final = 0.1
-LOOKS_MAX: Final = 30
+POLL_SECONDS: Final = 0.1
+POLLS_MAX: Final = 30
 
 
 async def roll_back(fault: Rollback, world: World) -> None:
@@ -47,8 +47,8 @@ async def roll_back(fault: Rollback, world: World) -> None:
 
 
 async def _all_learn_of_restart(world: World, host: str) -> bool:
-    for _ in range(LOOKS_MAX):
-        await asyncio.sleep(LOOK_SECONDS)
+    for _ in range(POLLS_MAX):
+        await asyncio.sleep(POLL_SECONDS)
         restarted = next((life for life in world.lives if life.host == host), None)
         if restarted and _all_vote(world) and all(_knows(life, restarted) for life in world.lives):
             return True

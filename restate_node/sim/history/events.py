@@ -117,7 +117,7 @@ class RecordRead(ReaderEvent, frozen=True):
         return self._line(f"LSN {self.lsn} is {_text(self.payload)}")
 
 
-class GapRead(ReaderEvent, frozen=True):
+class TrimGapRead(ReaderEvent, frozen=True):
     """A reader got a gap: `[lsn, end)` is trimmed."""
 
     end: int

@@ -161,7 +161,7 @@ class _HostsRun(StagedRun):
                 hosts = [f"N{node} on {host_of[node]}" for node in nodes]
                 self.findings.append(f"W1 violated: {what} has {', '.join(hosts)}")
 
-        async def look(node: Node) -> None:
+        async def poll(node: Node) -> None:
             partitions = node.cache.partition_table.value.partitions
             for partition, epoch in (await read_epochs(node.client, partitions)).items():
                 for replicas in filter(None, (epoch.placed, epoch.next)):
@@ -173,7 +173,7 @@ class _HostsRun(StagedRun):
 
         for _ in range(STEPS_MAX):
             with suppress(MetadataError):
-                return await self._site.ask(self._admin(), look)
+                return await self._site.ask(self._admin(), poll)
         raise NotReached("the metadata store does not answer")
 
 

@@ -14,7 +14,7 @@ from restate_node.roles.worker.backup.catalog import End
 from restate_node.roles.worker.backup.inventory import Inventory
 from restate_node.roles.worker.backup.proofs import Proofs
 from restate_node.sim.mutant import mutant
-from restate_node.types.backups import Increment
+from restate_node.types.archives.backups import Increment
 from restate_node.types.log.offsets import Lsn
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from restate_node.protocol.dedup import Number
-from restate_node.protocol.partition.backlog_table import Backlog
 from restate_node.protocol.partition.commands import ingest
+from restate_node.protocol.partition.rows.backlog_table import Backlog
 from restate_node.roles.worker.leader import requests
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant

@@ -14,13 +14,13 @@ from restate_node.bifrost.errors import AppendFailed
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation import session
 from restate_node.protocol.invocation.run_queue import RunQueue
-from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import patch_state, progress
 from restate_node.protocol.partition.effects import Effect
-from restate_node.protocol.partition.invocation_table import InvocationRecord
+from restate_node.protocol.partition.invocations import lifecycle
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import Mutation
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.tables import Mutation
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.leader import outbox

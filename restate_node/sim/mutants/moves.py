@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from restate_node.protocol.partition.commands import repin
-from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
-from restate_node.protocol.partition.lifecycle import run
+from restate_node.protocol.partition.invocations.lifecycle import run
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.wal import Repinning

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from restate_node.protocol.invocation.awaiting import Known
-from restate_node.protocol.partition import lifecycle
 from restate_node.protocol.partition.commands import operate, progress, restart
-from restate_node.protocol.partition.invocation_table import InvocationRecord
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.invocations import lifecycle
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.simulated.substitution import (
     Original,
     replaced,

@@ -11,11 +11,11 @@ from restate_node.protocol.dedup import Number
 from restate_node.protocol.log.quorum import FMajority, NodesetChecker
 from restate_node.protocol.log.sequencer import (
     Placed,
-    Released,
     Sequencer,
     SequencerOptions,
     SequencerPhase,
     StoreGroup,
+    TailAdvance,
     Unresolved,
 )
 from restate_node.protocol.partition import apply as partition_apply
@@ -78,15 +78,15 @@ class HastySequencer(Sequencer[Any]):
             self._under_way.append(group)
         return group
 
-    def committed(self, group: StoreGroup[Any]) -> Released[Any]:
+    def committed(self, group: StoreGroup[Any]) -> TailAdvance[Any]:
         super().committed(group)
         if self.phase is SequencerPhase.SEALED:
-            return Released((), self._tail)
+            return TailAdvance((), self._tail)
         groups, self._under_way = self._under_way, []
         appends = [placed for answered in groups for placed in answered.appends]
         self._answered.extend(appends)
         self._tail = max([self._tail, *(answered.tail for answered in groups)])
-        return Released(tuple(appends), self._tail)
+        return TailAdvance(tuple(appends), self._tail)
 
     def seal(self) -> Unresolved[Any]:
         unresolved = super().seal()

@@ -8,8 +8,8 @@ from typing import Any
 
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.protocol.log.quorum import FMajority, NodesetChecker
-from restate_node.protocol.log.read_cursor import Gap
-from restate_node.protocol.partition import tables
+from restate_node.protocol.log.read_cursor import TrimGap
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.log_server import log_store
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.worker.leader import log_trimmer
@@ -55,7 +55,7 @@ async def skip_trim_gap(_: Original, replay: Any) -> None:
     # The applied LSN moves over the gap, and nothing else does.
     while True:
         for delivery in await replay._reader.next(READ_BYTES_MAX):
-            if isinstance(delivery, Gap):
+            if isinstance(delivery, TrimGap):
                 transaction = replay._store.begin()
                 row = tables.write_applied(replay._partition.id, delivery.last)
                 transaction.put([row])

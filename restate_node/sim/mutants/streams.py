@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.protocol.invocation.stream_writers import StreamWriters
-from restate_node.protocol.partition import passages
+from restate_node.protocol.partition.invocations import passages
 from restate_node.roles.worker.invoker import run
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant

@@ -64,7 +64,7 @@ async def say_status(console: Console) -> None:
         return
     recorder = console.world.recorder
     partitions = console.world.options.partitions
-    healthy = _looks_healthy(answer.cluster_state, partitions, console.tails_seen)
+    healthy = _seems_healthy(answer.cluster_state, partitions, console.tails_seen)
     recorder.add(StatusSaid(recorder.now(), healthy))
 
 
@@ -128,7 +128,7 @@ def _replicas(world: World, partition: int) -> Iterator[tuple[PlainNodeId, Proce
                 yield me.id, status
 
 
-def _looks_healthy(state: ClusterState, partitions: int, tails: dict[int, int]) -> bool:
+def _seems_healthy(state: ClusterState, partitions: int, tails: dict[int, int]) -> bool:
     """Whether all nodes live, and every partition has a leader and only replicas that have caught
     up.
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from restate_node.protocol.partition import apply, tables
+from restate_node.protocol.partition import apply
 from restate_node.protocol.partition.commands.invoke import invoke
 from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.schedules.runs import MOMENT_HEADER, NAME_HEADER
 from restate_node.runtime.simulated.substitution import Substitution
 from restate_node.sim.history.ingestion import OffsetInvoked

@@ -16,16 +16,16 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from restate_node.bifrost.log import Bifrost
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import (
     Effect,
     LeaderAnnounced,
     PatchRejected,
     StatePatched,
 )
-from restate_node.protocol.partition.tables import Mutation
-from restate_node.protocol.partition.transaction import Transaction
-from restate_node.protocol.partition.value_table import VALUE, read_value
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.tables import Mutation
+from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.protocol.partition.rows.value_table import VALUE, read_value
 from restate_node.protocol.raft.core import RaftCore
 from restate_node.protocol.raft.ready import Ready
 from restate_node.roles.worker.replica import replay

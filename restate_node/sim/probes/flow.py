@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import RULE
-from restate_node.protocol.partition.invocation_table import INVOCATION, decode_invocation
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import KIND_BYTES
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, decode_invocation
+from restate_node.protocol.partition.rows.tables import KIND_BYTES
 from restate_node.sim.history.flow import RuleApplied, Standing, StandingChanged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.cluster import AppliedRecord

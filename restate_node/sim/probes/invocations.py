@@ -5,14 +5,14 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Final
 
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.invocation_table import INVOCATION, decode_invocation
-from restate_node.protocol.partition.journal_table import ENTRY, decode_entry
-from restate_node.protocol.partition.queue_table import STATE_PATCH
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import KIND_BYTES, Mutation, owner_in
-from restate_node.protocol.partition.transaction import Transaction
-from restate_node.protocol.partition.value_table import whole
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, decode_invocation
+from restate_node.protocol.partition.rows.journal_table import ENTRY, decode_entry
+from restate_node.protocol.partition.rows.queue_table import STATE_PATCH
+from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation, owner_in
+from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.protocol.partition.rows.value_table import whole
 from restate_node.sim.history.invocations import (
     EntryForgotten,
     EntryWritten,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.partition.invocation_table import INVOCATION
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION
 from restate_node.sim.history.moves import InvocationMoved
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.cluster import AppliedRecord, RecordProbe

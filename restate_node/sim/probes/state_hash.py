@@ -11,7 +11,7 @@ from typing import Final
 
 import xxhash
 
-from restate_node.protocol.partition.tables import Mutation, TableReader, all_rows
+from restate_node.protocol.partition.rows.tables import Mutation, TableReader, all_rows
 
 _MASK: Final = (1 << 128) - 1
 

@@ -20,14 +20,14 @@ from typing import Final
 from restate_node.bifrost.errors import LogError
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.node.node import Node
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.invocation_table import INVOCATION, stage_of
-from restate_node.protocol.partition.outbox_table import OUTBOX
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, stage_of
+from restate_node.protocol.partition.rows.outbox_table import OUTBOX
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.sim.restoring.site import LOOK_SECONDS, NodeDied, Site, until
+from restate_node.sim.restoring.site import POLL_SECONDS, NodeDied, Site, until
 from restate_node.sim.workloads.registration import EXCLUSIVE, PLAIN, deployment_of
 from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
 from restate_node.types.execution.invocations import RawInvocationId
@@ -181,7 +181,7 @@ async def idle_stores(site: Site) -> Sequence[TableReader]:
             ends = await site.ask(site.world.lives[0].host, _last_records)
             if ends == before and (stores := site.leader_stores()) and _is_idle(stores):
                 return stores
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
 
 
 async def _last_records(node: Node) -> dict[PartitionId, int]:

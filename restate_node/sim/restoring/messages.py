@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.outbox_table import messages_from
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.outbox_table import messages_from
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.ids import PartitionId
 
 

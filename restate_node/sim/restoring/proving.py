@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 from restate_node.protocol.diagnosis.backups import UPLOAD_MS_MAX, backup_of
 from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.protocol.diagnosis.judge import judge
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.invocation_table import read_invocation
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.restoration import restore
@@ -44,7 +44,7 @@ UNSEEN_CHANGE_SECONDS: Final = OPTIONS.verify_interval_ms / 1000 + 10
 FAULTS: Final = 3
 FAULT_SECONDS_MAX: Final = 9.0
 TRANSFER_PAUSE_SECONDS: Final = 1.0
-LOOK_SECONDS: Final = 2.0
+POLL_SECONDS: Final = 2.0
 RECOVERY_SECONDS_MAX: Final = 240.0
 TIMES: Final = 8
 TOLERANCE_SECONDS: Final = 0.5
@@ -134,7 +134,7 @@ class ProvingRun(StagedRun):
     async def _watch(self, seconds: float) -> None:
         end_s = self.loop.time() + seconds
         while self.loop.time() < end_s:
-            await asyncio.sleep(self.rng.uniform(0, LOOK_SECONDS))
+            await asyncio.sleep(self.rng.uniform(0, POLL_SECONDS))
             if self.loop.time() > self._unseen_until_s:
                 await self._check_health()
 
@@ -144,7 +144,7 @@ class ProvingRun(StagedRun):
         while not await self._check_health():
             if self.loop.time() > end_s:
                 raise NotReached(f"the backup does not recover: {self._site.agent.status}")
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
 
     async def _check_health(self) -> bool:
         """B6. Returns whether the backup is called healthy."""

@@ -19,7 +19,7 @@ from math import inf
 from typing import Final
 
 from restate_node.protocol.backup.ranges import Catalog
-from restate_node.protocol.partition import value_table
+from restate_node.protocol.partition.rows import value_table
 from restate_node.roles.worker.backup import sharing
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog

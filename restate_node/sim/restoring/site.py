@@ -16,7 +16,7 @@ from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.scenario import PLAIN, Scenario
 from restate_node.sim.world import World, WorldOptions
-from restate_node.types.backups import Progress
+from restate_node.types.archives.backups import Progress
 from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.options.backup import BackupOptions
@@ -29,7 +29,7 @@ Result = TypeVar("Result")
 
 URL: Final = "s3://simulated/backup"
 BACKUP: Final = BackupOptions(destination=URL, upload_interval_ms=700, full_interval_ms=4000)
-LOOK_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.05
 PATIENCE_SECONDS: Final = 40.0
 
 
@@ -102,7 +102,7 @@ class Site:
             raise NodeDied(host)
         task = self.world.loop.spawn(life, work(node), "request")
         while life.alive and not task.done():
-            await asyncio.wait([task], timeout=LOOK_SECONDS * 4)
+            await asyncio.wait([task], timeout=POLL_SECONDS * 4)
         if not task.done():
             raise NodeDied(host)
         return task.result()
@@ -173,8 +173,8 @@ class Site:
 
 async def until(condition: Callable[[], object], what: str) -> None:
     """Wait for the condition. Raises NotReached."""
-    for _ in range(int(PATIENCE_SECONDS / LOOK_SECONDS)):
+    for _ in range(int(PATIENCE_SECONDS / POLL_SECONDS)):
         if condition():
             return
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
     raise NotReached(f"not within {PATIENCE_SECONDS:.0f} s: {what}")

@@ -24,7 +24,7 @@ from restate_node.sim.restoring.site import (
     SiteOptions,
 )
 from restate_node.sim.scenario import Pace
-from restate_node.types.backups import Progress
+from restate_node.types.archives.backups import Progress
 
 PACE: Final = Pace(flush=0.5, durability=0.3)
 """Logs are trimmed within a second or two."""

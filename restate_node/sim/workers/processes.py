@@ -15,7 +15,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.sim.workers.dialing import SimDialer
 from restate_node.sim.workers.shop import Shop
 from restate_node.sim.world import World
-from restate_node.types.link import CHECK_HEADER, INVOCATION_HEADER, Offer
+from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, Offer
 
 APPLICATION: Final = "shop"
 STOP_TIMEOUT_S: Final = 1.0

@@ -20,14 +20,14 @@ from typing import Final
 
 from restate_node.application.client import LinkedIngress
 from restate_node.application.errors import EmbeddingError
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.sim.workers.application import application_of
 from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
-from restate_node.types.link import CHECK_HEADER
+from restate_node.types.workers.link import CHECK_HEADER
 
 ORDERS: Final = "Orders"
 FRAGILE: Final = "Fragile"

@@ -22,7 +22,7 @@ SAFE_FROM_OPERATORS = ("Resolver", "tokens")
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class PlannedCall:
     """A call that a client wants to make. `single` is explained in `InvocationCalled`."""
 
     service: str
@@ -66,7 +66,7 @@ class Book:
 
     open: dict[int, OpenCall] = field(default_factory=dict[int, OpenCall])
     """By number of the call."""
-    wishes: deque[Wish] = field(default_factory=deque[Wish])
+    planned_calls: deque[PlannedCall] = field(default_factory=deque[PlannedCall])
     """Calls that any client should make next."""
     workflows: list[str] = field(default_factory=list[str])
     """Keys of workflows that were used."""

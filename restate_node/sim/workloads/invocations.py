@@ -20,9 +20,9 @@ from restate_node.sim.history.invocations import (
     InvocationUnknown,
     TimerSet,
 )
-from restate_node.sim.workloads.book import OpenCall, Wish
+from restate_node.sim.workloads.book import OpenCall, PlannedCall
+from restate_node.sim.workloads.call_planner import CallPlanner
 from restate_node.sim.workloads.handlers import DUE, outcome_text
-from restate_node.sim.workloads.wishes import Wishes
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.execution.invocations import Outcome, Success, id_text
@@ -64,7 +64,7 @@ class Caller:
         self._life = life
         self._book = stage.book
         self._load = stage.load
-        self._wishes = Wishes(stage.load, stage.book, life.rng, life.name)
+        self._planner = CallPlanner(stage.load, stage.book, life.rng, life.name)
         self._client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
         self._under_way: dict[asyncio.Task[None], None] = {}
         self._wondering = 0
@@ -81,10 +81,10 @@ class Caller:
         """
         if not self._life.node.cache.schema.value.deployments:
             return
-        if self._book.wishes:
-            self._follow(self._call(self._book.wishes.popleft()))
-        elif may_invent and self._has_room and (wish := self._wishes.next()) is not None:
-            self._follow(self._call(wish))
+        if self._book.planned_calls:
+            self._follow(self._call(self._book.planned_calls.popleft()))
+        elif may_invent and self._has_room and (planned := self._planner.next()) is not None:
+            self._follow(self._call(planned))
 
     def wonder(self) -> None:
         """Check that an acknowledged call of any client is known. This does not count towards the
@@ -94,7 +94,7 @@ class Caller:
         promised = [call for call in self._book.open.values() if call.is_acknowledged]
         is_free = self._wondering < WONDERING_MAX
         if promised and is_free and self._life.rng.random() < WONDER_PROBABILITY:
-            self._spawn(self._look_at(self._life.rng.choice(promised)))
+            self._spawn(self._inspect(self._life.rng.choice(promised)))
 
     @property
     def _has_room(self) -> bool:
@@ -109,26 +109,31 @@ class Caller:
         self._under_way[task] = None
         task.add_done_callback(lambda done: self._under_way.pop(done, None))
 
-    def _call(self, wish: Wish) -> OpenCall:
-        handler = self._life.node.cache.schema.value.handler(wish.service, wish.handler)
-        assert handler is not None, f"{wish.service}/{wish.handler} is registered"
+    def _call(self, planned: PlannedCall) -> OpenCall:
+        handler = self._life.node.cache.schema.value.handler(planned.service, planned.handler)
+        assert handler is not None, f"{planned.service}/{planned.handler} is registered"
         request = CallRequest(
             handler,
-            wish.key or None,
-            wish.argument.encode(),
-            idempotency_key=wish.idempotency_key,
-            delay_ms=wish.delay_ms,
-            scope=wish.scope,
-            limit_key=wish.limit_key,
+            planned.key or None,
+            planned.argument.encode(),
+            idempotency_key=planned.idempotency_key,
+            delay_ms=planned.delay_ms,
+            scope=planned.scope,
+            limit_key=planned.limit_key,
         )
         invocation = self._client.invocation(request)
         if invocation.start_at_ms is not None:
-            argument = f"{DUE}/{invocation.start_at_ms}/{wish.argument}".encode()
+            argument = f"{DUE}/{invocation.start_at_ms}/{planned.argument}".encode()
             invocation = msgspec.structs.replace(invocation, argument=argument)
         number, me = self._life.recorder.next_number(), self._life.incarnation
-        call = OpenCall(number, invocation, wish.waits, me, is_single=bool(wish.single))
+        call = OpenCall(number, invocation, planned.waits, me, is_single=bool(planned.single))
         self._book.open[call.number] = call
-        what = (f"{wish.service}/{wish.handler}", wish.key, wish.argument, wish.single)
+        what = (
+            f"{planned.service}/{planned.handler}",
+            planned.key,
+            planned.argument,
+            planned.single,
+        )
         self._life.record(InvocationCalled, number, id_text(invocation.id), *what)
         return call
 
@@ -167,7 +172,7 @@ class Caller:
             self._life.record(InvocationUnknown, call.number)
             del self._book.open[call.number]
 
-    async def _look_at(self, call: OpenCall) -> None:
+    async def _inspect(self, call: OpenCall) -> None:
         """Check that the call is known. Another client may get its outcome meanwhile."""
         self._wondering += 1
         try:

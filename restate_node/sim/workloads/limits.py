@@ -11,7 +11,7 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.rule_book import DeleteRule, NewLimits, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
-from restate_node.sim.workloads.book import Book, Wish
+from restate_node.sim.workloads.book import Book, PlannedCall
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.execution.rules import Rate
@@ -35,7 +35,7 @@ async def run(life: NodeLife, stage: Stage) -> None:
     await _change_rules(flow, rng)
     while stage.writing:
         if _has_room(stage.book):
-            stage.book.wishes.extend(_wish(rng) for _ in range(rng.randint(1, 6)))
+            stage.book.planned_calls.extend(_planned_call(rng) for _ in range(rng.randint(1, 6)))
         if rng.random() < CHANGE_PROBABILITY:
             await _change_rules(flow, rng)
         await pause(rng, PAUSE_SECONDS)
@@ -43,14 +43,16 @@ async def run(life: NodeLife, stage: Stage) -> None:
 
 def _has_room(book: Book) -> bool:
     scoped = sum(call.invocation.target.scope is not None for call in book.open.values())
-    return not book.wishes and scoped < OPEN_CALLS_MAX
+    return not book.planned_calls and scoped < OPEN_CALLS_MAX
 
 
-def _wish(rng: Random) -> Wish:
+def _planned_call(rng: Random) -> PlannedCall:
     """The longer sleep suspends the program."""
     steps = json.dumps([["draw"], ["sleep", rng.choice((30, 200, 600))]])
     scope, limit_key = rng.choice(SCOPES), rng.choice(LIMIT_KEYS)
-    return Wish("Program", "run", argument=steps, waits=False, scope=scope, limit_key=limit_key)
+    return PlannedCall(
+        "Program", "run", argument=steps, waits=False, scope=scope, limit_key=limit_key
+    )
 
 
 async def _change_rules(flow: FlowControl, rng: Random) -> None:

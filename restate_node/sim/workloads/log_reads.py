@@ -8,8 +8,8 @@ import asyncio
 from typing import Final
 
 from restate_node.bifrost.errors import LogError
-from restate_node.protocol.log.read_cursor import Gap, RecordRun
-from restate_node.sim.history.events import GapRead, ReadEnded, ReadStarted, RecordRead
+from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
+from restate_node.sim.history.events import ReadEnded, ReadStarted, RecordRead, TrimGapRead
 from restate_node.sim.workloads.workload import LOG, Stage
 from restate_node.sim.world import NodeLife
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn
@@ -38,9 +38,9 @@ class ReadingClient:
                     for lsn, record in enumerate(iterate(batch.body), first):
                         self._life.record(RecordRead, self._number, LOG, lsn, bytes(record))
                         self.position = Lsn(lsn + 1)
-                case Gap(first, last):
+                case TrimGap(first, last):
                     self.position = Lsn(last + 1)
-                    self._life.record(GapRead, self._number, LOG, first, self.position)
+                    self._life.record(TrimGapRead, self._number, LOG, first, self.position)
 
     async def read_to_tail(self) -> None:
         """Find the tail, read everything below it, and record the end."""

@@ -23,7 +23,7 @@ from restate_node.runtime.simulated.services import ServiceCall, SimServices
 from restate_node.sim.history.invocations import HandlerReturned
 from restate_node.sim.history.moves import JournalRefused, StepRanInCheck
 from restate_node.sim.history.recorder import Recorder
-from restate_node.sim.workloads.book import Wish
+from restate_node.sim.workloads.book import PlannedCall
 from restate_node.sim.workloads.registration import RELEASES
 from restate_node.sim.workloads.tiny_sdk import Conversation, served
 from restate_node.sim.workloads.workload import Stage, pause
@@ -85,8 +85,8 @@ async def run(life: NodeLife, stage: Stage) -> None:
         return
     checks, book = replay_checks(life.node), stage.book
     while stage.writing:
-        if not book.wishes and book.under_way(SERVICE, "") < OPEN_MAX:
-            book.wishes.append(Wish(SERVICE, "run", waits=False))
+        if not book.planned_calls and book.under_way(SERVICE, "") < OPEN_MAX:
+            book.planned_calls.append(PlannedCall(SERVICE, "run", waits=False))
         source, to = life.rng.sample(list(RELEASES), 2)
         with suppress(CheckRefused, Unanswered):
             await checks.move_all(source, MoveInvocations(to))

@@ -12,7 +12,7 @@ from restate_node.sim.workloads.workload import Stage
 from restate_node.sim.world import NodeLife
 from restate_node.types.messages.processors import ProcessorStatus, RunMode
 
-LOOK_SECONDS: Final = 0.1
+POLL_SECONDS: Final = 0.1
 REPEAT_SECONDS: Final = 1.0
 
 
@@ -30,7 +30,7 @@ async def run(life: NodeLife, stage: Stage) -> None:
             if last.get(status.partition) != seen:
                 last[status.partition] = seen
                 _record(life, status)
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
 
 
 def _record(life: NodeLife, status: ProcessorStatus) -> None:

@@ -20,8 +20,8 @@ from restate_node.sim.history.events import RegisterCalled, RegisterUsed
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request, Value
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
+from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.ids import Version
-from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 
 KEYS: Final = ("sim-register-a", "sim-register-b")
 PAUSE_SECONDS: Final = 0.25

@@ -13,6 +13,7 @@ from restate_node.sim.history.invocations import JOURNAL_KEPT_SECONDS
 from restate_node.sim.load import Load
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.execution.hook_names import ON_FAILURE
 from restate_node.types.execution.schema import (
     Deployment,
@@ -26,9 +27,8 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.options.choices import OnAttemptsExhausted
-from restate_node.types.textual_ids import IdKind, id_text
+from restate_node.types.texts.textual_ids import IdKind, id_text
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.schema import decode_schema, encode_schema
 

@@ -39,7 +39,7 @@ from restate_node.types.execution.invocations import (
     parse_id_text,
 )
 from restate_node.types.execution.journal import CompletionId, MessageType
-from restate_node.types.streams import STREAM_HEADER, EventParser, StreamEvent
+from restate_node.types.execution.streams import STREAM_HEADER, EventParser, StreamEvent
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
 STAGES: Final = ("a", "bcd", "a")

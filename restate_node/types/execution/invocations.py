@@ -17,7 +17,7 @@ import msgspec
 
 from restate_node.types.execution.targets import Target
 from restate_node.types.execution.trace_context import InvocationTrace
-from restate_node.types.textual_ids import InvocationId, invocation_text
+from restate_node.types.texts.textual_ids import InvocationId, invocation_text
 
 RawInvocationId = NewType("RawInvocationId", bytes)
 """Partition key (8 bytes), uuid (16 bytes), both big-endian."""

@@ -11,8 +11,8 @@ size of a value.
 A reference is `MARK` and a random number. A user's value may look the same. So bytes count as a
 reference only if the partition has a value for them, and users never see the number of one.
 
-`protocol.partition.value_table` stores the pieces, and `wire.service_pieces` edits the messages of
-SDKs. Since format 2 (`protocol.cluster_format`).
+`protocol.partition.rows.value_table` stores the pieces, and `wire.service_pieces` edits the
+messages of SDKs. Since format 2 (`protocol.cluster_format`).
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from restate_node.types.execution.replays import Misfit
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 COMPLETED_MAX: Final = 10_000
 

@@ -15,7 +15,7 @@ import msgspec
 
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import STOP_TEXTS
-from restate_node.types.timestamps import moment_text
+from restate_node.types.texts.timestamps import moment_text
 
 FAILURE_SQL: Final = "coalesce(completion_failure, last_failure)"
 LIST_PATH: Final = "/internal/batches/list"

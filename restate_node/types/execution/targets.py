@@ -16,7 +16,8 @@ from functools import cached_property
 
 import msgspec
 
-from restate_node.types import partition_keys, textual_ids
+from restate_node.types import partition_keys
+from restate_node.types.texts import textual_ids
 
 
 class ServiceType(Enum):

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from restate_node.types.data_format import Format
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.texts.decoding import UNDECODABLE
 
 RESTORE_ADVICE: Final = "restore the node's whole data directory from one copy"
 """For a node without peers. The stores of a node fit together only as they were at one time."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from restate_node.types.backups import Positions, StoreCopy, TimeRange
+from restate_node.types.archives.backups import Positions, StoreCopy, TimeRange
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.comparisons import RowHashes
-from restate_node.types.snapshots import SnapshotFile
 
 # ---------------------------------------------------------------- in the metadata store
 

@@ -83,7 +83,7 @@ class Store(Message, frozen=True):
     """Sent by a repair: accepted on a sealed loglet and from any node."""
 
 
-class Release(Message, frozen=True):
+class TailNotice(Message, frozen=True):
     """Announces a new global tail. One-way."""
 
     loglet: LogletId

@@ -17,8 +17,8 @@ from enum import Enum
 
 import msgspec
 
+from restate_node.types.cluster.metadata_kv import Delete, Outcome, Provision, Put, VersionedValue
 from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.metadata_kv import Delete, Outcome, Provision, Put, VersionedValue
 from restate_node.types.raft import Index, RaftMessage, Term
 
 # ---------------------------------------------------------------- clients

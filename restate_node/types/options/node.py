@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated
 
-from restate_node.types.hosts import MEMBERS_MAX
+from restate_node.types.cluster.hosts import MEMBERS_MAX
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.admin import AdminOptions

@@ -10,14 +10,14 @@ from __future__ import annotations
 import re
 from ipaddress import ip_address, ip_network
 
+from restate_node.types.archives.snapshots import parse_destination
 from restate_node.types.execution.hook_names import parse_hook_name
-from restate_node.types.moments import parse_moment_ms
 from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
 from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import out_of_bounds, walk
-from restate_node.types.snapshots import parse_destination
+from restate_node.types.texts.moments import parse_moment_ms
 
 SECRET_CHARACTERS_MIN = 16
 _ANY_TIME_MS = 1 << 41

@@ -17,7 +17,7 @@ from google.protobuf.empty_pb2 import Empty
 from restate_node.ctl.client import connection
 from restate_node.ctl.client.address import parse_address, parse_addresses
 from restate_node.ctl.client.connection import NOT_PROVISIONED, CallsFailed, Cluster
-from restate_node.ctl.client.link import NOT_A_NODE, Timeouts
+from restate_node.ctl.client.node_client import NOT_A_NODE, Timeouts
 from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.nodes import Role
@@ -106,7 +106,7 @@ async def test_a_node_that_does_not_listen_yet_is_asked_again() -> None:
     address = dead_address()
     async with cluster(address, timeouts=PATIENT) as found:
         with pytest.raises(CallFailed, match="connection refused"):
-            await found.call(found.link(found.addresses[0]), NodeCtlSvc.GetIdent, Empty())
+            await found.call(found.node_client(found.addresses[0]), NodeCtlSvc.GetIdent, Empty())
         async with FakeNode(1, listen=address.removeprefix("http://").rstrip("/")) as node:
             node.knows(members(3, address))
             assert (await found.nodes_configuration()).version == 3
@@ -128,7 +128,7 @@ async def test_not_provisioned_yet() -> None:
         with pytest.raises(NotProvisioned, match="restatectl provision") as caught:
             await found.nodes_configuration()
         assert str(caught.value) == NOT_PROVISIONED
-        assert [str(a.link.address) for a in found.direct_answers()] == [fresh.address]
+        assert [str(a.node_client.address) for a in found.direct_answers()] == [fresh.address]
 
 
 async def test_nodes_that_are_not_alive_are_passed_over() -> None:
@@ -184,7 +184,7 @@ async def test_an_address_that_worked_is_used_for_its_node() -> None:
         assert (await found.logs()).version == 2
         member = (await found.nodes_configuration()).node(PlainNodeId(1))
         assert member is not None
-        assert str(found.link_to(member).address) == node.address
+        assert str(found.client_for(member).address) == node.address
 
 
 async def test_unix_sockets(tmp_path: Path) -> None:
@@ -232,9 +232,9 @@ async def test_slow_nodes_run_into_the_request_timeout() -> None:
     node = FakeNode(1)
     node.on(MetadataProxySvc.Get, wait)
     async with node, cluster(node.address, timeouts=Timeouts(1_000, 50)) as found:
-        link = found.link(parse_address(node.address))
+        node_client = found.node_client(parse_address(node.address))
         with pytest.raises(CallFailed, match="no answer within 50 ms") as caught:
-            await found.call(link, MetadataProxySvc.Get, GetRequest(key="x"))
+            await found.call(node_client, MetadataProxySvc.Get, GetRequest(key="x"))
         assert caught.value.unreachable
         over.set()
 
@@ -335,7 +335,7 @@ async def test_each_keeps_results_and_errors_in_order() -> None:
         answers = await found.each(
             addresses,
             lambda address: found.call(
-                found.link(address), NodeCtlSvc.GetIdent, NodeCtlSvc.GetIdent.request()
+                found.node_client(address), NodeCtlSvc.GetIdent, NodeCtlSvc.GetIdent.request()
             ),
         )
     assert isinstance(answers[0], CallFailed)

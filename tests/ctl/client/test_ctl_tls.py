@@ -11,7 +11,7 @@ import pytest
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client.address import parse_address
-from restate_node.ctl.client.link import DEFAULT_TIMEOUTS, Link
+from restate_node.ctl.client.node_client import DEFAULT_TIMEOUTS, NodeClient
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.settings import Credentials, GivenOptions, Settings
 from restate_node.wire.pb.methods import NodeCtlSvc
@@ -48,11 +48,11 @@ def port(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
 
 
 async def asked(port: int, files: Credentials) -> str:
-    link = Link(parse_address(f"https://127.0.0.1:{port}"), DEFAULT_TIMEOUTS, files)
+    node_client = NodeClient(parse_address(f"https://127.0.0.1:{port}"), DEFAULT_TIMEOUTS, files)
     try:
-        return (await link.call(NodeCtlSvc.GetIdent, Empty())).cluster_name
+        return (await node_client.call(NodeCtlSvc.GetIdent, Empty())).cluster_name
     finally:
-        await link.close()
+        await node_client.close()
 
 
 @pytest.mark.parametrize("port", [(), (SPIFFE_ID,)], indirect=True, ids=["host", "spiffe"])

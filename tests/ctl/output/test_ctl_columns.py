@@ -22,7 +22,7 @@ ISO = TimeStyle(TimeFormat.ISO8601, 0)
 
 
 def test_table_json_and_names_agree() -> None:
-    """Goal: no column is forgotten in one of them. Method: a value, an absent one, and a zero."""
+    """Goal: no column is forgotten in one of them. How: a value, an absent one, and a zero."""
     first, second = "1970-01-01T00:00:00.000+00:00", "1970-01-01T00:00:01.000+00:00"
     assert SNAPSHOTS.table(ROWS, ISO) == Table(
         ("SNAPSHOT", "LOG", "CREATED"), (("a", "L0", first), ("b", "-", second))
@@ -35,6 +35,6 @@ def test_table_json_and_names_agree() -> None:
 
 
 def test_more_columns_with_extra() -> None:
-    """Goal: `--extra` adds columns to the table only. Method: the same rows."""
+    """Goal: `--extra` adds columns to the table only. How: the same rows."""
     table = SNAPSHOTS.table(ROWS, ISO, extra=True)
     assert [row[-1] for row in table.rows] == ["3", "-"]

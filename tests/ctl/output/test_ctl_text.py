@@ -7,7 +7,7 @@ import json
 import pytest
 
 from restate_node.ctl.client.address import parse_address, parse_addresses
-from restate_node.ctl.client.link import reason_text
+from restate_node.ctl.client.node_client import reason_text
 from restate_node.ctl.errors import UsageError, one_line
 from restate_node.ctl.id_ranges import IDS_MAX, parse_ids, ranges_text, unknown_text
 from restate_node.ctl.names import UnknownName, resolve_name

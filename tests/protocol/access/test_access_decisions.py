@@ -13,7 +13,13 @@ from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.protocol.access.keyring import NO_TOKEN, Keyring
 from restate_node.protocol.access.principals import Principal
 from restate_node.protocol.access.refusals import LINES_MAX, WINDOW_S, RefusalLines
-from restate_node.types.access import AccessRole, TokenEntry, hash_of, parse_tokens, tokens_text
+from restate_node.types.cluster.access import (
+    AccessRole,
+    TokenEntry,
+    hash_of,
+    parse_tokens,
+    tokens_text,
+)
 from restate_node.types.options.auth import AuthOptions, NetworkOptions
 from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions

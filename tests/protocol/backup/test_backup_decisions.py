@@ -14,8 +14,8 @@ from restate_node.protocol.backup.founding import replication_for
 from restate_node.protocol.backup.ranges import Base, Catalog
 from restate_node.protocol.backup.series import SeriesEnds, new_records, position_after
 from restate_node.protocol.backup.window import Window
-from restate_node.protocol.log.read_cursor import Gap, RecordRun
-from restate_node.types.backups import (
+from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
+from restate_node.types.archives.backups import (
     BackupError,
     Claim,
     DamagedBackup,
@@ -26,7 +26,7 @@ from restate_node.types.backups import (
 )
 from restate_node.types.log.records import pack
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.moments import moment_text, parse_moment_ms
+from restate_node.types.texts.moments import moment_text, parse_moment_ms
 from restate_node.wire.backups import decode_manifest, encode_manifest
 
 OWN = Claim("shop", 7)
@@ -170,8 +170,8 @@ def test_a_series_takes_only_records_that_continue_it() -> None:
     assert new_records(position, RecordRun(10, pack([b"ten", b"eleven"]))) == following
     assert new_records(position, following) == following
     assert new_records(position, RecordRun(10, pack([b"ten"]))) is None
-    assert new_records(position, Gap(10, 10)) is None
-    for delivery in (Gap(10, 11), RecordRun(10, pack([b"other", b"eleven"]))):
+    assert new_records(position, TrimGap(10, 10)) is None
+    for delivery in (TrimGap(10, 11), RecordRun(10, pack([b"other", b"eleven"]))):
         with pytest.raises(SeriesEnds):
             new_records(position, delivery)
 
@@ -209,7 +209,7 @@ def test_the_default_replication(configured: int, former: int, nodes: int, copie
 
 
 def test_no_changed_manifest_is_read() -> None:
-    """Goal: each changed byte and each cut is found. Method: all positions."""
+    """Goal: each changed byte and each cut is found. How: all positions."""
     data = encode_manifest(increment(3))
     assert decode_manifest(data, Increment, "m") == increment(3)
     for at in range(len(data)):

@@ -13,7 +13,7 @@ from restate_node.protocol.backup.due import Occasion, is_verification_due, occa
 from restate_node.protocol.backup.ranges import Base, Catalog
 from restate_node.protocol.backup.restore_time import restore_time
 from restate_node.protocol.backup.window import Window
-from restate_node.types.backups import (
+from restate_node.types.archives.backups import (
     BackupError,
     Claim,
     ClockStep,
@@ -23,10 +23,10 @@ from restate_node.types.backups import (
     Position,
     StoreCopy,
 )
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.messages.backups import Damage, Proof, Verified
 from restate_node.types.options.backup import BackupOptions
 from restate_node.types.partitions import KeyRange
-from restate_node.types.snapshots import SnapshotFile
 
 DAY = 86_400
 YEAR = 365 * DAY
@@ -123,7 +123,7 @@ def test_times_that_have_not_come_are_not_listed() -> None:
 
 
 def test_a_leap_into_the_future_is_refused_without_its_step() -> None:
-    """Goal: release 0.3.0 kept the highest time, and recorded no step. Method: the machine that
+    """Goal: release 0.3.0 kept the highest time, and recorded no step. How: the machine that
     restores sees the future, or a later uploader has.
     """
     stuck = [replace(one, steps=()) for one in history((100, 105, 3710, 3710, 3710))]

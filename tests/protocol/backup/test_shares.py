@@ -10,7 +10,7 @@ UPLOADER, LEADER, DEAD = (GenerationalNodeId(node, 1) for node in (1, 2, 3))
 
 
 def test_the_uploader_keeps_the_logs_without_a_living_leader() -> None:
-    """Goal: each log is in one share, in order. Method: one of each kind; log 4 has no leader."""
+    """Goal: each log is in one share, in order. How: one of each kind; log 4 has no leader."""
     leaders = {
         0: Leadership(0, 1, LEADER),
         1: Leadership(1, 1, UPLOADER),

@@ -8,9 +8,9 @@ from itertools import pairwise
 import pytest
 
 from restate_node.protocol.backup.split import Split, children_of
-from restate_node.protocol.partition import backlog_table, bookmark_table, tables
-from restate_node.protocol.partition.tables import CorruptTable, Mutation
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows import backlog_table, bookmark_table, tables
+from restate_node.protocol.partition.rows.tables import CorruptTable, Mutation
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.partitions import PARTITION_KEY_MAX, PartitionTable
@@ -71,7 +71,7 @@ def test_a_producer_continues_in_all_children() -> None:
 
 
 def test_every_kind_of_row_has_a_rule() -> None:
-    """Goal: a new table is not dropped in silence. Method: the kinds in the sources."""
+    """Goal: a new table is not dropped in silence. How: the kinds in the sources."""
     sources = (ROOT / "restate_node" / "protocol" / "partition").rglob("*.py")
     kinds = {k for path in sources for k in re.findall(r': Final = b"([a-w]\w)"', path.read_text())}
     assert len(kinds) > 20

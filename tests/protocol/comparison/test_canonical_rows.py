@@ -12,13 +12,13 @@ import pytest
 from restate_node.protocol.comparison.canonical_rows import RECORDS, canonical_row
 from restate_node.protocol.comparison.row_hashes import hash_rows
 from restate_node.protocol.comparison.verdict import RETRY_MS, is_due
-from restate_node.protocol.partition import large_results, tables
 from restate_node.protocol.partition.apply import apply, raise_format
-from restate_node.protocol.partition.invocation_table import InvocationRecord, write_invocation
-from restate_node.protocol.partition.outbox_table import OutboxMessage, write_message
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import LastComparison
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import large_results, tables
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
+from restate_node.protocol.partition.rows.outbox_table import OutboxMessage, write_message
+from restate_node.protocol.partition.rows.tables import LastComparison
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.log_server.log_store import DATA, LogStore, position_of
 from restate_node.roles.worker.replica.buffered_rows import BufferedRows
 from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS, store_path
@@ -81,7 +81,7 @@ def read_stored(name: str, directory: Path) -> tuple[dict[int, Rows], dict[int, 
 
 
 def test_stores_of_the_first_release_equal_a_replay(tmp_path: Path) -> None:
-    """Goal: no false alarm after an upgrade. Method: this release applies the same logs."""
+    """Goal: no false alarm after an upgrade. How: this release applies the same logs."""
     stores, logs = read_stored("format-1-stopped", tmp_path)
     for number, stored in stores.items():
         replayed = Transaction(Rows())
@@ -93,7 +93,7 @@ def test_stores_of_the_first_release_equal_a_replay(tmp_path: Path) -> None:
 
 
 def test_all_records_of_the_second_release_are_decoded(tmp_path: Path) -> None:
-    """Goal: no row is hashed by its bytes because the table has a wrong type. Method: a store with
+    """Goal: no row is hashed by its bytes because the table has a wrong type. How: a store with
     all features of that release.
     """
     stores, _ = read_stored("format-2-stopped", tmp_path)
@@ -107,7 +107,7 @@ def test_all_records_of_the_second_release_are_decoded(tmp_path: Path) -> None:
 
 
 def test_how_a_replica_stores_a_row_does_not_count() -> None:
-    """Goal: index, split results and traces give no alarm, but other values do. Method: pairs."""
+    """Goal: index, split results and traces give no alarm, but other values do. How: pairs."""
     whole = write_invocation(ID, RECORD.with_(outcome=Success(bytes(5000))))
     head, result = large_results.split(whole.key, whole.value)
     split = tables.Mutation(whole.key, head), tables.Mutation(b"xr" + ID, result)
@@ -137,5 +137,5 @@ def test_how_a_replica_stores_a_row_does_not_count() -> None:
 def test_when_a_comparison_is_due(
     last: LastComparison | None, tried_ms: int, expected: bool
 ) -> None:
-    """Goal: daily, and hourly without a good result. Method: a table; the time is 0."""
+    """Goal: daily, and hourly without a good result. How: a table; the time is 0."""
     assert is_due(last, -tried_ms, 0, DAY_MS) is expected

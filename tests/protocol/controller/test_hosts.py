@@ -17,7 +17,7 @@ from restate_node.protocol.joining import Joined, JoiningProcess, join
 from restate_node.protocol.log.nodesets import select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.member_plan import Fate, MemberPlan, fate_of, plan_members
-from restate_node.types.hosts import member_name
+from restate_node.types.cluster.hosts import member_name
 from restate_node.types.ids import GenerationalNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.log.storage_rules import shortage
@@ -63,7 +63,7 @@ def cluster(hosts: str, states: str = "") -> NodesConfiguration:
 @pytest.mark.parametrize("hosts", ["aabc", "aabb", "aaab"])
 def test_quorums_span_hosts_and_meet(hosts: str, replication: str) -> None:
     """Goal: a write quorum has as many hosts as copies, and later procedures find each record.
-    Method: all subsets, and all later states of the members.
+    How: all subsets, and all later states of the members.
     """
     wanted, nodes = ReplicationProperty.parse(replication), cluster(hosts)
     whole = NodesetChecker(nodes.nodes, nodes, wanted)
@@ -80,13 +80,13 @@ def test_quorums_span_hosts_and_meet(hosts: str, replication: str) -> None:
 
 
 def test_a_log_survives_the_host_with_most_of_its_members() -> None:
-    """Goal: the other hosts can seal it. Method: a nodeset that a move has left so."""
+    """Goal: the other hosts can seal it. How: a nodeset that a move has left so."""
     nodes = cluster("aaabc")
     assert NodesetChecker(nodes.nodes, nodes, TWO).f_majority((4, 5)).passed
 
 
 def test_a_nodeset_has_one_member_of_each_host() -> None:
-    """Goal: the writer's own, and no second copy on one disk. Method: several logs."""
+    """Goal: the writer's own, and no second copy on one disk. How: several logs."""
     nodes = cluster("aaabbc")
     for log in range(8):
         chosen = select_nodeset(log, TWO, nodes, own=2, size_target=6).nodes
@@ -98,7 +98,7 @@ def test_a_nodeset_has_one_member_of_each_host() -> None:
 
 @pytest.mark.parametrize("replication", [ONE, TWO, ReplicationProperty.parse("{zone: 2}"), None])
 def test_replicas_are_on_different_hosts(replication: ReplicationProperty | None) -> None:
-    """Goal: also if they were not, and all members get work. Method: begin with all on one host."""
+    """Goal: also if they were not, and all members get work. How: begin with all on one host."""
     nodes = cluster("aaabb")
     placed = EpochMetadata(Version(1)).set_initial_current(TWO, (1, 2), 1)
     alive = frozenset(node.current_generation for node in nodes.all_nodes())
@@ -113,7 +113,7 @@ def test_replicas_are_on_different_hosts(replication: ReplicationProperty | None
 
 
 def test_a_further_member_waits_for_the_last_upgrade() -> None:
-    """Goal: no node counts it as a copy. Method: join beside release 0.2.0, and without a first."""
+    """Goal: no node counts it as a copy. How: join beside release 0.2.0, and without a first."""
     nodes = cluster("ab")
     process = JoiningProcess("a/member-2", "http://a:2/", MEMBER_ROLES, NodeLocation(), VERSION)
     assert isinstance(join(nodes, process, 1), Joined)
@@ -155,12 +155,12 @@ def test_a_large_host_has_one_vote() -> None:
     ],
 )
 def test_members_share_the_memory(configured, existing, cores, free_gib, expected) -> None:
-    """Goal: `auto`, and members that are left of an earlier start. Method: a table."""
+    """Goal: `auto`, and members that are left of an earlier start. How: a table."""
     assert plan_members(configured, existing, cores, free_gib * GIB) == expected
 
 
 def test_only_retired_data_is_deleted() -> None:
-    """Goal: no other data is deleted, and a marked member always leaves. Method: all cases."""
+    """Goal: no other data is deleted, and a marked member always leaves. How: all cases."""
     for wanted, known, marked, data in product((False, True), repeat=4):
         fate = fate_of(is_wanted=wanted, is_in_cluster=known, is_marked=marked, has_data=data)
         assert fate is not Fate.DELETE or (not known and (marked or not data))

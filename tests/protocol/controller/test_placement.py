@@ -137,7 +137,7 @@ def settled(**fields: object) -> Cluster:
     [(1, 4, "1"), (3, 4, "1"), (3, 4, "2"), (3, 24, "2"), (5, 24, "3"), (9, 64, "2"), (4, 3, "4")],
 )
 def test_a_new_cluster_is_balanced(size: int, partitions: int, replication: str) -> None:
-    """Goal: replicas and leaders are spread evenly. Method: place from nothing, count."""
+    """Goal: replicas and leaders are spread evenly. How: place from nothing, count."""
     cluster = settled(size=size, partitions=partitions, replication=replication)
     copies = int(replication)
     assert all(len(replicas) == copies for replicas in cluster.sets().values())
@@ -153,7 +153,7 @@ def test_a_new_cluster_is_balanced(size: int, partitions: int, replication: str)
 def test_too_few_workers_place_nothing_and_say_so() -> None:
     """Goal: the replication is not bent, and is met later.
 
-    Method: two copies on one node, then two.
+    How: two copies on one node, then two.
     """
     cluster = Cluster(size=1, partitions=2)
     assert plan(cluster.view()) == []
@@ -164,7 +164,7 @@ def test_too_few_workers_place_nothing_and_say_so() -> None:
 
 
 def test_everywhere_means_every_active_worker() -> None:
-    """Goal: tables of old clusters. Method: no limit; add a node; drain one."""
+    """Goal: tables of old clusters. How: no limit; add a node; drain one."""
     cluster = settled(replication=None)
     assert set(cluster.sets().values()) == {frozenset((1, 2, 3))}
     cluster.size = 4
@@ -176,7 +176,7 @@ def test_everywhere_means_every_active_worker() -> None:
 
 
 def test_a_dead_node_is_replaced_and_only_its_partitions_move() -> None:
-    """Goal: survivors stay, leaders move at once. Method: kill one of four, then bring it back."""
+    """Goal: survivors stay, leaders move at once. How: kill one of four, then bring it back."""
     cluster = settled(size=4, partitions=12)
     before, leaders = cluster.sets(), dict(cluster.leaders)
     cluster.dead = {2}
@@ -195,7 +195,7 @@ def test_a_dead_node_is_replaced_and_only_its_partitions_move() -> None:
 def test_a_restart_moves_leaders_but_no_replicas() -> None:
     """Goal: a short absence copies no partition.
 
-    Method: one of three dies, expected back or not.
+    How: one of three dies, expected back or not.
     """
     cluster = settled(partitions=6)
     led = {p for p, leader in cluster.leaders.items() if leader == 1}
@@ -213,7 +213,7 @@ def test_a_restart_moves_leaders_but_no_replicas() -> None:
 
 
 def test_a_dead_node_without_a_substitute_keeps_its_place() -> None:
-    """Goal: no change that cannot help. Method: kill one of two with two copies."""
+    """Goal: no change that cannot help. How: kill one of two with two copies."""
     cluster = settled(size=2)
     before = cluster.sets()
     cluster.dead = {1}
@@ -225,7 +225,7 @@ def test_a_dead_node_without_a_substitute_keeps_its_place() -> None:
 
 @pytest.mark.parametrize("state", [WorkerState.DRAINING, WorkerState.DISABLED])
 def test_a_drained_node_owns_nothing(state: WorkerState) -> None:
-    """Goal: draining ends with no replica and no leader there. Method: drain one of three."""
+    """Goal: draining ends with no replica and no leader there. How: drain one of three."""
     cluster = settled(partitions=6)
     cluster.states[1] = state
     cluster.settle()
@@ -234,7 +234,7 @@ def test_a_drained_node_owns_nothing(state: WorkerState) -> None:
 
 
 def test_a_new_node_takes_its_share() -> None:
-    """Goal: growth relieves the old nodes. Method: one node leads all, then two join."""
+    """Goal: growth relieves the old nodes. How: one node leads all, then two join."""
     cluster = settled(size=1, partitions=12, replication="1")
     cluster.size = 3
     cluster.settle()
@@ -246,7 +246,7 @@ def test_a_new_node_takes_its_share() -> None:
 def test_new_replication_goes_through_next() -> None:
     """Goal: a change of replication is a reconfiguration.
 
-    Method: from one copy to two, by steps.
+    How: from one copy to two, by steps.
     """
     cluster = settled(partitions=2, replication="1")
     cluster.replication = "2"
@@ -260,7 +260,7 @@ def test_new_replication_goes_through_next() -> None:
 
 
 def test_zones_are_respected() -> None:
-    """Goal: copies are in different zones, also after a loss. Method: three zones of two nodes."""
+    """Goal: copies are in different zones, also after a loss. How: three zones of two nodes."""
     zones = ("a.1", "a.1", "a.2", "a.2", "a.3", "a.3")
     cluster = settled(size=6, partitions=9, replication="{node: 2, zone: 2}", locations=zones)
 
@@ -376,7 +376,7 @@ FROZEN = LeadershipPolicy(freeze_reason="maintenance")
     ],
 )
 def test_leader_of_one_partition(view: ClusterView, node: int | None, reason: str) -> None:
-    """Goal: each rule of the election. Method: table of reports and policies."""
+    """Goal: each rule of the election. How: table of reports and policies."""
     decisions = plan(view)
     if node is None:
         assert decisions == []
@@ -390,7 +390,7 @@ def test_leader_of_one_partition(view: ClusterView, node: int | None, reason: st
 def test_an_overloaded_leader_gives_some_away() -> None:
     """Goal: leaders spread out by themselves, and no further than needed.
 
-    Method: all on one node.
+    How: all on one node.
     """
     cluster = settled(size=3, partitions=9, replication="3")
     for partition, epoch in cluster.epochs.items():
@@ -450,7 +450,7 @@ def test_no_leader_moves_for_balance_while_nodes_come_and_go() -> None:
 def test_an_overload_that_cannot_be_evened_out_rests() -> None:
     """Goal: no leader goes to and fro.
 
-    Method: nine partitions pinned to two of five nodes, 5 : 4.
+    How: nine partitions pinned to two of five nodes, 5 : 4.
     """
     cluster = Cluster(size=5, partitions=9)
     pair = (PlainNodeId(1), PlainNodeId(2))
@@ -464,7 +464,7 @@ def test_an_overload_that_cannot_be_evened_out_rests() -> None:
 
 
 def test_frozen_placement_stays_but_completes() -> None:
-    """Goal: an operator's set is put in place and kept. Method: write next with a freeze."""
+    """Goal: an operator's set is put in place and kept. How: write next with a freeze."""
     cluster = settled(size=3, partitions=1)
     pinned = tuple(sorted(cluster.sets()[P0]))[:1]
     epoch = cluster.epochs[P0].reconfigure(ReplicationProperty.of_nodes(1), pinned, 2)
@@ -503,7 +503,7 @@ def moving(next_set: tuple[int, ...], statuses: dict[int, ProcessorReport]) -> C
     ],
 )
 def test_when_a_move_is_complete(view: ClusterView, reason: str | None) -> None:
-    """Goal: the three ways to complete, and waiting otherwise. Method: table."""
+    """Goal: the three ways to complete, and waiting otherwise. How: table."""
     completions = [d for d in plan(view) if isinstance(d, CompleteReconfiguration)]
     assert [reason in d.reason for d in completions if reason] == ([True] if reason else [])
     assert bool(completions) == (reason is not None)
@@ -534,7 +534,7 @@ def test_any_cluster_comes_to_rest(
     """
     Goal: after any history an obeyed plan leads to rest, and what can have a leader has one.
 
-    Method: random clusters and events; `settle` fails if plans never end.
+    How: random clusters and events; `settle` fails if plans never end.
     """
     zones = ("a.1", "a.2", "a.3", "a.1", "a.2", "a.3")
     cluster = Cluster(size, partitions, replication, zones)

@@ -44,7 +44,7 @@ def of_first(
 
 
 def test_the_steps_are_in_a_safe_order() -> None:
-    """Goal: data moves before the vote goes. Method: the steps before and after the first one."""
+    """Goal: data moves before the vote goes. How: the steps before and after the first one."""
     retirement = of_first()
     assert list(retirement.remaining()) == [step for step in Step if step is not Step.LEADERS]
     drained = replace(retirement, node=retirement.drained())
@@ -62,7 +62,7 @@ def test_the_steps_are_in_a_safe_order() -> None:
 def test_only_a_dead_node_that_blocks_a_log_counts_as_lost(
     nodeset: str, dead: tuple[int, ...], state: StorageState
 ) -> None:
-    """Goal: a node stays able to start wherever that is possible. Method: a table."""
+    """Goal: a node stays able to start wherever that is possible. How: a table."""
     retirement = of_first(dead=dead, logs=logs_of(nodeset, 2, 2, ended=False))
     assert retirement.drained().storage_state is state
 
@@ -86,13 +86,13 @@ REFUSALS = [
 
 @pytest.mark.parametrize(("retirement", "text"), REFUSALS, ids=[str(row[1]) for row in REFUSALS])
 def test_refusals(retirement: Retirement, text: str | None) -> None:
-    """Goal: all that must remain is checked before the first step. Method: a table."""
+    """Goal: all that must remain is checked before the first step. How: a table."""
     refusal = retirement.refusal()
     assert refusal is None if text is None else text in refusal
 
 
 def test_nodes_that_retire_together_do_not_count_on_each_other() -> None:
-    """Goal: a command is refused before its first step. Method: two of three, with two copies."""
+    """Goal: a command is refused before its first step. How: two of three, with two copies."""
     leaving = of_first(together=frozenset({2})).with_members()
     assert [one.node.id for one in leaving] == [2, 1]
     assert all("too few living log servers" in one.refusal() for one in leaving)
@@ -101,7 +101,7 @@ def test_nodes_that_retire_together_do_not_count_on_each_other() -> None:
 
 def test_nodes_that_retire_together_are_drained_at_once() -> None:
     """Goal: no log moves to a node that is about to leave, but only one node at a time counts as
-    lost. Method: two nodes that run, and then two dead ones that a log needs.
+    lost. How: two nodes that run, and then two dead ones that a log needs.
     """
     both = {"together": frozenset({2})}
     drained = of_first(**both).all_drained()

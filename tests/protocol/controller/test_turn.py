@@ -29,7 +29,7 @@ ADMINS = (2, 3, 4)
 def test_the_first_admin_with_a_usable_disk(
     alive: set[int], sound: set[int], failing: set[int], expected: int | None
 ) -> None:
-    """Goal: there is a controller while an admin node lives. Method: a table; N1 is no admin."""
+    """Goal: there is a controller while an admin node lives. How: a table; N1 is no admin."""
     nodes = NodesConfiguration(Version(0), "c")
     for number in (1, *ADMINS):
         roles = frozenset([Role.ADMIN if number in ADMINS else Role.WORKER])

@@ -390,7 +390,7 @@ def changed(changes: list[Change]) -> ClusterFacts:
 
 @pytest.mark.parametrize(("changes", "expected", "words"), TABLE, ids=[row[1] for row in TABLE])
 def test_findings(changes: list[Change], expected: str, words: str) -> None:
-    """Goal: one finding for each cause, which a bundle gives again without users' text. Method: the
+    """Goal: one finding for each cause, which a bundle gives again without users' text. How: the
     table, also through JSON.
     """
     facts = changed(changes)
@@ -413,7 +413,7 @@ def test_findings(changes: list[Change], expected: str, words: str) -> None:
     ids=["it applies nothing", "it commits nothing"],
 )
 def test_no_finding_says_that_calls_continue_while_a_leader_is_stalled(stop: Change) -> None:
-    """Goal: findings do not contradict each other. Method: each row, with a stalled leader."""
+    """Goal: findings do not contradict each other. How: each row, with a stalled leader."""
     for changes, expected, _ in TABLE:
         if N1_TAKES_OVER not in changes:
             findings = judge(changed([stop, *changes])).findings
@@ -435,7 +435,7 @@ def with_member(facts: ClusterFacts) -> ClusterFacts:
 
 
 def test_failures_count_hosts() -> None:
-    """Goal: a dead host is one finding, and two members are no two copies. Method: a fourth node
+    """Goal: a dead host is one finding, and two members are no two copies. How: a fourth node
     on the third host.
     """
     assert judge(changed([with_member])).findings == ()
@@ -471,7 +471,7 @@ def in_zones(facts: ClusterFacts) -> ClusterFacts:
 def test_a_whole_zone_is_named(
     refused: tuple[int, ...], timed_out: tuple[int, ...], is_zone: bool, retired: str
 ) -> None:
-    """Goal: the remedy replaces the zone, however its nodes fail. Method: table."""
+    """Goal: the remedy replaces the zone, however its nodes fail. How: table."""
     facts = changed([in_zones, N1_TAKES_OVER, silent(*refused, *timed_out)])
     silences = [f.Silence(f"n{n}", "a reason", n in refused) for n in (*refused, *timed_out)]
     findings = judge(replace(facts, silences=tuple(silences))).findings
@@ -483,13 +483,13 @@ def test_a_whole_zone_is_named(
 
 
 def test_each_code_has_a_row() -> None:
-    """Goal: the manual lists no finding that no rule gives. Method: compare with the table."""
+    """Goal: the manual lists no finding that no rule gives. How: compare with the table."""
     named = {part.split()[1] for _, expected, _ in TABLE for part in expected.split(", ") if part}
     assert named == {code.text for code in Code}
 
 
 def test_two_faults_never_cancel_each_other() -> None:
-    """Goal: a rule that leaves a symptom to another never makes a cluster healthy. Method: all
+    """Goal: a rule that leaves a symptom to another never makes a cluster healthy. How: all
     pairs of rows; if one is unhealthy and its facts are still there, so is the pair.
     """
     unhealthy = [row for row, expected, _ in TABLE if expected.startswith(("error", "warning"))]
@@ -506,7 +506,7 @@ def test_two_faults_never_cancel_each_other() -> None:
 
 
 def test_a_direct_answer_replaces_a_silence() -> None:
-    """Goal: documents of several nodes give one. Method: N3 is silent for N1, and has newer
+    """Goal: documents of several nodes give one. How: N3 is silent for N1, and has newer
     metadata.
     """
     first, direct = silent(3)(sound()), layout(versions=(2, 1, 1))(silent(1, 2)(sound()))

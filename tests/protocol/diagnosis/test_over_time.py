@@ -32,7 +32,7 @@ from restate_node.types.execution.invocations import raw_id
 def test_a_forecast_needs_steady_growth(
     free: Callable[[int], int], seconds: int, expected_s: int | None
 ) -> None:
-    """Goal: no alarm from one file or a short look. Method: a sample every five seconds."""
+    """Goal: no alarm from one file or a short look. How: a sample every five seconds."""
     trend = Trend[int](3600)
     for second in range(0, seconds + 1, 5):
         trend.note(free(second), second)
@@ -40,7 +40,7 @@ def test_a_forecast_needs_steady_growth(
 
 
 def test_a_trend_keeps_one_span() -> None:
-    """Goal: bounded memory, and the value of one span ago. Method: many samples."""
+    """Goal: bounded memory, and the value of one span ago. How: many samples."""
     trend = Trend[int](10)
     assert trend.earlier(0) is None
     for tenth in range(1000):
@@ -49,7 +49,7 @@ def test_a_trend_keeps_one_span() -> None:
 
 
 def test_a_finding_is_logged_once() -> None:
-    """Goal: two lines for a lasting finding, none for a passing one. Method: a transcript."""
+    """Goal: two lines for a lasting finding, none for a passing one. How: a transcript."""
     down = Code.NODE_DOWN.finding(Severity.WARNING, ["N3"], "", [], Remedy("", WAIT))
     findings = OpenFindings()
     rounds = [[down], [], [down], [down], [down], [], []]
@@ -58,7 +58,7 @@ def test_a_finding_is_logged_once() -> None:
 
 
 def test_failing_invocations_are_counted_until_they_go_on() -> None:
-    """Goal: count, beginning and blame follow the attempts. Method: two calls of a dead service."""
+    """Goal: count, beginning and blame follow the attempts. How: two calls of a dead service."""
     tally, called, (one, two) = FailureTally(), ("dp_1", "Cart/add"), (raw_id(1, 1), raw_id(2, 2))
     refused = AttemptFailure(500, "refused\nagain", error_code=ErrorCode.UNREACHABLE)
     for invocation, now_ms in ((one, 1000), (two, 2000), (one, 3000)):

@@ -42,5 +42,5 @@ def tail(sequencer: int, *nodeset: int) -> ReplicatedSegment:
     ],
 )
 def test_a_minority_is_cut_off_unless_it_serves(missing, led, expected: bool) -> None:
-    """Goal: a node gives up only if it is of no use. Method: a table."""
+    """Goal: a node gives up only if it is of no use. How: a table."""
     assert is_cut_off(NODES, missing, led) is expected

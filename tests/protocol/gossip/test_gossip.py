@@ -130,7 +130,7 @@ def sends(effects: list[Effect]) -> list[Send]:
 def test_what_is_believed(heard: list[Gossip], expected: NodeLiveness) -> None:
     """Goal: a sign of life, and no other, makes a node alive.
 
-    Method: node 1 gets this gossip about node 2, which has generation 2 in one case.
+    How: node 1 gets this gossip about node 2, which has generation 2 in one case.
     """
     former = any(g.sender == beat(2, 9) for g in heard)
     made = detector(life(2, 2) if former else life(2), life(3))
@@ -140,7 +140,7 @@ def test_what_is_believed(heard: list[Gossip], expected: NodeLiveness) -> None:
 
 
 def test_judges_only_after_a_few_gossips_or_long_loneliness() -> None:
-    """Goal: a node that just started declares no peer dead. Method: count gossips, then ticks."""
+    """Goal: a node that just started declares no peer dead. How: count gossips, then ticks."""
     made = detector(life(2), life(3))
     made.received(gossip(beat(2, 1)), 0.0)
     made.received(gossip(beat(2, 2)), 0.0)
@@ -153,7 +153,7 @@ def test_judges_only_after_a_few_gossips_or_long_loneliness() -> None:
 
 
 def test_single_node_is_alive_when_ready() -> None:
-    """Goal: a node without peers waits for none and sends nothing. Method: walk the phases."""
+    """Goal: a node without peers waits for none and sends nothing. How: walk the phases."""
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
     made.nodes_changed([life(1)], 0.0, UNIX_MS)
     assert state(made, 1) is NodeLiveness.SUSPECT
@@ -166,7 +166,7 @@ def test_single_node_is_alive_when_ready() -> None:
 
 
 def test_new_members_are_asked_until_heard() -> None:
-    """Goal: the first view does not depend on one message. Method: stay silent, then answer."""
+    """Goal: the first view does not depend on one message. How: stay silent, then answer."""
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
     effects = made.nodes_changed([life(1), life(2)], 0.0, UNIX_MS)
     assert [e.peers for e in effects if isinstance(e, Ask)] == [[2]]
@@ -181,7 +181,7 @@ def test_new_members_are_asked_until_heard() -> None:
 
 
 def test_one_message_per_tick_to_few_peers() -> None:
-    """Goal: the load of gossip does not grow with the cluster. Method: 30 peers, count."""
+    """Goal: the load of gossip does not grow with the cluster. How: 30 peers, count."""
     members = [life(node) for node in range(2, 32)]
     made = detector(*members)
     for member in members:
@@ -198,7 +198,7 @@ def test_one_message_per_tick_to_few_peers() -> None:
 def test_leadership_is_sent_at_once_and_again_later() -> None:
     """Goal: a change goes to all live nodes, and the whole table goes out every tenth tick.
 
-    Method: announce, flush, tick.
+    How: announce, flush, tick.
     """
     made = detector(life(2), life(3))
     entry = leadership(4, 9)
@@ -217,7 +217,7 @@ def test_leadership_is_sent_at_once_and_again_later() -> None:
 
 
 def test_leader_table_is_bounded_per_message() -> None:
-    """Goal: a large table travels in parts, and every part comes. Method: more than three parts."""
+    """Goal: a large table travels in parts, and every part comes. How: more than three parts."""
     count = LEADERSHIPS_PER_MESSAGE_MAX * 3 + 5
     table = LeaderTable()
     assert table.merge(leadership(partition, 1) for partition in range(count))
@@ -238,7 +238,7 @@ def test_leader_table_is_bounded_per_message() -> None:
     ],
 )
 def test_patient_time(steps_s: list[float], elapsed_s: float, was_away: bool) -> None:
-    """Goal: a gap counts for a few ticks only, and time never goes back. Method: table of steps."""
+    """Goal: a gap counts for a few ticks only, and time never goes back. How: table of steps."""
     time = PatientTime(0.1, 0.0)
     cut = [time.step(now) for now in steps_s]
     assert cut[-1] is was_away
@@ -247,7 +247,7 @@ def test_patient_time(steps_s: list[float], elapsed_s: float, was_away: bool) ->
 
 
 def test_gossip_survives_the_wire() -> None:
-    """Goal: gossip survives encoding, enums included. Method: encode and decode each kind."""
+    """Goal: gossip survives encoding, enums included. How: encode and decode each kind."""
     message = gossip(beat(1, 3), beat(2, 4), lonely=True, leaderships=(leadership(1, 2),))
     method = rpc_catalog.method_of(message)
     assert method.request_decoder.decode(rpc_catalog.encode(message)) == message
@@ -256,7 +256,7 @@ def test_gossip_survives_the_wire() -> None:
 
 
 def test_full_disks_are_reported() -> None:
-    """Goal: each node knows whose disk is full, and since when. Method: one detector reports a full
+    """Goal: each node knows whose disk is full, and since when. How: one detector reports a full
     disk to another, then free space, then a full disk again, and then leaves the cluster.
     """
     first, second = (

@@ -26,7 +26,7 @@ def settled(count: int, seed: int) -> Cluster:
 def test_fresh_cluster_is_alive_at_once(count: int, seed: int) -> None:
     """Goal: nodes that start together agree within a second that all are alive.
 
-    Method: start, and take the time.
+    How: start, and take the time.
     """
     cluster = Cluster(count, seed)
     assert cluster.run_until(cluster.all_alive, 1000) <= 500
@@ -37,7 +37,7 @@ def test_fresh_cluster_is_alive_at_once(count: int, seed: int) -> None:
 def test_killed_node_is_dead_in_time(count: int, seed: int) -> None:
     """Goal: a killed node is dead to all after one threshold and a little, and no other one is.
 
-    Method: kill one, take the time.
+    How: kill one, take the time.
     """
     cluster = settled(count, seed)
     cluster.kill(1)
@@ -50,7 +50,7 @@ def test_killed_node_is_dead_in_time(count: int, seed: int) -> None:
 def test_restarted_node_is_alive_at_once(seed: int) -> None:
     """Goal: a new life serves no probation, whether or not the former one was found dead.
 
-    Method: kill and restart, quickly and slowly.
+    How: kill and restart, quickly and slowly.
     """
     cluster = settled(3, seed)
     for absent_ms in (200, 3000):
@@ -65,7 +65,7 @@ def test_restarted_node_is_alive_at_once(seed: int) -> None:
 def test_restarted_node_accuses_nobody_whose_link_backs_off(count: int, seed: int) -> None:
     """Goal: others may need a while to connect again; the restarted node asks before it accuses.
 
-    Method: after the restart only node 2 itself can open connections to the others, for 3 s.
+    How: after the restart only node 2 itself can open connections to the others, for 3 s.
     """
     cluster = settled(count, seed)
     cluster.kill(2)
@@ -86,7 +86,7 @@ def test_restarted_node_accuses_nobody_whose_link_backs_off(count: int, seed: in
 def test_paused_node_accuses_nobody_and_comes_back(seed: int) -> None:
     """Goal: a node that was stopped finds its peers alive, always; they put it on probation.
 
-    Method: pause for many thresholds with its mail waiting, resume, watch every step.
+    How: pause for many thresholds with its mail waiting, resume, watch every step.
     """
     cluster = settled(3, seed)
     cluster.processes[1].paused = True
@@ -108,7 +108,7 @@ def test_busy_node_is_not_dead(seed: int) -> None:
     """Goal: a node that is overloaded from one moment to the next stays alive, and is found when it
     dies.
 
-    Method: node 1 stands still for nearly three times the limit, with its connections open.
+    How: node 1 stands still for nearly three times the limit, with its connections open.
     """
     cluster = settled(3, seed)
 
@@ -128,7 +128,7 @@ def test_busy_node_is_not_dead(seed: int) -> None:
 def test_node_that_was_away_for_a_moment_is_alive_at_once(seed: int) -> None:
     """Goal: a node that was dead for moments keeps its work.
 
-    Method: close its connections and pause it for 1.5 s.
+    How: close its connections and pause it for 1.5 s.
     """
     cluster = settled(3, seed)
     cluster.processes[1].paused = True
@@ -144,7 +144,7 @@ def test_node_that_was_away_for_a_moment_is_alive_at_once(seed: int) -> None:
 def test_paused_node_whose_mail_was_lost_accuses_nobody(seed: int) -> None:
     """Goal: the silence of the pause is forgiven even when no mail of that time is left to read.
 
-    Method: pause, throw the mail away, resume; new mail comes with the next ticks of the others.
+    How: pause, throw the mail away, resume; new mail comes with the next ticks of the others.
     """
     cluster = settled(3, seed)
     cluster.processes[1].paused = True
@@ -162,7 +162,7 @@ def test_paused_node_whose_mail_was_lost_accuses_nobody(seed: int) -> None:
 def test_silence_just_before_a_pause_is_forgiven(seed: int) -> None:
     """Goal: a silence that was nearly too long does not become a verdict because of the pause.
 
-    Method: cut node 1 off for eight ticks, pause it with all mail lost, resume with the link whole.
+    How: cut node 1 off for eight ticks, pause it with all mail lost, resume with the link whole.
     """
     cluster = settled(3, seed)
     cluster.lose = lambda source, target: 1 in (source, target)
@@ -184,7 +184,7 @@ def test_silence_just_before_a_pause_is_forgiven(seed: int) -> None:
 def test_stuttering_node_still_notices_a_death(seed: int) -> None:
     """Goal: a node that is always late accuses no living peer, yet finds a dead one in time.
 
-    Method: let node 1 run 50 ms of every 700 ms; kill node 3 in the end.
+    How: let node 1 run 50 ms of every 700 ms; kill node 3 in the end.
     """
     cluster = settled(3, seed)
 
@@ -208,7 +208,7 @@ def test_stuttering_node_still_notices_a_death(seed: int) -> None:
 def test_loss_kills_nobody(count: int, seed: int) -> None:
     """Goal: a node that loses a fifth of its messages, in both directions, stays alive to all.
 
-    Method: a minute of it, every step checked.
+    How: a minute of it, every step checked.
     """
     cluster = settled(count, seed)
     cluster.lose = lambda source, target: 1 in (source, target) and cluster.rng.random() < 0.2
@@ -224,7 +224,7 @@ def test_loss_kills_nobody(count: int, seed: int) -> None:
 def test_two_that_cannot_talk_are_kept_alive_by_a_third(latency_ms: int, seed: int) -> None:
     """Goal: rumours replace a broken link, and death is still found through rumours.
 
-    Method: cut 1 from 2, with slow links too (an age would shrink on each detour); kill 2.
+    How: cut 1 from 2, with slow links too (an age would shrink on each detour); kill 2.
     """
     cluster = settled(3, seed)
     cluster.lose = lambda source, target: {source, target} == {1, 2}
@@ -243,7 +243,7 @@ def test_two_that_cannot_talk_are_kept_alive_by_a_third(latency_ms: int, seed: i
 def test_split_heals_after_probation(seed: int) -> None:
     """Goal: each side finds the other dead, keeps its own alive, and both meet again.
 
-    Method: split 3 from 2, heal.
+    How: split 3 from 2, heal.
     """
     cluster = settled(5, seed)
     sides = ({1, 2, 3}, {4, 5})
@@ -267,7 +267,7 @@ def test_split_heals_after_probation(seed: int) -> None:
 def test_deaf_node_is_dead_to_the_others(seed: int) -> None:
     """Goal: a node that can speak but not listen stops beating, and its words do not revive it.
 
-    Method: drop all that goes to node 1.
+    How: drop all that goes to node 1.
     """
     cluster = settled(3, seed)
     cluster.lose = lambda source, target: target == 1
@@ -284,7 +284,7 @@ def test_deaf_node_is_dead_to_the_others(seed: int) -> None:
 def test_wrong_clock_has_no_effect(jump_ms: int) -> None:
     """Goal: neither liveness nor news of leaders depend on wall clocks.
 
-    Method: jump the clock of one node for 5 s, in which each node announces a leadership.
+    How: jump the clock of one node for 5 s, in which each node announces a leadership.
     """
     cluster = settled(3, 1)
     cluster.processes[1].clock_error_ms = jump_ms
@@ -301,7 +301,7 @@ def test_wrong_clock_has_no_effect(jump_ms: int) -> None:
 
 
 def test_leaving_node_is_known_at_once_and_dead_later() -> None:
-    """Goal: others need no threshold to move work off a leaving node. Method: enter the phase."""
+    """Goal: others need no threshold to move work off a leaving node. How: enter the phase."""
     cluster = settled(5, 3)
     process = cluster.processes[4]
     effects = process.detector.enter(Phase.FAILING_OVER, cluster.now_s(), cluster.unix_ms())
@@ -317,7 +317,7 @@ def test_leaving_node_is_known_at_once_and_dead_later() -> None:
 def test_starting_node_waits_to_be_ready(seed: int) -> None:
     """Goal: a node that is up but not ready gets no work, and gets it as soon as it says so.
 
-    Method: restart without `ready`, then enter it; a node that never says so counts after a while.
+    How: restart without `ready`, then enter it; a node that never says so counts after a while.
     """
     cluster = settled(3, seed)
     for says_so in (True, False):
@@ -340,7 +340,7 @@ def test_starting_node_waits_to_be_ready(seed: int) -> None:
 def test_leaderships_converge(partitions: int, seed: int) -> None:
     """Goal: all learn the highest epoch of every partition, even who was cut off or came later.
 
-    Method: rivals announce different epochs while a link is cut and node 3 is paused; then heal,
+    How: rivals announce different epochs while a link is cut and node 3 is paused; then heal,
     and start node 2 anew.
     """
     cluster = settled(3, seed)
@@ -366,7 +366,7 @@ def test_leaderships_converge(partitions: int, seed: int) -> None:
 
 
 def test_removed_member_is_forgotten_and_not_believed() -> None:
-    """Goal: a node outside the cluster has no state, whatever it sends. Method: remove one."""
+    """Goal: a node outside the cluster has no state, whatever it sends. How: remove one."""
     cluster = settled(3, 0)
     del cluster.generations[3]
     cluster.publish_members()
@@ -376,7 +376,7 @@ def test_removed_member_is_forgotten_and_not_believed() -> None:
 
 
 def test_runs_are_repeatable() -> None:
-    """Goal: one seed gives one run, so that a failure can be replayed. Method: run twice."""
+    """Goal: one seed gives one run, so that a failure can be replayed. How: run twice."""
 
     def story(seed: int) -> list[int]:
         cluster = Cluster(5, seed)

@@ -37,7 +37,7 @@ class View:
 
 
 def test_only_links_without_answers_are_probed() -> None:
-    """Goal: a link in use costs nothing. Method: node 2 answers, node 3 is idle, node 4 dead."""
+    """Goal: a link in use costs nothing. How: node 2 answers, node 3 is idle, node 4 dead."""
     view = View(2, 3, 4)
     view.peers[4].state = NodeLiveness.DEAD
     assert view.run(11, {2}) == [3, 3]
@@ -45,7 +45,7 @@ def test_only_links_without_answers_are_probed() -> None:
 
 
 def test_a_link_breaks_and_returns_after_its_probation() -> None:
-    """Goal: a link that flaps keeps its detour. Method: answers that come and go."""
+    """Goal: a link that flaps keeps its detour. How: answers that come and go."""
     view, detour = View(2, 3), (BrokenLink(1, 3, through=2),)
     view.run(19, {2})
     assert view.links.broken == ()
@@ -57,14 +57,14 @@ def test_a_link_breaks_and_returns_after_its_probation() -> None:
 
 
 def test_a_slow_peer_has_more_time() -> None:
-    """Goal: overload causes no detour. Method: a peer that beats and answers ten times slower."""
+    """Goal: overload causes no detour. How: a peer that beats and answers ten times slower."""
     view = View(2, 3)
     view.run(190, {2}, beat_every=10)
     assert view.links.broken == ()
 
 
 def test_a_dead_peer_has_no_broken_link() -> None:
-    """Goal: the status shows one fault. Method: the target of a detour dies."""
+    """Goal: the status shows one fault. How: the target of a detour dies."""
     view = View(2, 3)
     view.run(40, {2})
     view.peers[3].state = NodeLiveness.DEAD
@@ -74,7 +74,7 @@ def test_a_dead_peer_has_no_broken_link() -> None:
 
 @pytest.mark.parametrize("trouble", ["dead", "stops", "silent", "cut from the target"])
 def test_the_third_node_stays_until_it_is_of_no_use(trouble: str) -> None:
-    """Goal: the route changes only for a reason. Method: each reason, with a fourth node."""
+    """Goal: the route changes only for a reason. How: each reason, with a fourth node."""
     view = View(2, 3, 4)
     view.run(20, {2, 4})
     third = view.links.broken[0].through
@@ -90,7 +90,7 @@ def test_the_third_node_stays_until_it_is_of_no_use(trouble: str) -> None:
 
 
 def test_a_node_that_only_receives_reaches_no_peer() -> None:
-    """Goal: gossip that arrives proves no link. Method: beats rise, and no peer answers."""
+    """Goal: gossip that arrives proves no link. How: beats rise, and no peer answers."""
     view = View(2, 3)
     view.run(32, set())
     assert view.links.broken == (BrokenLink(1, 2, None), BrokenLink(1, 3, None))

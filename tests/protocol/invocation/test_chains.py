@@ -49,7 +49,7 @@ def chain(text: str) -> dict[str, ChainRow]:
 def test_the_outermost_is_taken(
     action: str, text: str, matching: str, named: str | None, taken: str
 ) -> None:
-    """Goal: once for each chain, also in a second run. Method: chains of up to three."""
+    """Goal: once for each chain, also in a second run. How: chains of up to three."""
     rows, verb = chain(text), BatchAction(action)
     found = [id for id in matching if not is_covered(rows[id], verb, rows, matching, named)]
     assert "".join(found) == taken

@@ -40,7 +40,7 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
     ],
 )
 def test_inputs(schema: Any, value: bytes, expected: Fit) -> None:
-    """Goal: only a tested rule proves, and only a missing field disproves. Method: a table."""
+    """Goal: only a tested rule proves, and only a missing field disproves. How: a table."""
     rules = InputRules((NoBody(), Body(ContentPattern(), schema)))
     assert Fit.of(input_misfit(value, rules, None)) is expected
 
@@ -58,14 +58,14 @@ def ending(commands: list[Entry], *answers: Answer) -> Any:
 
 
 def test_java_reads_state_at_the_fence() -> None:
-    """Goal: its violation without an index counts as reaching the fence. Method: a transcript."""
+    """Goal: its violation without an index counts as reaching the fence. How: a transcript."""
     read = Entry(MessageType.GET_EAGER_STATE_COMMAND, b"")
     point = AwaitPoint(signals=(17,))
     assert ending([read], AttemptSuspended(point), AttemptFailed(AttemptFailure(571, ""))) == point
 
 
 def test_a_journal_that_is_cut_is_not_proven() -> None:
-    """Goal: commands after an open step never fit unseen. Method: an SDK that gets no such step."""
+    """Goal: commands after an open step never fit unseen. How: an SDK that gets no such step."""
     step = Entry(MessageType.RUN_COMMAND, pb.RunCommandMessage(name="a").SerializeToString())
     issued = AttemptFailed(AttemptFailure(570, "", related_command_index=1))
     assert ending([step], issued) is None

@@ -81,7 +81,7 @@ def test_steps(
 def test_a_busy_service_asks_for_a_pause(
     status: int, header: str | None, date: str | None, expected: int | None
 ) -> None:
-    """Goal: seconds or a moment, of 429 and 503, bounded. Method: table."""
+    """Goal: seconds or a moment, of 429 and 503, bounded. How: table."""
     now_ms = 1_792_567_680_000  # 07:28:00 of that day
     assert wait_asked_for_ms(status, header, date, now_ms) == expected
 

@@ -29,7 +29,7 @@ def test_each_service_has_a_line() -> None:
 
 
 def test_a_removed_run_leaves_no_trace() -> None:
-    """Goal: killed invocations neither run nor count. Method: a head, and a whole line."""
+    """Goal: killed invocations neither run nor count. How: a head, and a whole line."""
     queue = queue_of("aaab")
     assert [queue.remove(raw_id(1, number)) for number in (0, 3, 3)] == [True, True, False]
     assert [queue.find(raw_id(1, number)) for number in (0, 1)] == [None, QueuedRun(1, 1)]
@@ -38,7 +38,7 @@ def test_a_removed_run_leaves_no_trace() -> None:
 
 
 def test_the_age_does_not_depend_on_the_order() -> None:
-    """Goal: a new leader reports the age of a backlog, too. Method: the oldest run comes last."""
+    """Goal: a new leader reports the age of a backlog, too. How: the oldest run comes last."""
     queue = queue_of("")
     for since_ms in (7, 9, 2):
         queue.add("a", raw_id(1, since_ms), QueuedRun(1, since_ms))
@@ -46,7 +46,7 @@ def test_the_age_does_not_depend_on_the_order() -> None:
 
 
 def test_an_entry_fits_into_its_share() -> None:
-    """Goal: the memory budget counts an entry correctly. Method: measure 5,000 with their ids."""
+    """Goal: the memory budget counts an entry correctly. How: measure 5,000 with their ids."""
     tracemalloc.start()
     try:
         before_bytes = tracemalloc.get_traced_memory()[0]

@@ -383,6 +383,6 @@ def test_own_steps_are_found_in_trees(awaited: pb.Future, is_too_soon: bool) -> 
 
 
 def test_a_violation_after_the_end_changes_nothing() -> None:
-    """Goal: the first end counts. Method: a message above the limit follows in the same bytes."""
+    """Goal: the first end counts. How: a message above the limit follows in the same bytes."""
     data = encode_frame(T.END, b"") + encode_frame(T.OUTPUT_COMMAND, bytes(2000))
     assert session().receive(data) == [AttemptEnded()]

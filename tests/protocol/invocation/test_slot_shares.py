@@ -24,7 +24,7 @@ def filled(shares: SlotShares, holder: Holder, *, is_only_service: bool = False)
     ],
 )
 def test_each_service_leaves_slots(limit: int, holders: str, held: list[int]) -> None:
-    """Goal: the shares are those of the manual. Method: services (A) of deployments (a) take all
+    """Goal: the shares are those of the manual. How: services (A) of deployments (a) take all
     that they may, one after the other.
     """
     shares = SlotShares(limit)
@@ -33,12 +33,12 @@ def test_each_service_leaves_slots(limit: int, holders: str, held: list[int]) ->
 
 @pytest.mark.parametrize(("limit", "held"), [(3, 3), (100, 100), (24_000, 21_000)])
 def test_the_only_service_gets_all_of_a_small_limit(limit: int, held: int) -> None:
-    """Goal: a limit that protects a service is not lowered further. Method: fill it."""
+    """Goal: a limit that protects a service is not lowered further. How: fill it."""
     assert filled(SlotShares(limit), Holder("A", "a"), is_only_service=True) == held
 
 
 def test_a_service_that_came_late_gets_the_same_share() -> None:
-    """Goal: the first service does not keep its lead. Method: runs of both end in turns."""
+    """Goal: the first service does not keep its lead. How: runs of both end in turns."""
     shares, first, second = SlotShares(150), Holder("A", "a"), Holder("B", "b")
     for _ in range(150):
         held = filled(shares, first), filled(shares, second)

@@ -50,11 +50,11 @@ from restate_node.types.messages.log import (
     LogletHeader,
     LogletInfo,
     Records,
-    Release,
     Seal,
     Status,
     Store,
     StoredRun,
+    TailNotice,
 )
 from tests.protocol.log.loglet_quorum import copies, time_out
 
@@ -79,11 +79,11 @@ class Server:
         self.kept = PersistedLoglet()
         self.restart()
 
-    def restart(self, looks: bool = True) -> None:
-        """Restart from the disk. Unless `looks` is set, assume no record to be stored."""
+    def restart(self, polls: bool = True) -> None:
+        """Restart from the disk. Unless `polls` is set, assume no record to be stored."""
         spans = self.spans()
         tail = spans[-1].tail if spans else LogletOffset(1)
-        start = loglet_runs.unbroken_from(spans, self.kept.trim_point) if looks else None
+        start = loglet_runs.unbroken_from(spans, self.kept.trim_point) if polls else None
         self.state = LogletState(LOGLET, self.kept, tail, start)
         self.queue: list[Write] = []
         self.waiting: list[tuple[LogletOffset, Call]] = []
@@ -297,7 +297,7 @@ class World:
             self.acknowledged[offset] = self.written[offset]
             assert self.final_tail is None or offset < self.final_tail, "L4: a late promise"
         for node in self.nodes:
-            tail = Release(LOGLET, released.known_global_tail).known_global_tail
+            tail = TailNotice(LOGLET, released.known_global_tail).known_global_tail
             self.reach(node, lambda server, to=tail: server.state.release(to))
         self.pump()
 
@@ -500,7 +500,7 @@ class World:
             self.time_passes()
         elif choice < 0.47 and self.faults:
             server = self.servers[self.chance.choice(self.nodes)]
-            server.restart(looks=self.chance.random() < 0.5)
+            server.restart(polls=self.chance.random() < 0.5)
         elif choice < 0.471 and self.faults:
             self.stop()
         for server in self.servers.values():

@@ -69,7 +69,7 @@ TRANSCRIPTS: list[tuple[str, list[tuple[int, Status]], list[WaveEffect]]] = [
 def test_first_wave(
     name: str, replies: list[tuple[int, Status]], expected: list[WaveEffect]
 ) -> None:
-    """Goal: what each answer means. Method: replication 2 of 3, replies, the last effect."""
+    """Goal: what each answer means. How: replication 2 of 3, replies, the last effect."""
     one = wave()
     assert targets(one.next_wave(0)) == sends(1, 2, 3)
     *before, (last, status) = replies
@@ -79,7 +79,7 @@ def test_first_wave(
 
 
 def test_an_ended_wave_is_silent() -> None:
-    """Goal: exactly one end. Method: all kinds of events after the commit."""
+    """Goal: exactly one end. How: all kinds of events after the commit."""
     one = wave()
     one.next_wave(0)
     one.replied(node(1), OK, 0)
@@ -93,7 +93,7 @@ def test_an_ended_wave_is_silent() -> None:
 
 
 def test_a_time_out_leads_to_a_wave_without_the_silent_ones() -> None:
-    """Goal: one slow node costs one time-out. Method: N3 is silent; then a group behind it."""
+    """Goal: one slow node costs one time-out. How: N3 is silent; then a group behind it."""
     graylist = Graylist(PENALTY_MS)
     one = wave(size=4, graylist=graylist)
     one.next_wave(0)
@@ -107,7 +107,7 @@ def test_a_time_out_leads_to_a_wave_without_the_silent_ones() -> None:
 
 
 def test_the_graylist_yields_when_it_must() -> None:
-    """Goal: graylisted nodes are better than none. Method: two of three have failed."""
+    """Goal: graylisted nodes are better than none. How: two of three have failed."""
     one = wave()
     one.next_wave(0)
     assert one.failed(node(1), 0) == []
@@ -118,7 +118,7 @@ def test_the_graylist_yields_when_it_must() -> None:
 
 
 def test_an_answer_ends_the_penalty() -> None:
-    """Goal: a reply takes a node off the graylist. Method: fail, a late OK, the next group."""
+    """Goal: a reply takes a node off the graylist. How: fail, a late OK, the next group."""
     graylist = Graylist(PENALTY_MS)
     one = wave(graylist=graylist)
     one.next_wave(0)
@@ -129,7 +129,7 @@ def test_an_answer_ends_the_penalty() -> None:
 
 
 def test_an_answer_during_the_pause_counts() -> None:
-    """Goal: stores of a former wave are not lost. Method: the copies arrive after the time-out."""
+    """Goal: stores of a former wave are not lost. How: the copies arrive after the time-out."""
     one = wave()
     one.next_wave(0)
     assert time_out(one, 10) == [BACK_OFF]
@@ -138,7 +138,7 @@ def test_an_answer_during_the_pause_counts() -> None:
 
 
 def test_a_seal_during_the_pause_ends_it() -> None:
-    """Goal: no needless wave. Method: f-majority sealed after the time-out."""
+    """Goal: no needless wave. How: f-majority sealed after the time-out."""
     one = wave()
     one.next_wave(0)
     time_out(one, 10)
@@ -147,7 +147,7 @@ def test_a_seal_during_the_pause_ends_it() -> None:
 
 
 def test_sealed_nodes_are_known_to_all_groups() -> None:
-    """Goal: a seal that one group finds counts for all. Method: two groups, one gets both seals.
+    """Goal: a seal that one group finds counts for all. How: two groups, one gets both seals.
 
     The second has a copy on a node that sealed later, and one that may still come: it waits.
     """
@@ -164,7 +164,7 @@ def test_sealed_nodes_are_known_to_all_groups() -> None:
 
 
 def test_too_few_writable_nodes_reconfigure() -> None:
-    """Goal: a hopeless nodeset ends the loglet. Method: replication 3 of 5 with two writable."""
+    """Goal: a hopeless nodeset ends the loglet. How: replication 3 of 5 with two writable."""
     one = AppendWave(copies(5, 3, writable=2), Random(1), Graylist(PENALTY_MS), 250)
     [effect] = one.next_wave(0)
     assert isinstance(effect, NodesetFailed)
@@ -172,7 +172,7 @@ def test_too_few_writable_nodes_reconfigure() -> None:
 
 
 def test_dead_nodes_are_given_up_after_some_waves() -> None:
-    """Goal: replication as large as the nodeset survives a death. Method: 3 of 3, N2 is dead."""
+    """Goal: replication as large as the nodeset survives a death. How: 3 of 3, N2 is dead."""
     graylist = Graylist(PENALTY_MS)
     graylist.dead = frozenset((node(2),))
     one = wave(replication=3, graylist=graylist)
@@ -187,14 +187,14 @@ def test_dead_nodes_are_given_up_after_some_waves() -> None:
 
 
 def test_dead_nodes_are_left_out() -> None:
-    """Goal: no store to the dead without need. Method: one of three is dead."""
+    """Goal: no store to the dead without need. How: one of three is dead."""
     graylist = Graylist(PENALTY_MS)
     graylist.dead = frozenset((node(2),))
     assert targets(wave(graylist=graylist).next_wave(0)) == sends(1, 3)
 
 
 def test_a_member_is_taken_away_meanwhile() -> None:
-    """Goal: a group does not wait without end for a living node that refuses. Method: 2 of 2;
+    """Goal: a group does not wait without end for a living node that refuses. How: 2 of 2;
     N2 refuses wave by wave, then the configuration says that it has lost its data."""
     one = wave(2, 2)
     one.next_wave(0)

@@ -34,7 +34,7 @@ WRITERS = [GenerationalNodeId(PlainNodeId(number), 1) for number in (1, 2, 3)]
 def test_shares(
     states: str, zones: str, unfit: tuple[PlainNodeId, ...], shares: list[int], moves: int
 ) -> None:
-    """Goal: even shares with few moves, none of which the placement undoes. Method: three writers
+    """Goal: even shares with few moves, none of which the placement undoes. How: three writers
     have twelve logs on their own nodes, and move in turn.
     """
     nodes, provider = cluster(states), default()

@@ -86,7 +86,7 @@ def shape(chain: Chain) -> list[tuple[int, int, bool]]:
     ],
 )
 def test_chains(edits: list[Edit], expected: list[tuple[int, int, bool]]) -> None:
-    """Goal: bases, indices and markers after edits. Method: table of (base, index, is marker)."""
+    """Goal: bases, indices and markers after edits. How: table of (base, index, is marker)."""
     edited = apply_edits(Logs(Version(4)), edits)
     chain = edited.logs.chain(LOG)
     assert chain is not None
@@ -117,7 +117,7 @@ TWO = [ADD, extend(0, 4)]
     ],
 )
 def test_refusals(before: list[Edit], edit: Edit, kind: type[EditOutcome]) -> None:
-    """Goal: an edit that does not fit changes nothing and says why. Method: table."""
+    """Goal: an edit that does not fit changes nothing and says why. How: table."""
     logs = apply_edits(Logs(Version(4)), before).logs
     refused = apply_edits(logs, [edit])
     assert isinstance(refused.outcomes[0], kind)  # type: ignore[arg-type]
@@ -125,7 +125,7 @@ def test_refusals(before: list[Edit], edit: Edit, kind: type[EditOutcome]) -> No
 
 
 def test_a_batch_is_one_version_and_later_edits_see_earlier_ones() -> None:
-    """Goal: many edits, one version; the second of two rivals loses. Method: a mixed batch."""
+    """Goal: many edits, one version; the second of two rivals loses. How: a mixed batch."""
     other = AddLog(LogId(2), MemoryParams(5))
     edited = apply_edits(Logs(Version(4)), [ADD, other, extend(0, 4), extend(0, 6)], now_hlc=11)
     kinds = [type(outcome) for outcome in edited.outcomes]
@@ -135,7 +135,7 @@ def test_a_batch_is_one_version_and_later_edits_see_earlier_ones() -> None:
 
 
 def test_a_loglet_id_must_be_that_of_its_segment() -> None:
-    """Goal: two segments never share a loglet. Method: extend with the id of the segment before."""
+    """Goal: two segments never share a loglet. How: extend with the id of the segment before."""
     with pytest.raises(AssertionError, match="is not"):
         edit_chain(edit_chain_of(ADD), ExtendLog(LOG, SegmentIndex(0), Lsn(4), params(0)))
 
@@ -155,7 +155,7 @@ def edit_chain_of(edit: Edit) -> Chain:
     )
 )
 def test_any_edits_keep_the_invariants(steps: list[tuple[str, int, int]]) -> None:
-    """Goal: bases and indices only rise, a data segment stays. Method: any sequence of edits."""
+    """Goal: bases and indices only rise, a data segment stays. How: any sequence of edits."""
     chain = edit_chain_of(ADD)
     makers = {"extend": extend, "seal": seal, "trim": lambda _index, lsn: trim(lsn)}
     for name, index, lsn in steps:

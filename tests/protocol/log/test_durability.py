@@ -37,7 +37,7 @@ from restate_node.types.options.choices import DurabilityMode as Mode
 def test_points_by_mode(
     mode: Mode, archived: int | None, replicas: tuple[int | None, ...], point: int | None
 ) -> None:
-    """Goal: no mode trims what it protects; unknown is nothing. Method: a table."""
+    """Goal: no mode trims what it protects; unknown is nothing. How: a table."""
     known = [None if lsn is None else Lsn(lsn) for lsn in replicas]
     assert durable_point(mode, None if archived is None else Lsn(archived), known) == point
 
@@ -54,12 +54,12 @@ def test_points_by_mode(
 def test_the_mode_of_a_cluster(
     configured: Mode | None, replicas: int, workers: int, mode: Mode
 ) -> None:
-    """Goal: one node trims by its own disk, a cluster never without snapshots. Method: a table."""
+    """Goal: one node trims by its own disk, a cluster never without snapshots. How: a table."""
     assert mode_of(configured, replicas=replicas, workers=workers) is mode
 
 
 def test_an_idle_partition_does_not_write_for_ever() -> None:
-    """Goal: the record of a point is no reason for the next. Method: a durable log that only grows
+    """Goal: the record of a point is no reason for the next. How: a durable log that only grows
     by such records comes to rest.
     """
     recorded, tail = None, 10
@@ -71,7 +71,7 @@ def test_an_idle_partition_does_not_write_for_ever() -> None:
 
 
 def test_points_wait_for_their_age() -> None:
-    """Goal: the highest old one, once; order and bound hold. Method: points at several times."""
+    """Goal: the highest old one, once; order and bound hold. How: points at several times."""
     queue = TrimQueue()
     queue.note(Lsn(5), 100)
     queue.note(Lsn(4), 110)
@@ -84,7 +84,7 @@ def test_points_wait_for_their_age() -> None:
 
 
 def test_a_point_from_the_future_does_not_block_later_ones() -> None:
-    """Goal: a log is trimmed although a clock was wrong. Method: a point that is dated an hour
+    """Goal: a log is trimmed although a clock was wrong. How: a point that is dated an hour
     ahead, then one with the right time.
     """
     queue = TrimQueue()
@@ -94,7 +94,7 @@ def test_a_point_from_the_future_does_not_block_later_ones() -> None:
 
 
 def test_a_full_queue_postpones() -> None:
-    """Goal: bounded, and never early. Method: more points than fit."""
+    """Goal: bounded, and never early. How: more points than fit."""
     queue = TrimQueue()
     for number in range(1, POINTS_MAX + 10):
         queue.note(Lsn(number), number)
@@ -104,7 +104,7 @@ def test_a_full_queue_postpones() -> None:
 
 
 def test_a_point_waits_while_a_new_replica_is_behind_it() -> None:
-    """Goal: a move during the delay costs no copy. Method: the present durable point is lower."""
+    """Goal: a move during the delay costs no copy. How: the present durable point is lower."""
     queue = TrimQueue()
     queue.note(Lsn(5), 100)
     queue.note(Lsn(9), 110)

@@ -113,7 +113,7 @@ def test_decisions(
     nodeset: set[int] | None,
     reason: str,
 ) -> None:
-    """Goal: each rule and its reason text; the result is then kept. Method: table, judged twice."""
+    """Goal: each rule and its reason text; the result is then kept. How: table, judged twice."""
     nodes = cluster(states)
     decision = judge_log(LOG, Chain((tail,)), provider, nodes, ME)
     assert reason in decision.reason
@@ -137,7 +137,7 @@ def test_decisions(
     ],
 )
 def test_a_log_leaves_full_disks(states: str, full: str, nodeset: set[int] | None) -> None:
-    """Goal: it costs a seal, so it must help, and it happens once. Method: disks of nodes are
+    """Goal: it costs a seal, so it must help, and it happens once. How: disks of nodes are
     full.
     """
     nodes, disks = cluster(states), [PlainNodeId(int(n)) for n in full]

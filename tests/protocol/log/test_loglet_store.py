@@ -112,7 +112,7 @@ OPEN = [
 def test_admission_on_an_open_loglet(
     name: str, message: Store, sender: GenerationalNodeId, expected: object
 ) -> None:
-    """Goal: each admission rule. Method: one store against 4 durable and 2 staged records."""
+    """Goal: each admission rule. How: one store against 4 durable and 2 staged records."""
     state = loglet()
     assert state.admit(message, sender, 100) == expected
     if not isinstance(expected, Admit):
@@ -131,7 +131,7 @@ SEALED = [
 
 @pytest.mark.parametrize(("name", "message", "expected"), SEALED, ids=[c[0] for c in SEALED])
 def test_admission_on_a_sealed_loglet(name: str, message: Store, expected: object) -> None:
-    """Goal: a seal binds before all else but repairs. Method: a store against a sealed loglet.
+    """Goal: a seal binds before all else but repairs. How: a store against a sealed loglet.
 
     Even a durable record is refused: it may have come by a repair.
     """
@@ -139,7 +139,7 @@ def test_admission_on_a_sealed_loglet(name: str, message: Store, expected: objec
 
 
 def test_the_first_store_fixes_the_sequencer() -> None:
-    """Goal: the sequencer is persisted with the first records. Method: two stores, a recovery."""
+    """Goal: the sequencer is persisted with the first records. How: two stores, a recovery."""
     state = LogletState(LOGLET)
     first = state.admit(store(1, 1), SEQUENCER, 0)
     second = state.admit(store(2, 1), SEQUENCER, 0)
@@ -151,7 +151,7 @@ def test_the_first_store_fixes_the_sequencer() -> None:
 
 
 def test_fail_safe_takes_nothing_but_tells_a_seal() -> None:
-    """Goal: DISABLED after a disk error. Method: every kind of write before and after a seal."""
+    """Goal: DISABLED after a disk error. How: every kind of write before and after a seal."""
     state = loglet(staged=0)
     state.fail_safe()
     assert state.admit(store(5, 1), SEQUENCER, 0) == Reject(Status.DISABLED)
@@ -165,7 +165,7 @@ def test_fail_safe_takes_nothing_but_tells_a_seal() -> None:
 
 
 def test_a_hole_is_never_taken_for_stored() -> None:
-    """Goal: no OK for records that are not here. Method: jump, then offer what was jumped over.
+    """Goal: no OK for records that are not here. How: jump, then offer what was jumped over.
 
     A duplicate of the backfill is written again, because the first may not be durable yet.
     """
@@ -183,7 +183,7 @@ def test_a_hole_is_never_taken_for_stored() -> None:
 
 
 def test_a_recovered_loglet_looks_before_it_promises() -> None:
-    """Goal: nothing is taken for stored after a restart. Method: recover, offer the old records."""
+    """Goal: nothing is taken for stored after a restart. How: recover, offer the old records."""
     kept = PersistedLoglet(SEQUENCER, known_global_tail=offset(3))
     state = LogletState(LOGLET, kept, local_tail=offset(5))
     assert state.admit(store(3, 2), SEQUENCER, 0) == Admit(offset(3), offset(5), backfill=True)
@@ -192,7 +192,7 @@ def test_a_recovered_loglet_looks_before_it_promises() -> None:
 
 
 def test_the_known_global_tail_only_rises() -> None:
-    """Goal: late messages do no harm. Method: rising and falling values, one in a refusal."""
+    """Goal: late messages do no harm. How: rising and falling values, one in a refusal."""
     state = loglet(staged=0)
     state.admit(store(20, 1, known=9), SEQUENCER, 0)
     state.release(offset(6))
@@ -200,7 +200,7 @@ def test_the_known_global_tail_only_rises() -> None:
 
 
 def test_seal_waits_for_what_is_staged() -> None:
-    """Goal: the sealed local tail covers all promises. Method: seal with a store in flight."""
+    """Goal: the sealed local tail covers all promises. How: seal with a store in flight."""
     state = loglet(stored=4, staged=2)
     assert state.begin_seal(Seal(LOGLET, OTHER)) == Reject(Status.SEQUENCER_MISMATCH)
     written = state.begin_seal(Seal(LOGLET, SEQUENCER))
@@ -220,7 +220,7 @@ def test_seal_waits_for_what_is_staged() -> None:
 
 
 def test_durable_refuses_what_was_never_staged() -> None:
-    """Goal: a driver that lies is stopped. Method: report more than was staged."""
+    """Goal: a driver that lies is stopped. How: report more than was staged."""
     with pytest.raises(AssertionError, match="never staged"):
         loglet().durable(offset(8))
 
@@ -237,7 +237,7 @@ def test_durable_refuses_what_was_never_staged() -> None:
     ],
 )
 def test_trim(known: int, point: int, expected: type, trim_point: int) -> None:
-    """Goal: a trim stays within what is committed. Method: table, local tail 5."""
+    """Goal: a trim stays within what is committed. How: table, local tail 5."""
     state = loglet(staged=0)
     decision = state.trim(TrimLoglet(LOGLET, offset(point), offset(known)))
     assert isinstance(decision, expected)
@@ -248,7 +248,7 @@ def test_trim(known: int, point: int, expected: type, trim_point: int) -> None:
 
 def test_a_trim_passes_the_local_tail() -> None:
     """Goal: a log server that missed records can confirm their trim, so a trim needs no particular
-    node. Method: local tail 5, a trim up to 9, and then the next store.
+    node. How: local tail 5, a trim up to 9, and then the next store.
     """
     state = loglet(staged=0)
     state.trim(TrimLoglet(LOGLET, offset(9), offset(10)))
@@ -259,7 +259,7 @@ def test_a_trim_passes_the_local_tail() -> None:
 
 
 def test_a_trim_does_not_move_the_tail_behind_a_seal() -> None:
-    """Goal: a seal's answer covers all that is staged. Method: a trim while the seal is written."""
+    """Goal: a seal's answer covers all that is staged. How: a trim while the seal is written."""
     state = loglet(staged=0)
     state.begin_seal(Seal(LOGLET, SEQUENCER))
     assert state.trim(TrimLoglet(LOGLET, offset(9), offset(10))) == Reject(Status.SEALING)
@@ -268,7 +268,7 @@ def test_a_trim_does_not_move_the_tail_behind_a_seal() -> None:
 
 
 def test_trimmed_records_count_as_stored() -> None:
-    """Goal: no store brings trimmed records back. Method: trim, then offer them."""
+    """Goal: no store brings trimmed records back. How: trim, then offer them."""
     state = loglet(staged=0)
     state.trim(TrimLoglet(LOGLET, offset(3), offset(5)))
     assert state.admit(store(1, 3, repair=True), OTHER, 0) == AlreadyDurable()
@@ -286,7 +286,7 @@ def test_trimmed_records_count_as_stored() -> None:
     ],
 )
 def test_readable_window(start: int, stop: int, beyond: bool, expected: tuple[int, int]) -> None:
-    """Goal: readers get committed, untrimmed records. Method: trim point 2, global 4, local 6."""
+    """Goal: readers get committed, untrimmed records. How: trim point 2, global 4, local 6."""
     state = loglet(stored=5, staged=2)
     state.release(offset(4))
     state.trim(TrimLoglet(LOGLET, offset(2), offset(4)))
@@ -305,7 +305,7 @@ STORED = spans((3, 6), (9, 14), (14, 16))
 
 
 def test_digest_of_the_drawing() -> None:
-    """Goal: the module's drawing is true. Method: compute it."""
+    """Goal: the module's drawing is true. How: compute it."""
     assert digest(STORED, spans((1, 16))[0], offset(2)) == [
         DigestEntry(offset(1), offset(2), RecordStatus.TRIMMED),
         DigestEntry(offset(3), offset(5), RecordStatus.EXISTS),
@@ -327,13 +327,13 @@ def test_digest_of_the_drawing() -> None:
 def test_digest_edges(
     window: tuple[int, int], trim_point: int, expected: list[tuple[int, int, RecordStatus]]
 ) -> None:
-    """Goal: windows and trim points cut runs exactly. Method: table over the drawing."""
+    """Goal: windows and trim points cut runs exactly. How: table over the drawing."""
     found = digest(STORED, spans(window)[0], offset(trim_point))
     assert [(e.from_offset, e.to_offset, e.status) for e in found] == expected
 
 
 def test_span_arithmetic() -> None:
-    """Goal: merge, clip and holes complement each other. Method: the drawing and its edges."""
+    """Goal: merge, clip and holes complement each other. How: the drawing and its edges."""
     assert merged(STORED) == spans((3, 6), (9, 16))
     assert clipped(STORED, spans((5, 10))[0]) == spans((5, 6), (9, 10))
     assert holes([], spans((2, 4))[0]) == spans((2, 4))
@@ -369,12 +369,12 @@ def test_answer(
     expected: list[tuple[int, list[bytes]]],
     next_offset: int,
 ) -> None:
-    """Goal: the window is answered whole, or as far as the bytes go. Method: table, two runs."""
+    """Goal: the window is answered whole, or as far as the bytes go. How: table, two runs."""
     found, goes_on = answer([run(3, 3), run(9, 2)], spans(window)[0], bytes_max)
     assert texts(found) == expected
     assert goes_on == next_offset
 
 
 def test_span_of_a_run() -> None:
-    """Goal: a run covers its records. Method: compare."""
+    """Goal: a run covers its records. How: compare."""
     assert span(run(3, 3)) == spans((3, 6))[0]

@@ -13,7 +13,7 @@ TURNS = 250
 def test_promises_hold_under_faults(decade: int) -> None:
     """Goal: L1 readable, L2 one value, L3 tails monotone and final, L4 no promise above the tail.
 
-    Method: ten seeds; messages are lost, late and doubled, crashes lose what is not synced, two
+    How: ten seeds; messages are lost, late and doubled, crashes lose what is not synced, two
     rivals seal and repair while the sequencer goes on; a server may lose its disk permanently. A
     failure names the invariant.
     """
@@ -25,7 +25,7 @@ def test_promises_hold_under_faults(decade: int) -> None:
 
 
 def test_the_faults_reach_what_they_are_meant_to_reach() -> None:
-    """Goal: the runs above are not idle. Method: count what happened in some worlds."""
+    """Goal: the runs above are not idle. How: count what happened in some worlds."""
     promised = left_over = rivals_differ = jumps = settled = came_back = 0
     for seed in range(60):
         world = World(seed)
@@ -46,7 +46,7 @@ def test_the_faults_reach_what_they_are_meant_to_reach() -> None:
 
 def test_silence_is_not_loss() -> None:
     """Goal: only the configuration can lower the number of copies that a tail's records need.
-    Method: rivals that treat each silent server as lost leave records with too few copies."""
+    How: rivals that treat each silent server as lost leave records with too few copies."""
     with pytest.raises(AssertionError, match="L1: too few copies"):
         for seed in range(100):
             World(seed, counts_silence_as_loss=True).run(TURNS)

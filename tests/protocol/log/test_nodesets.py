@@ -43,8 +43,8 @@ def cluster(
     return nodes
 
 
-def chosen(log: int, replication: str, nodes: NodesConfiguration, **wishes: object) -> set[int]:
-    choice = select_nodeset(LogId(log), ReplicationProperty.parse(replication), nodes, **wishes)  # type: ignore[arg-type]
+def chosen(log: int, replication: str, nodes: NodesConfiguration, **options: object) -> set[int]:
+    choice = select_nodeset(LogId(log), ReplicationProperty.parse(replication), nodes, **options)  # type: ignore[arg-type]
     assert isinstance(choice, Nodeset), choice
     assert len(set(choice.nodes)) == len(choice.nodes)
     return set(choice.nodes)
@@ -55,12 +55,12 @@ def chosen(log: int, replication: str, nodes: NodesConfiguration, **wishes: obje
     [("1", 0, 2), ("2", 0, 3), ("3", 0, 5), ("2", 4, 4), ("2", 1000, 128), ("200", 0, 128)],
 )
 def test_size(replication: str, configured: int, size: int) -> None:
-    """Goal: the target size. Method: table."""
+    """Goal: the target size. How: table."""
     assert nodeset_size(ReplicationProperty.parse(replication), configured) == size
 
 
 def test_only_read_write_log_servers_are_chosen() -> None:
-    """Goal: other states and roles are never chosen. Method: five nodes of which three will do."""
+    """Goal: other states and roles are never chosen. How: five nodes of which three will do."""
     states = {1: StorageState.READ_ONLY, 4: StorageState.DATA_LOSS}
     assert chosen(1, "2", cluster("", "", "", "", "", states=states)) == {2, 3, 5}
     assert chosen(1, "2", cluster("", "", "", ""), excluded=[PlainNodeId(2)]) == {1, 3, 4}
@@ -79,14 +79,14 @@ def test_only_read_write_log_servers_are_chosen() -> None:
 )
 def test_full_disks_are_avoided(full: tuple[int, ...], expected: set[int]) -> None:
     """Goal: new segments do not need a log server that confirms nothing, if the replication allows
-    it. Method: four log servers, of which the first three were nodes.
+    it. How: four log servers, of which the first three were nodes.
     """
     nodes = cluster("", "", "", "")
     assert chosen(0, "2", nodes, own=1, previous=(1, 2, 3), full=full) == expected
 
 
 def test_too_few_candidates() -> None:
-    """Goal: the replication property is never bent. Method: too few nodes, then too few zones."""
+    """Goal: the replication property is never bent. How: too few nodes, then too few zones."""
     for replication, nodes in (
         ("3", cluster("", "")),
         ("{node: 2, zone: 2}", cluster("a.1", "a.1", "a.1")),
@@ -101,7 +101,7 @@ def test_too_few_candidates() -> None:
 def test_own_node_first_then_previous_members() -> None:
     """Goal: preferences win over the hash.
 
-    Method: every log, with own node and previous nodes.
+    How: every log, with own node and previous nodes.
     """
     nodes = cluster(*[""] * 9)
     previous = (PlainNodeId(7), PlainNodeId(8))
@@ -115,7 +115,7 @@ def test_own_node_first_then_previous_members() -> None:
 
 
 def test_logs_spread_over_the_cluster() -> None:
-    """Goal: no node carries far more than others. Method: count nodes over many logs."""
+    """Goal: no node carries far more than others. How: count nodes over many logs."""
     nodes = cluster(*[""] * 8)
     load = Counter(node for log in range(400) for node in chosen(log, "2", nodes))
     assert set(load) == set(range(1, 9))
@@ -143,7 +143,7 @@ def test_writers_spread_their_logs_evenly(
     replication: str, locations: list[str], logs: int, least: int, most: int
 ) -> None:
     """Goal: all log servers have the same load, although no writer knows the choices of another.
-    Method: the nodes lead the logs in turn.
+    How: the nodes lead the logs in turn.
     """
     nodes, uses = cluster(*locations), [Counter[int]() for _ in locations]
     for log in range(logs):
@@ -155,7 +155,7 @@ def test_writers_spread_their_logs_evenly(
 
 
 def test_the_successors_of_a_zone_share_its_logs() -> None:
-    """Goal: retiring nodes do not send all writers to the same successor. Method: each of the six
+    """Goal: retiring nodes do not send all writers to the same successor. How: each of the six
     other nodes moves a log off N1, N4 and N7.
     """
     retiring = dict.fromkeys((1, 4, 7), StorageState.READ_ONLY)
@@ -180,7 +180,7 @@ def test_the_successors_of_a_zone_share_its_logs() -> None:
 def test_zones_give_equal_shares(
     replication: str, locations: list[str], sizes: dict[int, int]
 ) -> None:
-    """Goal: losing any one zone hurts equally. Method: count nodes by zone."""
+    """Goal: losing any one zone hurts equally. How: count nodes by zone."""
     nodes = cluster(*locations)
     members = chosen(3, replication, nodes)
     by_zone = Counter(locations[n - 1] for n in members)
@@ -209,7 +209,7 @@ def test_sound_and_stable(
 ) -> None:
     """Goal: the result holds a quorum and is kept.
 
-    Method: any cluster; choose, then choose again when the nodes are the most used.
+    How: any cluster; choose, then choose again when the nodes are the most used.
     """
     nodes = cluster(*locations)
     parsed, log, me = ReplicationProperty.parse(replication), LogId(4), PlainNodeId(own)

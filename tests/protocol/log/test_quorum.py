@@ -76,7 +76,7 @@ def checker(text: str, replication: str) -> NodesetChecker:
     ],
 )
 def test_write_quorum(text: str, replication: str, answered: str, expected: bool) -> None:
-    """Goal: copies and places both count. Method: table."""
+    """Goal: copies and places both count. How: table."""
     assert checker(text, replication).write_quorum(ids(answered)) is expected
 
 
@@ -115,7 +115,7 @@ def test_write_quorum(text: str, replication: str, answered: str, expected: bool
     ],
 )
 def test_f_majority(text: str, replication: str, answered: str, expected: FMajority) -> None:
-    """Goal: decide whether the nodes that answered form an f-majority. Method: table."""
+    """Goal: decide whether the nodes that answered form an f-majority. How: table."""
     found = checker(text, replication).f_majority(ids(answered))
     assert found is expected
     assert found.passed == (expected in (FMajority.SUCCESS, FMajority.SUCCESS_WITH_RISK))
@@ -133,7 +133,7 @@ def test_quorums_meet_where_it_can_be_trusted(zones: str, replication: str) -> N
     """
     Goal: what a write quorum holds is seen by every f-majority.
 
-    Method: every assignment of four states to four nodes, every pair of sets. A certain f-majority
+    How: every assignment of four states to four nodes, every pair of sets. A certain f-majority
     must meet each write quorum in a node that did not lose its data, one with risk in any node.
     """
     for states in product("wrld", repeat=4):
@@ -156,7 +156,7 @@ def test_quorums_meet_where_it_can_be_trusted(zones: str, replication: str) -> N
 def test_a_proof_meets_every_quorum_that_ever_was(zones: str, replication: str) -> None:
     """Goal: acknowledged records are still found after nodes are lost, disabled or removed.
 
-    Method: every assignment of states to four nodes. The write quorums date from when all nodes
+    How: every assignment of states to four nodes. The write quorums date from when all nodes
     were healthy. A set is a proof exactly if it meets each quorum in a trusted node. The location
     of a removed node is unknown, so a proof may be missed, but none may be wrong.
     """
@@ -178,7 +178,7 @@ def test_a_proof_meets_every_quorum_that_ever_was(zones: str, replication: str) 
 def test_f_majority_is_as_small_as_it_can_be(size: int, copies: int) -> None:
     """Goal: no more answers than needed are waited for.
 
-    Method: fails exactly if a quorum may hide.
+    How: fails exactly if a quorum may hide.
     """
     if copies > size:
         return
@@ -189,7 +189,7 @@ def test_f_majority_is_as_small_as_it_can_be(size: int, copies: int) -> None:
 
 
 def test_members_by_use() -> None:
-    """Goal: which nodes get writes, and which reads. Method: a node per state, one unknown."""
+    """Goal: which nodes get writes, and which reads. How: a node per state, one unknown."""
     nodes = cluster("w r p g l d x")
     quorum = NodesetChecker([*nodes.nodes, PlainNodeId(9)], nodes, ReplicationProperty.of_nodes(2))
     assert quorum.effective == ids((1, 2, 3, 4, 5, 9))

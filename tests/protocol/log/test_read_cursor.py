@@ -9,11 +9,11 @@ import pytest
 from restate_node.protocol.log.read_cursor import (
     AwaitChain,
     AwaitTail,
-    Gap,
     ReadCursor,
     ReadFrom,
     ReadStep,
     RecordRun,
+    TrimGap,
 )
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, loglet_id
 from restate_node.types.log.chains import Chain, ReplicatedParams, ReplicatedSegment, SealMarker
@@ -63,7 +63,7 @@ STEPS: list[tuple[str, Chain, int, ReadStep]] = [
     ("the next segment", Chain((FIRST, SECOND, THIRD)), 11, read(SECOND, 1, 11, True)),
     ("at the seal marker", Chain((SECOND, MARKER)), 21, AwaitChain()),
     ("before the seal marker", Chain((SECOND, MARKER)), 20, read(SECOND, 10, 11, True)),
-    ("before the head", Chain((SECOND, THIRD)), 3, Gap(Lsn(3), Lsn(10))),
+    ("before the head", Chain((SECOND, THIRD)), 3, TrimGap(Lsn(3), Lsn(10))),
 ]
 
 
@@ -71,13 +71,13 @@ STEPS: list[tuple[str, Chain, int, ReadStep]] = [
     ("name", "chain", "position", "expected"), STEPS, ids=[step[0] for step in STEPS]
 )
 def test_next_step(name: str, chain: Chain, position: int, expected: ReadStep) -> None:
-    """Goal: where to read next. Method: table of chains and positions."""
+    """Goal: where to read next. How: table of chains and positions."""
     cursor = ReadCursor(chain, Lsn(position))
     assert cursor.next_step() == expected
 
 
 def test_only_what_is_committed_is_delivered() -> None:
-    """Goal: nothing at or above the global tail. Method: an open segment, an answer with more."""
+    """Goal: nothing at or above the global tail. How: an open segment, an answer with more."""
     cursor = ReadCursor(Chain((FIRST,)), Lsn(1))
     cursor.tail_moved(FIRST, LogletOffset(4))
     cursor.tail_moved(FIRST, LogletOffset(3))
@@ -98,7 +98,7 @@ def asked_of(cursor: ReadCursor) -> ReadFrom:
 
 
 def test_a_hole_stops_the_delivery() -> None:
-    """Goal: contiguous deliveries. Method: a source without 3 and 4, then one that has them."""
+    """Goal: contiguous deliveries. How: a source without 3 and 4, then one that has them."""
     cursor = ReadCursor(Chain((FIRST, SECOND)), Lsn(1))
     holey = answer(run(1, 2), run(5, 6), next_offset=11)
     got = cursor.received(asked_of(cursor), holey)
@@ -110,7 +110,7 @@ def test_a_hole_stops_the_delivery() -> None:
 
 
 def test_an_answer_cut_by_its_size_lacks_nothing() -> None:
-    """Goal: the cursor keeps the same source. Method: the reply reports that it stopped at 3."""
+    """Goal: the cursor keeps the same source. How: the reply reports that it stopped at 3."""
     cursor = ReadCursor(Chain((FIRST, SECOND)), Lsn(1))
     cursor.received(asked_of(cursor), answer(run(1, 2), next_offset=3))
     assert cursor.next_step() == read(FIRST, 3, 11, True)
@@ -120,17 +120,17 @@ def test_an_answer_cut_by_its_size_lacks_nothing() -> None:
     ("trim_point", "gap", "position"), [(3, (1, 3), 4), (10, (1, 10), 11), (50, (1, 10), 11)]
 )
 def test_trimmed_records_are_one_gap(trim_point: int, gap: tuple[int, int], position: int) -> None:
-    """Goal: a gap names what is gone, within its segment. Method: trim points, sealed segment."""
+    """Goal: a gap names what is gone, within its segment. How: trim points, sealed segment."""
     cursor = ReadCursor(Chain((FIRST, SECOND)), Lsn(1))
     got = cursor.received(
         asked_of(cursor), answer(next_offset=trim_point + 1, trim_point=trim_point)
     )
-    assert got == (Gap(Lsn(gap[0]), Lsn(gap[1])),)
+    assert got == (TrimGap(Lsn(gap[0]), Lsn(gap[1])),)
     assert cursor.position == position
 
 
 def test_a_late_answer_of_a_finished_segment_is_ignored() -> None:
-    """Goal: each LSN once. Method: the same answer twice, over the segment's end."""
+    """Goal: each LSN once. How: the same answer twice, over the segment's end."""
     cursor = ReadCursor(Chain((FIRST, SECOND, THIRD)), Lsn(1))
     asked = asked_of(cursor)
     cursor.received(asked, answer(run(1, 10), next_offset=11))
@@ -139,7 +139,7 @@ def test_a_late_answer_of_a_finished_segment_is_ignored() -> None:
 
 
 def test_the_open_segment_is_sealed_while_being_read() -> None:
-    """Goal: the chain's tail replaces the global tail. Method: the chain grows below a wait."""
+    """Goal: the chain's tail replaces the global tail. How: the chain grows below a wait."""
     cursor = ReadCursor(Chain((FIRST,)), Lsn(5))
     assert cursor.next_step() == AwaitTail(FIRST, LogletOffset(6))
     cursor.chain_changed(Chain((FIRST, SECOND)))
@@ -147,7 +147,7 @@ def test_the_open_segment_is_sealed_while_being_read() -> None:
 
 
 def test_the_seal_marker_is_not_the_segment_it_closed() -> None:
-    """Goal: a marker shares an index with its segment. Method: read to its end; a late answer."""
+    """Goal: a marker shares an index with its segment. How: read to its end; a late answer."""
     cursor = ReadCursor(Chain((SECOND, MARKER)), Lsn(20))
     asked = asked_of(cursor)
     full = answer(run(1, 12), next_offset=13, known=13)
@@ -160,7 +160,7 @@ def test_the_seal_marker_is_not_the_segment_it_closed() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_any_sources_give_the_whole_log(seed: int) -> None:
-    """Goal: every LSN once, in order. Method: random holes, sizes, trims; two sealed segments."""
+    """Goal: every LSN once, in order. How: random holes, sizes, trims; two sealed segments."""
     chance = Random(seed)
     cursor = ReadCursor(Chain((FIRST, SECOND, MARKER)), Lsn(1))
     position = 1
@@ -171,7 +171,7 @@ def test_any_sources_give_the_whole_log(seed: int) -> None:
         reply = answer(*runs, next_offset=chance.randint(step.first, 11), trim_point=trim_point)
         for item in cursor.received(step, reply):
             assert item.first == position
-            position = item.last + 1 if isinstance(item, Gap) else position + item.batch.count
+            position = item.last + 1 if isinstance(item, TrimGap) else position + item.batch.count
             if isinstance(item, RecordRun):
                 offset = (item.first - 1) % 10 + 1
                 expected = range(offset, offset + item.batch.count)

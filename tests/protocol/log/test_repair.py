@@ -65,30 +65,30 @@ CASES: list[tuple[str, Digests, list[RepairStep]]] = [
 
 @pytest.mark.parametrize(("name", "digests", "steps"), CASES, ids=[case[0] for case in CASES])
 def test_plans(name: str, digests: Digests, steps: list[RepairStep]) -> None:
-    """Goal: only what lacks a write quorum is copied, in order. Method: digests, two of three."""
+    """Goal: only what lacks a write quorum is copied, in order. How: digests, two of three."""
     assert plan(THREE, digests) == RepairPlan(tuple(steps))
 
 
 def test_an_empty_range_needs_nothing() -> None:
-    """Goal: the tail is the global tail. Method: first equals tail."""
+    """Goal: the tail is the global tail. How: first equals tail."""
     assert plan(THREE, {}, 3, 3) == RepairPlan(())
 
 
 def test_nobody_has_it() -> None:
-    """Goal: data is never declared lost too early. Method: a gap that the silent N3 may fill."""
+    """Goal: data is never declared lost too early. How: a gap that the silent N3 may fill."""
     digests: Digests = {1: [(3, 4, EXISTS), (7, 8, EXISTS)], 2: [(3, 4, EXISTS)]}
     assert plan(THREE, digests) == DataUnavailable(LogletOffset(5), LogletOffset(7), nodes(3))
 
 
 def test_too_few_writable_nodes() -> None:
-    """Goal: no plan that cannot reach a write quorum. Method: only the holder can be written."""
+    """Goal: no plan that cannot reach a write quorum. How: only the holder can be written."""
     scope = RepairScope(copies(3, 2), nodes(1, 2, 3), nodes(1))
     digests: Digests = {1: [(3, 8, EXISTS)], 2: []}
     assert plan(scope, digests) == TooFewTargets(LogletOffset(3), LogletOffset(9))
 
 
 def test_all_that_can_be_written_when_those_are_too_few() -> None:
-    """Goal: the repair of a proven tail writes as many copies as possible. Method: three copies
+    """Goal: the repair of a proven tail writes as many copies as possible. How: three copies
     each; N3 has lost its data; the silent N2 is still required."""
     quorum = copies(3, 3, lost=nodes(3))
     digests: Digests = {1: [(3, 8, EXISTS)]}
@@ -101,7 +101,7 @@ def test_all_that_can_be_written_when_those_are_too_few() -> None:
 
 
 def test_targets_serve_the_spread() -> None:
-    """Goal: copies go where they are missing. Method: the holder's zone is preferred but no use."""
+    """Goal: copies go where they are missing. How: the holder's zone is preferred but no use."""
     scope = RepairScope(two_zones(), nodes(1, 2, 3, 4), nodes(3, 1, 4, 2))
     digests: Digests = {1: [(3, 8, EXISTS)], 2: [], 3: [], 4: []}
     assert plan(scope, digests) == RepairPlan((step(3, 9, (1,), (4,)),))

@@ -53,7 +53,7 @@ CASES = [
 
 @pytest.mark.parametrize("case", CASES, ids=[case[0] for case in CASES])
 def test_moves(case: tuple) -> None:
-    """Goal: each cause gives one move, after which the segment stays. Method: a table."""
+    """Goal: each cause gives one move, after which the segment stays. How: a table."""
     _, states, dead, nodeset, copies, wanted, expected = case
     nodes, logs = upgraded(states), logs_of(nodeset, copies, wanted)
     move = next_move(LOG, logs, nodes, dead)
@@ -71,7 +71,7 @@ def test_moves(case: tuple) -> None:
 
 
 def test_an_open_segment_never_moves() -> None:
-    """Goal: a sequencer's quorums do not change. Method: neither decision nor edit allows it."""
+    """Goal: a sequencer's quorums do not change. How: neither decision nor edit allows it."""
     logs = logs_of("1", 1, 2, ended=False)
     assert next_move(LOG, logs, upgraded("www")) is None
     edit = MoveSegment(LOG, segment("1", 1).params, segment("123").params)
@@ -79,7 +79,7 @@ def test_an_open_segment_never_moves() -> None:
 
 
 def test_what_else_holds_a_segment() -> None:
-    """Goal: an earlier release that stays, the option, and an earlier LSN. Method: each alone."""
+    """Goal: an earlier release that stays, the option, and an earlier LSN. How: each alone."""
     logs = logs_of("1", 1, 2)
     assert next_move(LOG, logs, upgraded("www", but=3)) is None
     assert next_move(LOG, logs, upgraded("wwg", but=3)) is not None
@@ -89,7 +89,7 @@ def test_what_else_holds_a_segment() -> None:
 
 
 def test_an_open_segment_stays_while_it_cannot_be_sealed() -> None:
-    """Goal: a change of the replication does not stop a log. Method: one copy, a dead node."""
+    """Goal: a change of the replication does not stop a log. How: one copy, a dead node."""
     logs = logs_of("13", 1, 2, ended=False)
     decision = judge_log(LOG, logs.chains[LOG], logs.configuration, cluster("www"), ME, dead=[3])
     assert decision == Keep("the segment cannot be sealed without [N3]")

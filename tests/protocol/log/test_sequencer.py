@@ -9,11 +9,11 @@ import pytest
 from restate_node.protocol.log.sequencer import (
     AppendRefused,
     Placed,
-    Released,
     Sequencer,
     SequencerOptions,
     SequencerPhase,
     StoreGroup,
+    TailAdvance,
     Unresolved,
 )
 from restate_node.types.log.offsets import OFFSET_MAX, LogletOffset
@@ -36,7 +36,7 @@ def group_of(one: Sequencer[str]) -> StoreGroup[str]:
 
 
 def test_waiting_batches_join_into_one_group() -> None:
-    """Goal: group size follows the load. Method: one group under way, two batches waiting."""
+    """Goal: group size follows the load. How: one group under way, two batches waiting."""
     one = sequencer()
     one.submit(batch(2), "a")
     first = group_of(one)
@@ -51,7 +51,7 @@ def test_waiting_batches_join_into_one_group() -> None:
 
 
 def test_groups_are_bounded() -> None:
-    """Goal: bytes per group and groups in flight are bounded. Method: small limits."""
+    """Goal: bytes per group and groups in flight are bounded. How: small limits."""
     one = sequencer(group_bytes_max=20, groups_in_flight_max=2)
     for token in "abcde":
         one.submit(batch(), token)
@@ -62,7 +62,7 @@ def test_groups_are_bounded() -> None:
 
 
 def test_a_batch_larger_than_a_group_goes_alone() -> None:
-    """Goal: large batches are stored. Method: one above the limit, between two small ones."""
+    """Goal: large batches are stored. How: one above the limit, between two small ones."""
     one = sequencer(group_bytes_max=20)
     for token, size in (("a", 4), ("large", 100), ("b", 4)):
         one.submit(batch(1, size), token)
@@ -72,7 +72,7 @@ def test_a_batch_larger_than_a_group_goes_alone() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_release_is_in_order_whatever_commits_first(seed: int) -> None:
-    """Goal: callers get their answers in order. Method: commit groups in random order."""
+    """Goal: callers get their answers in order. How: commit groups in random order."""
     chaos = random.Random(seed)
     one = sequencer(group_bytes_max=1, groups_in_flight_max=8)
     tokens = [str(number) for number in range(8)]
@@ -98,7 +98,7 @@ def test_release_is_in_order_whatever_commits_first(seed: int) -> None:
     ("limits", "fits"), [({"window_records_max": 4}, 4), ({"window_bytes_max": 24}, 3)]
 )
 def test_a_full_window_refuses(limits: dict[str, int], fits: int) -> None:
-    """Goal: memory is bounded. Method: fill the window, release a group, go on."""
+    """Goal: memory is bounded. How: fill the window, release a group, go on."""
     one = sequencer(group_bytes_max=1, **limits)
     for number in range(fits):
         assert one.submit(batch(), str(number)) is None
@@ -109,7 +109,7 @@ def test_a_full_window_refuses(limits: dict[str, int], fits: int) -> None:
 
 
 def test_a_batch_larger_than_the_window_is_taken_alone() -> None:
-    """Goal: no batch starves. Method: one above both limits, on an idle sequencer."""
+    """Goal: no batch starves. How: one above both limits, on an idle sequencer."""
     one = sequencer(window_records_max=2, window_bytes_max=10, group_bytes_max=10)
     assert one.submit(batch(5), "large") is None
     assert one.submit(batch(), "next") == AppendRefused(AppendStatus.OVERLOADED)
@@ -118,7 +118,7 @@ def test_a_batch_larger_than_the_window_is_taken_alone() -> None:
 
 
 def test_offsets_end() -> None:
-    """Goal: the last offset is used, none beyond. Method: start two below it."""
+    """Goal: the last offset is used, none beyond. How: start two below it."""
     one = sequencer(tail=OFFSET_MAX - 1)
     assert one.submit(batch(3), "a") == AppendRefused(AppendStatus.RECONFIGURE)
     assert one.submit(batch(2), "b") is None
@@ -127,7 +127,7 @@ def test_offsets_end() -> None:
 
 
 def test_nothing_is_acknowledged_after_a_seal() -> None:
-    """Goal: no answer above a sealed tail. Method: seal between store and commit."""
+    """Goal: no answer above a sealed tail. How: seal between store and commit."""
     one = sequencer(group_bytes_max=1, groups_in_flight_max=2)
     for token in "abc":
         one.submit(batch(), token)
@@ -135,14 +135,14 @@ def test_nothing_is_acknowledged_after_a_seal() -> None:
     one.committed(second)
     assert one.seal() == Unresolved(sent=("a", "b"), unsent=("c",))
     assert one.phase is SequencerPhase.SEALED
-    assert one.committed(first) == Released((), LogletOffset(1))
+    assert one.committed(first) == TailAdvance((), LogletOffset(1))
     assert one.submit(batch(), "d") == AppendRefused(AppendStatus.SEALED)
     assert one.next_group() is None
     assert one.seal() == Unresolved((), ())
 
 
 def test_an_empty_batch_is_malformed() -> None:
-    """Goal: every append has an offset of its own. Method: submit nothing."""
+    """Goal: every append has an offset of its own. How: submit nothing."""
     assert sequencer().submit(RecordBatch(0, b""), "a") == AppendRefused(AppendStatus.MALFORMED)
 
 
@@ -157,6 +157,6 @@ def test_an_empty_batch_is_malformed() -> None:
     ],
 )
 def test_options_are_validated(limits: dict[str, int]) -> None:
-    """Goal: limits that cannot work are refused. Method: table."""
+    """Goal: limits that cannot work are refused. How: table."""
     with pytest.raises(ValueError, match="must"):
         sequencer(**limits)

@@ -49,7 +49,7 @@ def ids(numbers: str) -> frozenset[PlainNodeId]:
 def test_who_is_asked(
     graylist: str, sealed: str, committed: str, targets: str | None, dropped: bool
 ) -> None:
-    """Goal: flood, then without graylist, then give up. Method: table over four log servers."""
+    """Goal: flood, then without graylist, then give up. How: table over four log servers."""
     choice = choose_spread(checker(FOUR), Random(1), ids(graylist), ids(sealed), ids(committed))
     if targets is None:
         assert isinstance(choice, NoSpread)
@@ -60,7 +60,7 @@ def test_who_is_asked(
 
 
 def test_order_is_shuffled_by_the_given_random_only() -> None:
-    """Goal: no favourite node, and a seed replays. Method: many draws, then the same seed twice."""
+    """Goal: no favourite node, and a seed replays. How: many draws, then the same seed twice."""
     nine = checker(dict.fromkeys(range(1, 10), WRITE))
     random = Random(7)
     firsts = {choice.nodes[0] for _ in range(200) if (choice := spread(nine, random))}

@@ -57,7 +57,7 @@ CASES: list[tuple[str, list[LogletInfo], TailDecision]] = [
 
 @pytest.mark.parametrize(("name", "answers", "expected"), CASES, ids=[case[0] for case in CASES])
 def test_cases(name: str, answers: list[LogletInfo], expected: TailDecision) -> None:
-    """Goal: the table of the module. Method: the answers in every order; the last word counts."""
+    """Goal: the table of the module. How: the answers in every order; the last word counts."""
     for order in permutations(answers):
         tally = TailTally(copies(3, 2))
         for number, answer in enumerate(order, start=1):
@@ -66,7 +66,7 @@ def test_cases(name: str, answers: list[LogletInfo], expected: TailDecision) -> 
 
 
 def test_repair_needs_a_write_quorum_of_answers() -> None:
-    """Goal: no repair that cannot end. Method: replication 3 of 4, so two are an f-majority."""
+    """Goal: no repair that cannot end. How: replication 3 of 4, so two are an f-majority."""
     tally = TailTally(copies(4, 3))
     tally.add(PlainNodeId(1), info(5, 1, SEALED))
     assert tally.add(PlainNodeId(2), info(3, 1, SEALED)) == Undecided()
@@ -75,7 +75,7 @@ def test_repair_needs_a_write_quorum_of_answers() -> None:
 
 def test_a_server_under_repair_completes_a_write_quorum() -> None:
     """Goal: two of two hold each record and one has lost them: the tail is what the other sealed,
-    once the lost one has its records back. Method: with and without a repair of N2 under way."""
+    once the lost one has its records back. How: with and without a repair of N2 under way."""
     for repairable, expected in (((), Undecided()), ((2,), NeedsRepair(at(3), at(5), True))):
         nodes = [PlainNodeId(number) for number in repairable]
         tally = TailTally(copies(2, 2), repairable=nodes)
@@ -112,7 +112,7 @@ def test_no_write_quorum_left(
     lost: tuple[int, ...],
     expected: TailDecision,
 ) -> None:
-    """Goal: the configuration lowers what is needed, silence does not. Method: a table."""
+    """Goal: the configuration lowers what is needed, silence does not. How: a table."""
     nodes = [PlainNodeId(number) for number in lost]
     tally = TailTally(copies(len(said), replication, lost=nodes))
     for number, reported in enumerate(said, start=1):
@@ -146,7 +146,7 @@ LOWERED: list[tuple[str, int, list[LogletInfo | None], TailDecision]] = [
 def test_a_lowered_replication(
     name: str, lowered: int, said: list[LogletInfo | None], expected: TailDecision
 ) -> None:
-    """Goal: it lowers the copies of the last records, never the proof of the tail. Method: rows."""
+    """Goal: it lowers the copies of the last records, never the proof of the tail. How: rows."""
     tally = TailTally(copies(len(said), 3), lowered=copies(len(said), lowered))
     for number, reported in enumerate(said, start=1):
         if reported is not None:
@@ -155,7 +155,7 @@ def test_a_lowered_replication(
 
 
 def test_copies_must_be_spread_over_zones() -> None:
-    """Goal: the rule decides, not a count. Method: copies in two zones, two answers from one."""
+    """Goal: the rule decides, not a count. How: copies in two zones, two answers from one."""
     tally = TailTally(two_zones())
     tally.add(PlainNodeId(1), info(5))
     assert tally.add(PlainNodeId(3), info(5)) == WaitFor(at(5))
@@ -163,7 +163,7 @@ def test_copies_must_be_spread_over_zones() -> None:
 
 
 def test_a_later_answer_replaces_the_former() -> None:
-    """Goal: waiting for stores ends. Method: the slow node reaches the tail."""
+    """Goal: waiting for stores ends. How: the slow node reaches the tail."""
     tally = TailTally(copies(3, 2))
     tally.add(PlainNodeId(1), info(5))
     assert tally.add(PlainNodeId(2), info(3)) == WaitFor(at(5))
@@ -171,12 +171,12 @@ def test_a_later_answer_replaces_the_former() -> None:
 
 
 def test_a_nodeset_that_was_never_written_is_empty() -> None:
-    """Goal: a new cluster starts. Method: all nodes are provisioning, no answer at all."""
+    """Goal: a new cluster starts. How: all nodes are provisioning, no answer at all."""
     assert TailTally(copies(3, 2), all_provisioning=True).decide() == Open(at(1))
 
 
 def test_the_trim_point_is_collected() -> None:
-    """Goal: the loglet's trim point is the highest. Method: two answers."""
+    """Goal: the loglet's trim point is the highest. How: two answers."""
     tally = TailTally(copies(3, 2))
     tally.add(PlainNodeId(1), info(5, trim_point=3))
     tally.add(PlainNodeId(2), info(5, trim_point=2))

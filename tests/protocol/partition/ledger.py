@@ -10,16 +10,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.apply import apply
 from restate_node.protocol.partition.effects import Effect
-from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.journal_table import journal_of
-from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import Mutation, StateOwner
-from restate_node.protocol.partition.timer_table import Timer, first_timers
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.journal_table import journal_of
+from restate_node.protocol.partition.rows.outbox_table import OutboxMessage, messages_from
+from restate_node.protocol.partition.rows.tables import Mutation, StateOwner
+from restate_node.protocol.partition.rows.timer_table import Timer, first_timers
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.execution.invocations import (
     Invocation,

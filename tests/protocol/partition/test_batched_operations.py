@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import Operated
-from restate_node.protocol.partition.kept_journal import preview
-from restate_node.protocol.partition.stops import stop_of
+from restate_node.protocol.partition.invocations.kept_journal import preview
+from restate_node.protocol.partition.invocations.stops import stop_of
+from restate_node.protocol.partition.rows import tables
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import (
@@ -64,7 +64,7 @@ def fail(book: Ledger, call: RawInvocationId, code: int = 500, text: str = "no")
 def test_only_one_batch_counts_an_invocation(
     control: Control, answers: list[ControlStatus]
 ) -> None:
-    """Goal: true counts after a lost answer. Method: the same batch twice, then another one."""
+    """Goal: true counts after a lost answer. How: the same batch twice, then another one."""
     book = ledger()
     call = book.call(sdk.service())
     if control is Control.RESTART_AS_NEW:
@@ -107,7 +107,7 @@ def test_a_stop_is_a_fact(
     error: tuple[int, str] | None,
     expected: Stop | None,
 ) -> None:
-    """Goal: words do not decide. Method: with and without a journal, and in an older row."""
+    """Goal: words do not decide. How: with and without a journal, and in an older row."""
     book = ledger(written)
     call = book.call(sdk.service(), retention=Retention(DAY_MS, journal_ms))
     if control is not None:
@@ -174,7 +174,7 @@ NAMES = Entry(
 def test_old_state_is_never_written_over_newer(
     kept: Entry, written: str | None, expected: ControlStatus
 ) -> None:
-    """Goal: a refusal, also in the preview. Method: a later call writes, or still holds the key."""
+    """Goal: a refusal, also in the preview. How: a later call writes, or still holds the key."""
     book = ledger()
     first = book.call(sdk.exclusive())
     book.report(first, sdk.set_state("a", b"1"), sdk.output(b""), end=wal.Completed())

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.effects import RunInvocation
 from restate_node.protocol.partition.flow.reasons import waits_for
 from restate_node.protocol.partition.flow.scheduler import STEPS_MAX, queue_of
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.types import wal
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text, raw_id
 from restate_node.types.execution.rules import Limits, Rate
@@ -147,7 +147,7 @@ class CountedRows(Rows):
 
 
 def test_the_cost_does_not_depend_on_what_waits() -> None:
-    """Goal: to add a call and to free a slot take constant work. Method: count reads."""
+    """Goal: to add a call and to free a slot take constant work. How: count reads."""
 
     def reads(waiting: int) -> int:
         scope = Scope(rows=(rows := CountedRows()))
@@ -191,7 +191,7 @@ LEVELS = {None: ["s"], "a": ["s", "s/a"], "a/x": ["s", "s/a", "s/a/x"], "b": ["s
 @pytest.mark.parametrize("seed", range(12))
 def test_random_histories(seed: int) -> None:
     """Goal: none starts above a limit, none waits without need, and no row is left in the end.
-    Method: random steps, compared with counts of the stages. Odd seeds have rates, too.
+    How: random steps, compared with counts of the stages. Odd seeds have rates, too.
     """
     rng, scope, limits = Random(seed), Scope(), dict[str, int]()
     calls: list[RawInvocationId] = []

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.partition.effects import Accepted, Ended, Operated, Stored
-from restate_node.protocol.partition.invocation_table import find_invocation
-from restate_node.protocol.partition.lifecycle import ANSWER_KEPT_MS
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.lifecycle import ANSWER_KEPT_MS
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import find_invocation
 from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,
@@ -49,7 +49,7 @@ def outcome_of(book: Ledger, invocation: RawInvocationId) -> Outcome | None:
 
 def test_without_retention_the_id_is_free_at_once() -> None:
     """Goal: the same key makes a new call, others cannot see the ended one, and its submitter gets
-    the answer again. Method: two submissions of one id, the second after the end.
+    the answer again. How: two submissions of one id, the second after the end.
     """
     book = Ledger()
     call = book.call(sdk.service(), b"1", seed=1, retention=NOTHING)
@@ -75,7 +75,7 @@ def test_what_is_stopped_before_it_begins_never_was(
     control: Control, outcome: Outcome, target: Target
 ) -> None:
     """Goal: its key begins anew, with the promises that others left, and not at the time of the
-    first. Method: a scheduled call is stopped, and scheduled again for later.
+    first. How: a scheduled call is stopped, and scheduled again for later.
     """
     book = Ledger()
     call = book.call(target, seed=1, start_at_ms=book.now_ms + HOUR_MS)
@@ -98,7 +98,7 @@ def test_what_is_stopped_before_it_begins_never_was(
 
 
 def test_who_is_stopped_in_the_queue_never_was() -> None:
-    """Goal: as above for one that waits for its key. Method: the lock is held by another."""
+    """Goal: as above for one that waits for its key. How: the lock is held by another."""
     book = Ledger()
     book.call(sdk.exclusive())
     waiting = book.call(sdk.exclusive())
@@ -121,7 +121,7 @@ def attach(other: RawInvocationId, completion: int) -> Entry:
 @pytest.mark.parametrize("is_same_life", [True, False])
 def test_a_later_life_hears_nothing_of_what_a_former_one_waited_for(is_same_life: bool) -> None:
     """Goal: an answer only reaches the invocation that asked, not a later one with the same id.
-    Method: a workflow asks in every way there is, ends, and begins again before the answers; the
+    How: a workflow asks in every way there is, ends, and begins again before the answers; the
     new one asked nothing and gets none. The same without the second life: all answers come.
     """
     book = Ledger()

@@ -10,12 +10,12 @@ import pytest
 from restate_node.protocol.partition import invocation_index
 from restate_node.protocol.partition.invocation_groups import Order, in_order
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     write_invocation,
     write_running,
 )
-from restate_node.protocol.partition.stages import Stage
 from restate_node.types.execution.invocations import Retention, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.log.offsets import Lsn
@@ -27,14 +27,14 @@ GROUPS = 200
 class Tables(Rows):
     """Counts the searches for rows."""
 
-    looks = 0
+    polls = 0
 
     def scan(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
-        self.looks += 1
+        self.polls += 1
         return super().scan(start, end, rows_max=rows_max)
 
     def scan_back(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
-        self.looks += 1
+        self.polls += 1
         keys = sorted((key for key in self.rows if start <= key < end), reverse=True)
         return [(key, self.rows[key]) for key in keys[:rows_max]]
 
@@ -53,16 +53,16 @@ def test_the_newest_are_found_without_looking_into_all_groups() -> None:
         tables.write([mutation, *change.mutations])
         index.written(change)
     for newest_first in (True, False):
-        tables.looks = 0
+        tables.polls = 0
         found = in_order(tables, index.groups.values(), Order(newest_first))
         times = [member.at_ms for member in islice(found, 3)]
         last = 2 * GROUPS - 1
         assert times == ([last, last - 1, last - 2] if newest_first else [0, 1, 2])
-        assert tables.looks < 10
+        assert tables.polls < 10
 
 
 def test_an_index_of_another_version_is_not_used(monkeypatch) -> None:
-    """Goal: the store builds it anew. Method: write with the version before, and open twice."""
+    """Goal: the store builds it anew. How: write with the version before, and open twice."""
     tables, version = Tables(), invocation_index.VERSION
     monkeypatch.setattr(invocation_index, "VERSION", version - 1)
     tables.write(InvocationIndex(tables, Lsn(0)).change([], tables.get, Lsn(1)).mutations)
@@ -74,7 +74,7 @@ def test_an_index_of_another_version_is_not_used(monkeypatch) -> None:
 @pytest.mark.parametrize("in_memory_max", [0, 3, 100])
 def test_running_invocations_are_read_in_steps(in_memory_max: int, monkeypatch) -> None:
     """Goal: a store with hundreds of thousands of them opens at once, lists miss none, and few are
-    in memory. Method: open an index of ten; before each step one of them ends and another begins.
+    in memory. How: open an index of ten; before each step one of them ends and another begins.
     """
     monkeypatch.setattr(invocation_index, "IN_MEMORY_MAX", in_memory_max)
     tables, lsn = Tables(), 0

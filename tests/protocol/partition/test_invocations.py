@@ -15,11 +15,11 @@ from restate_node.protocol.partition.effects import (
     StopRun,
     Stored,
 )
-from restate_node.protocol.partition.invocation_table import running
-from restate_node.protocol.partition.journal_table import journal_of
-from restate_node.protocol.partition.lifecycle import ANSWER_KEPT_MS
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.invocations.lifecycle import ANSWER_KEPT_MS
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import running
+from restate_node.protocol.partition.rows.journal_table import journal_of
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.execution.invocations import (
     CANCELLED,
@@ -63,7 +63,7 @@ def operate(
 
 
 def test_a_call_runs_and_ends() -> None:
-    """Goal: the simplest invocation ends. Method: submit, report Output and End in one record."""
+    """Goal: the simplest invocation ends. How: submit, report Output and End in one record."""
     book = Ledger()
     call = book.call(sdk.service(), b"hello")
     assert book.of(Accepted) == [Accepted(call, 1, True, None)]
@@ -80,7 +80,7 @@ def test_a_call_runs_and_ends() -> None:
 
 
 def test_the_same_submission_twice_is_one() -> None:
-    """Goal: a caller that lost its answer asks again. Method: the same id and seed, during and
+    """Goal: a caller that lost its answer asks again. How: the same id and seed, during and
     after
     the run; the answer comes again, the handler does not run again.
     """
@@ -95,7 +95,7 @@ def test_the_same_submission_twice_is_one() -> None:
 
 
 def test_another_submission_of_the_same_id_joins() -> None:
-    """Goal: an idempotency key runs once. Method: the same id with another seed."""
+    """Goal: an idempotency key runs once. How: the same id with another seed."""
     book = Ledger()
     call = book.call(sdk.service(), seed=5)
     book.call(sdk.service(), seed=6, invocation=call)
@@ -104,7 +104,7 @@ def test_another_submission_of_the_same_id_joins() -> None:
 
 
 def test_reports_of_a_former_run_are_dropped() -> None:
-    """Goal: what an attempt sends after its invocation was stopped has no effect. Method: pause,
+    """Goal: what an attempt sends after its invocation was stopped has no effect. How: pause,
     resume, then a report with the number of the first run.
     """
     book = Ledger()
@@ -119,7 +119,7 @@ def test_reports_of_a_former_run_are_dropped() -> None:
 
 
 def test_a_terminal_failure_is_an_outcome() -> None:
-    """Goal: Output with a failure ends like any other. Method: report it; look at the answer."""
+    """Goal: Output with a failure ends like any other. How: report it; look at the answer."""
     book = Ledger()
     call = book.call(sdk.service())
     book.report(call, sdk.failure(422, "no"), end=wal.Completed())
@@ -127,7 +127,7 @@ def test_a_terminal_failure_is_an_outcome() -> None:
 
 
 def test_scheduled_calls_begin_when_their_timer_fires() -> None:
-    """Goal: a delayed call waits, and begins once. Method: fire its timer twice."""
+    """Goal: a delayed call waits, and begins once. How: fire its timer twice."""
     book = Ledger()
     call = book.call(sdk.service(), start_at_ms=book.now_ms + 500)
     assert book.stage(call) is Stage.SCHEDULED
@@ -143,7 +143,7 @@ def test_scheduled_calls_begin_when_their_timer_fires() -> None:
 
 
 def test_one_at_a_time_and_in_order() -> None:
-    """Goal: exclusive handlers of a key queue in the order of the log. Method: three calls of one
+    """Goal: exclusive handlers of a key queue in the order of the log. How: three calls of one
     key, one of another, one shared; end them one after the other.
     """
     book = Ledger()
@@ -163,7 +163,7 @@ def test_one_at_a_time_and_in_order() -> None:
 
 
 def test_who_leaves_the_queue_frees_its_place() -> None:
-    """Goal: a cancelled call that waits never runs. Method: cancel the middle one of three."""
+    """Goal: a cancelled call that waits never runs. How: cancel the middle one of three."""
     book = Ledger()
     first, second, third = (book.call(sdk.exclusive("a")) for _ in range(3))
     assert operate(book, second, Control.CANCEL) is ControlStatus.DONE
@@ -174,7 +174,7 @@ def test_who_leaves_the_queue_frees_its_place() -> None:
 
 def test_state_is_written_and_read() -> None:
     """Goal: state belongs to the key, and lazy reads see what was written in the same record.
-    Method: set, then read both a known and an unknown name.
+    How: set, then read both a known and an unknown name.
     """
     book = Ledger()
     call = book.call(sdk.exclusive("a"))
@@ -188,7 +188,7 @@ def test_state_is_written_and_read() -> None:
 
 
 def test_shared_handlers_write_nothing() -> None:
-    """Goal: a shared handler cannot change state. Method: an SDK that tries."""
+    """Goal: a shared handler cannot change state. How: an SDK that tries."""
     book = Ledger()
     call = book.call(sdk.shared("a"))
     book.report(call, sdk.set_state("x", b"1"))
@@ -199,7 +199,7 @@ def test_shared_handlers_write_nothing() -> None:
 
 
 def test_a_sleep_wakes_a_suspended_handler_once() -> None:
-    """Goal: suspension costs nothing, and ends with what is waited for. Method: sleep, suspend,
+    """Goal: suspension costs nothing, and ends with what is waited for. How: sleep, suspend,
     fire
     the timer twice.
     """
@@ -218,7 +218,7 @@ def test_a_sleep_wakes_a_suspended_handler_once() -> None:
 
 
 def test_suspending_for_what_is_there_already_goes_on() -> None:
-    """Goal: a notification that races with a suspension is not lost. Method: the timer fires while
+    """Goal: a notification that races with a suspension is not lost. How: the timer fires while
     the handler runs, then it suspends for it.
     """
     book = Ledger()
@@ -231,7 +231,7 @@ def test_suspending_for_what_is_there_already_goes_on() -> None:
 
 
 def test_other_news_does_not_wake() -> None:
-    """Goal: only what is waited for wakes. Method: two sleeps, wait for the later one."""
+    """Goal: only what is waited for wakes. How: two sleeps, wait for the later one."""
     book = Ledger()
     call = book.call(sdk.service())
     sleeps = sdk.sleep(book.now_ms, 1), sdk.sleep(book.now_ms + 50, 2)
@@ -250,7 +250,7 @@ def named(value: bytes) -> Entry:
 
 def test_signals_of_one_name_are_a_queue() -> None:
     """Goal: a handler that waits twice for signals of one name gets two, and is not woken between
-    them. Method: the first arrives while the handler is suspended. The handler reads it and
+    them. How: the first arrives while the handler is suspended. The handler reads it and
     suspends again.
     """
     book = Ledger()
@@ -267,7 +267,7 @@ def test_signals_of_one_name_are_a_queue() -> None:
 
 
 def test_a_signal_that_crosses_a_suspension_is_taken() -> None:
-    """Goal: a second signal of a name wakes a handler that has not read it. Method: both arrive
+    """Goal: a second signal of a name wakes a handler that has not read it. How: both arrive
     while the handler runs, and it suspends after reading only the first.
     """
     book = Ledger()
@@ -281,7 +281,7 @@ def test_a_signal_that_crosses_a_suspension_is_taken() -> None:
 
 
 def test_an_awakeable_is_resolved_once() -> None:
-    """Goal: a numbered signal is stored once, unlike a named one. Method: resolve one twice."""
+    """Goal: a numbered signal is stored once, unlike a named one. How: resolve one twice."""
     book = Ledger()
     call = book.call(sdk.service())
     for value in (b"1", b"2"):
@@ -291,7 +291,7 @@ def test_an_awakeable_is_resolved_once() -> None:
 
 
 def test_a_running_handler_is_notified() -> None:
-    """Goal: a run result is stored and comes back to its run. Method: report it."""
+    """Goal: a run result is stored and comes back to its run. How: report it."""
     book = Ledger()
     call = book.call(sdk.service())
     [stored] = book.report(call, sdk.run(1), sdk.ran(1, b"x"))
@@ -304,7 +304,7 @@ def test_a_running_handler_is_notified() -> None:
 
 
 def test_a_call_comes_back_to_its_caller() -> None:
-    """Goal: caller and callee in one partition communicate within records. Method: call, end the
+    """Goal: caller and callee in one partition communicate within records. How: call, end the
     callee, and look at the caller's result.
     """
     book = Ledger()
@@ -321,7 +321,7 @@ def test_a_call_comes_back_to_its_caller() -> None:
 
 
 def test_calls_to_other_partitions_go_through_the_outbox() -> None:
-    """Goal: a call to another partition stays in the outbox until it is delivered. Method: a
+    """Goal: a call to another partition stays in the outbox until it is delivered. How: a
     partition that owns half of the keys calls into the other half and truncates.
     """
     half = KeyRange(0, 1 << 63)
@@ -339,7 +339,7 @@ def test_calls_to_other_partitions_go_through_the_outbox() -> None:
 
 @pytest.mark.parametrize("completion", [2, None])
 def test_killing_kills_those_it_waits_for(completion: int | None) -> None:
-    """Goal: a kill takes the call tree along, not what was sent one-way. Method: both kinds."""
+    """Goal: a kill takes the call tree along, not what was sent one-way. How: both kinds."""
     book = Ledger()
     caller, callee = book.call(sdk.service()), raw_id(9, 77)
     book.report(caller, sdk.call(sdk.exclusive("c"), callee, 1, completion))
@@ -351,7 +351,7 @@ def test_killing_kills_those_it_waits_for(completion: int | None) -> None:
 
 
 def test_cancel_reaches_a_running_handler_and_wakes_a_waiting_one() -> None:
-    """Goal: a cancellation is a signal. Method: one invocation runs, one waits for a sleep and, as
+    """Goal: a cancellation is a signal. How: one invocation runs, one waits for a sleep and, as
     SDKs do, for the signal.
     """
     book = Ledger()
@@ -367,7 +367,7 @@ def test_cancel_reaches_a_running_handler_and_wakes_a_waiting_one() -> None:
 
 def test_cancelling_again_interrupts_the_clean_up() -> None:
     """Goal: a handler that continues after a cancellation and waits can be cancelled again. The
-    cancellation that it has already read does not wake it. Method: the handler suspends and also
+    cancellation that it has already read does not wake it. How: the handler suspends and also
     awaits the signal, as SDKs do.
     """
     book = Ledger()
@@ -385,7 +385,7 @@ def test_cancelling_again_interrupts_the_clean_up() -> None:
 
 @pytest.mark.parametrize("is_command", [True, False], ids=["operator", "handler"])
 def test_cancel_lets_a_paused_one_run(is_command: bool) -> None:
-    """Goal: a canceled invocation ends, even if it was paused. Method: pause it; cancel it as
+    """Goal: a canceled invocation ends, even if it was paused. How: pause it; cancel it as
     operators and as other handlers do.
     """
     book = Ledger()
@@ -403,7 +403,7 @@ def test_cancel_lets_a_paused_one_run(is_command: bool) -> None:
 
 
 def test_going_on_elsewhere() -> None:
-    """Goal: the deployment changes only while nothing runs and there is one to change. Method: ask
+    """Goal: the deployment changes only while nothing runs and there is one to change. How: ask
     for another one in each stage.
     """
     book = Ledger()
@@ -430,7 +430,7 @@ def test_going_on_elsewhere() -> None:
 
 
 def test_promises_complete_once() -> None:
-    """Goal: the first completion wins, and waiting handlers receive it. Method: the run waits for a
+    """Goal: the first completion wins, and waiting handlers receive it. How: the run waits for a
     promise; two shared handlers complete it.
     """
     book = Ledger()
@@ -448,7 +448,7 @@ def test_promises_complete_once() -> None:
 
 
 def test_a_forgotten_workflow_takes_its_state_along() -> None:
-    """Goal: nothing of a workflow stays behind its retention. Method: state, a promise, purge."""
+    """Goal: nothing of a workflow stays behind its retention. How: state, a promise, purge."""
     book = Ledger()
     flow = book.call(sdk.workflow("w"))
     book.report(flow, sdk.set_state("x", b"1"), sdk.complete_promise("p", b"v", 1))
@@ -478,7 +478,7 @@ def test_a_forgotten_workflow_takes_its_state_along() -> None:
 def test_traces_stay_as_long_as_asked(retention: Retention, kept_ms: int, journal_ms: int) -> None:
     """Goal: outcome and journal are forgotten each at its time; an outcome that nothing retains
     stays
-    a moment for a caller that lost it. Method: look just before and at the time.
+    a moment for a caller that lost it. How: look just before and at the time.
     """
     book = Ledger()
     call = book.call(sdk.service(), retention=retention)
@@ -495,7 +495,7 @@ def test_traces_stay_as_long_as_asked(retention: Retention, kept_ms: int, journa
 
 def test_a_timer_of_a_former_life_forgets_nobody() -> None:
     """Goal: an id that is purged and reused is kept for the retention of the second invocation.
-    Method: purge at once, call again later, fire the timer of the first invocation.
+    How: purge at once, call again later, fire the timer of the first invocation.
     """
     book = Ledger()
     call = book.call(sdk.service(), retention=Retention(1000, 1000))
@@ -516,7 +516,7 @@ def test_a_timer_of_a_former_life_forgets_nobody() -> None:
 
 
 def test_what_operators_may_do_when() -> None:
-    """Goal: the stage decides whether an action is allowed. Method: a table of both."""
+    """Goal: the stage decides whether an action is allowed. How: a table of both."""
     done, already = ControlStatus.DONE, ControlStatus.ALREADY
     over, early = ControlStatus.NOT_RUNNING, ControlStatus.NOT_COMPLETED
     unborn, accepted = ControlStatus.NOT_BEGUN, ControlStatus.ACCEPTED
@@ -542,7 +542,7 @@ def test_what_operators_may_do_when() -> None:
 
 
 def test_restart_as_new_runs_the_same_input_again() -> None:
-    """Goal: a new invocation with the same argument. Method: restart a completed one."""
+    """Goal: a new invocation with the same argument. How: restart a completed one."""
     book = Ledger()
     call = book.call(sdk.service(), b"argument")
     book.finish(call)
@@ -558,7 +558,7 @@ def test_restart_as_new_runs_the_same_input_again() -> None:
 
 
 def test_replicas_agree_however_they_batch() -> None:
-    """Goal: P1. Method: a log with everything in it, applied one by one and all in one go."""
+    """Goal: P1. How: a log with everything in it, applied one by one and all in one go."""
     book = Ledger()
     a, b = book.call(sdk.exclusive("a")), book.call(sdk.exclusive("a"))
     book.report(a, sdk.set_state("x", b"1"), sdk.call(sdk.exclusive("b"), raw_id(9, 1), 1, 2))

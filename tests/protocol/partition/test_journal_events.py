@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from restate_node.protocol.partition.journal_events import failure_of_pause
-from restate_node.protocol.partition.journal_table import events_of
+from restate_node.protocol.partition.invocations.journal_events import failure_of_pause
+from restate_node.protocol.partition.rows.journal_table import events_of
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.invocations import Control
@@ -37,7 +37,7 @@ def last_failure(book: Ledger, call: RawInvocationId) -> object:
 
 @pytest.mark.parametrize("is_by_hand", [True, False])
 def test_the_last_failure_is_reported(is_by_hand: bool) -> None:
-    """Goal: operators can read why a paused invocation failed. Method: an attempt fails; pause."""
+    """Goal: operators can read why a paused invocation failed. How: an attempt fails; pause."""
     book = Ledger()
     call = book.call(sdk.service())
     failed(book, call, None if is_by_hand else wal.Paused())
@@ -50,7 +50,7 @@ def test_the_last_failure_is_reported(is_by_hand: bool) -> None:
 
 
 def test_what_was_overcome_is_not_reported() -> None:
-    """Goal: a failure that was followed by progress, or by an earlier pause, is no reason. Method:
+    """Goal: a failure that was followed by progress, or by an earlier pause, is no reason. How:
     pause one that never failed; that went on after it had; and that was resumed since.
     """
     book = Ledger()
@@ -68,7 +68,7 @@ def test_what_was_overcome_is_not_reported() -> None:
 
 
 def test_one_pause_is_one_event() -> None:
-    """Goal: pausing what is paused notes nothing. Method: pause twice."""
+    """Goal: pausing what is paused notes nothing. How: pause twice."""
     book = Ledger()
     call = book.call(sdk.service())
     pause(book, call)

@@ -6,10 +6,11 @@ from collections.abc import Callable
 
 import pytest
 
-from restate_node.protocol.partition import lifecycle, machine
+from restate_node.protocol.partition import machine
 from restate_node.protocol.partition.apply import apply
+from restate_node.protocol.partition.invocations import lifecycle
 from restate_node.protocol.partition.machine import SINGLE_DELETIONS_MAX
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.journal import Entry, MessageType
@@ -51,7 +52,7 @@ def steps() -> list[Entry]:
 def test_a_deletion_writes_few_rows(
     deletion: Callable[[Ledger, RawInvocationId], wal.Command], monkeypatch
 ) -> None:
-    """Goal: the same rows remain as in release 0.1.0, and large values lose their holders. Method:
+    """Goal: the same rows remain as in release 0.1.0, and large values lose their holders. How:
     apply the record twice, the second time without ranges. Another workflow is a neighbour.
     """
     book = Ledger(rows=Rows(scan_max=1024))

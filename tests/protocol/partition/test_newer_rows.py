@@ -8,13 +8,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     decode_invocation,
     write_invocation,
 )
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import CorruptTable
+from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.execution.invocations import RawInvocationId, Retention
 from restate_node.types.execution.targets import Target, TargetKind
@@ -38,7 +38,7 @@ def test_newer_rows_are_no_damage(
     change: Callable[[list[Any]], list[Any]], expected: type[Exception]
 ) -> None:
     """Goal: a node stops at a row of a newer release, and names the release to start, so that no
-    operator deletes the database. Method: a row with unknown fields, and damaged ones.
+    operator deletes the database. How: a row with unknown fields, and damaged ones.
     """
     row = write_invocation(ID, RECORD).value
     assert row is not None and decode_invocation(ID, row) == RECORD

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from restate_node.protocol.partition.invocation_table import INVOCATION, InvocationRecord
-from restate_node.protocol.partition.operations import OPERATIONS_MAX, operations_of
+from restate_node.protocol.partition.invocations.operations import OPERATIONS_MAX, operations_of
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, InvocationRecord
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.messages.invocations import Control
 from restate_node.types.wal import Operate, OperateAs
@@ -26,7 +26,7 @@ def noted(book: Ledger, invocation: RawInvocationId) -> list[str]:
 
 
 def test_only_changes_are_noted() -> None:
-    """Goal: each operation once, also if it is repeated, and none that was refused. Method: a whole
+    """Goal: each operation once, also if it is repeated, and none that was refused. How: a whole
     life, in which Eve always comes second.
     """
     book = Ledger()
@@ -42,7 +42,7 @@ def test_only_changes_are_noted() -> None:
 
 
 def test_the_newest_stay_until_the_end() -> None:
-    """Goal: the record is bounded, and later steps keep the names. Method: many cancellations."""
+    """Goal: the record is bounded, and later steps keep the names. How: many cancellations."""
     book = Ledger()
     call = book.call(sdk.service())
     for number in range(20):
@@ -52,7 +52,7 @@ def test_the_newest_stay_until_the_end() -> None:
 
 
 def test_other_rows_keep_their_form() -> None:
-    """Goal: release 0.2.0 reads what a command without a name writes. Method: count the fields."""
+    """Goal: release 0.2.0 reads what a command without a name writes. How: count the fields."""
     book = Ledger()
     call = book.call(sdk.service())
     book.write(7, Operate(b"t", call, Control.PAUSE))

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as some
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.apply import apply
 from restate_node.protocol.partition.effects import (
     Effect,
@@ -17,8 +16,9 @@ from restate_node.protocol.partition.effects import (
     StatePatched,
 )
 from restate_node.protocol.partition.object_state import state_version
-from restate_node.protocol.partition.tables import Mutation, StateEntry, StateOwner
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.tables import Mutation, StateEntry, StateOwner
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -84,7 +84,7 @@ def announce(epoch: int) -> Envelope:
 
 
 def test_patch_replaces_the_whole_state() -> None:
-    """Goal: nothing of the old state remains, nothing of neighbours changes. Method: three keys."""
+    """Goal: nothing of the old state remains, nothing of neighbours changes. How: three keys."""
     replica = Replica()
     effects = replica.replay(
         [
@@ -108,7 +108,7 @@ def test_patch_replaces_the_whole_state() -> None:
 
 @pytest.mark.parametrize("batch", [1, 2, 10])
 def test_an_expected_version_guards_the_state(batch: int) -> None:
-    """Goal: a stale caller changes nothing but the LSN. Method: right, then outdated version, in
+    """Goal: a stale caller changes nothing but the LSN. How: right, then outdated version, in
     the same and in different transactions."""
     owner = StateOwner(7, "Box", "k")
     empty = state_version([])
@@ -128,7 +128,7 @@ def test_an_expected_version_guards_the_state(batch: int) -> None:
 
 
 def test_versions_tell_states_apart() -> None:
-    """Goal: no two states share a version by moving bytes. Method: look-alikes."""
+    """Goal: no two states share a version by moving bytes. How: look-alikes."""
     owner = StateOwner(7, "Box", "k")
     states = [
         [],
@@ -143,7 +143,7 @@ def test_versions_tell_states_apart() -> None:
 
 @pytest.mark.parametrize("batch", [1, 3, 10])
 def test_doubles_are_skipped_and_counted(batch: int) -> None:
-    """Goal: P3. Method: each record twice, and the same numbers from another writer."""
+    """Goal: P3. How: each record twice, and the same numbers from another writer."""
     ours = [patch({"n": b"%d" % n}, dedup=IngressProducer(b"a" * 16, n)) for n in range(3)]
     theirs = patch({"n": b"9"}, dedup=IngressProducer(b"b" * 16, 0))
     replica = Replica(batch)
@@ -155,7 +155,7 @@ def test_doubles_are_skipped_and_counted(batch: int) -> None:
 
 @pytest.mark.parametrize("batch", [1, 4])
 def test_a_new_leader_fences_the_old_one(batch: int) -> None:
-    """Goal: nothing of a deposed leader is applied. Method: its records around the successor's
+    """Goal: nothing of a deposed leader is applied. How: its records around the successor's
     announcement."""
     old = [patch({"by": b"old"}, dedup=SelfProposal(LeaderEpoch(1), n)) for n in (1, 2)]
     new = patch({"by": b"new"}, dedup=SelfProposal(LeaderEpoch(2), 1))
@@ -190,7 +190,7 @@ RECORDS = some.one_of(
 
 @given(some.lists(RECORDS, max_size=25), some.integers(1, 7), some.integers(1, 4))
 def test_batches_do_not_matter(log: list[Envelope], batch: int, scan_max: int) -> None:
-    """Goal: P1 for any cut of the log into transactions. Method: replay one by one, and in batches
+    """Goal: P1 for any cut of the log into transactions. How: replay one by one, and in batches
     over a store with other pages; rows and effects must be equal."""
     one, many = Replica(1), Replica(batch, Rows(scan_max=scan_max))
     assert one.replay(log) == many.replay(log)
@@ -205,7 +205,7 @@ def test_batches_do_not_matter(log: list[Envelope], batch: int, scan_max: int) -
 def test_a_transaction_reads_what_it_wrote(
     stored: dict[bytes, bytes], changes: list[tuple[bytes, bytes | None]], rows_max: int
 ) -> None:
-    """Goal: reads see the store under the changes. Method: compare with a store that has them."""
+    """Goal: reads see the store under the changes. How: compare with a store that has them."""
     mutations = [Mutation(key, value) for key, value in changes]
     transaction = Transaction(Rows(dict(stored)))
     transaction.put(mutations)
@@ -235,7 +235,7 @@ KEYS = some.sampled_from([b"a", b"aa", b"ab", b"b", b"ba", b"c", b"d"])
 def test_a_transaction_does_not_read_deleted_ranges(
     stored: set[bytes], changes: list[tuple[bytes, bytes] | Mutation], rows_max: int
 ) -> None:
-    """Goal: ranges and single rows change in their order. Method: delete row by row beside it."""
+    """Goal: ranges and single rows change in their order. How: delete row by row beside it."""
     before, after = Rows(dict.fromkeys(stored, b"old")), Rows(dict.fromkeys(stored, b"old"))
     transaction = Transaction(before)
     for change in changes:
@@ -260,7 +260,7 @@ def test_a_transaction_does_not_read_deleted_ranges(
     ],
 )
 def test_damaged_rows_are_noticed(variable: int, read: object) -> None:
-    """Goal: no answer from a row that was never written like this. Method: one byte instead."""
+    """Goal: no answer from a row that was never written like this. How: one byte instead."""
     rows = Rows({b"fs" + P.to_bytes(8, "big") + variable.to_bytes(8, "big"): b"\xc1"})
     assert callable(read)
     with pytest.raises(tables.CorruptTable):
@@ -268,7 +268,7 @@ def test_damaged_rows_are_noticed(variable: int, read: object) -> None:
 
 
 def test_the_version_is_the_one_that_restates_tools_compute() -> None:
-    """Goal: `restate kv patch` replaces what it has read. Method: a version that the tool sent."""
+    """Goal: `restate kv patch` replaces what it has read. How: a version that the tool sent."""
     owner = StateOwner(7, "Mapping", "k")
     state = [StateEntry(owner, "a", b"1"), StateEntry(owner, "b", b'"x"')]
     assert state_version(state) == "KD8X8IxfPXeQmeDZGkNBNMpRWrvH2Cmgrl9O7NH4sxE"

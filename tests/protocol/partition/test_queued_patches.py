@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.partition.effects import PatchRejected, RunInvocation, StatePatched
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.object_state import state_version
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import StateEntry, StateOwner
+from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
 from restate_node.types.execution.journal import AwaitPoint
@@ -40,7 +40,7 @@ def operate(book: Ledger, invocation: RawInvocationId, control: Control) -> None
 
 def test_patches_and_invocations_take_turns() -> None:
     """Goal: patches and invocations run in arrival order, and no patch changes the state under a
-    running handler. Method: run A, queue patch 1, B, patches 2 and 3; end A, then B; check each
+    running handler. How: run A, queue patch 1, B, patches 2 and 3; end A, then B; check each
     step."""
     book = Ledger()
     first = book.call(sdk.exclusive())
@@ -68,7 +68,7 @@ def test_patches_and_invocations_take_turns() -> None:
 
 
 def test_versions_are_compared_in_turn() -> None:
-    """Goal: a patch replaces the state that it names, or nothing. Method: behind a handler that
+    """Goal: a patch replaces the state that it names, or nothing. How: behind a handler that
     writes, one patch expects the state from before, two expect what they find, one comes too late.
     """
     book = Ledger()
@@ -89,7 +89,7 @@ def test_versions_are_compared_in_turn() -> None:
 
 @pytest.mark.parametrize("stop", [Control.PAUSE, None])
 def test_patches_wait_for_invocations_that_rest(stop: Control | None) -> None:
-    """Goal: a paused or suspended invocation resumes with unchanged state. Method: stop one, patch,
+    """Goal: a paused or suspended invocation resumes with unchanged state. How: stop one, patch,
     kill it: the patch takes effect then.
     """
     book = Ledger()
@@ -107,7 +107,7 @@ def test_patches_wait_for_invocations_that_rest(stop: Control | None) -> None:
 
 
 def test_a_patch_survives_those_before_it() -> None:
-    """Goal: a patch depends on no single invocation. Method: kill one that waits before it, then
+    """Goal: a patch depends on no single invocation. How: kill one that waits before it, then
     cancel and purge the one that runs.
     """
     book = Ledger()
@@ -124,7 +124,7 @@ def test_a_patch_survives_those_before_it() -> None:
 
 def test_a_workflow_is_patched_at_once() -> None:
     """Goal: a run that takes months does not keep operators from repairing its state, and other
-    keys are not affected. Method: patch a workflow that runs, and an object beside a busy one.
+    keys are not affected. How: patch a workflow that runs, and an object beside a busy one.
     """
     book = Ledger()
     book.call(sdk.workflow())
@@ -136,7 +136,7 @@ def test_a_workflow_is_patched_at_once() -> None:
 
 
 def test_records_of_format_1_keep_their_meaning() -> None:
-    """Goal: a log that an older release wrote gives the tables that it gave there. Method: the old
+    """Goal: a log that an older release wrote gives the tables that it gave there. How: the old
     command, while a handler runs.
     """
     book = Ledger()
@@ -146,7 +146,7 @@ def test_records_of_format_1_keep_their_meaning() -> None:
 
 
 def test_many_patches_take_effect_in_one_record() -> None:
-    """Goal: a long queue of patches does not hold the key. Method: more than a page of them."""
+    """Goal: a long queue of patches does not hold the key. How: more than a page of them."""
     book = Ledger()
     call = book.call(sdk.exclusive())
     for number in range(200):

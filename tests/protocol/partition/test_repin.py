@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.effects import Operated, RunInvocation
-from restate_node.protocol.partition.operations import paused_by
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.operations import paused_by
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.incidents import KEEPER, Incident, Stranding
@@ -41,7 +41,7 @@ def repin(book: Ledger, change: wal.Repinning) -> ControlStatus:
 
 @pytest.mark.parametrize("end", [WAITING, wal.Paused()], ids=["suspended", "paused"])
 def test_only_the_pin_changes(end: wal.RunEnd) -> None:
-    """Goal: a move wakes nothing, and may be repeated. Method: compare the records."""
+    """Goal: a move wakes nothing, and may be repeated. How: compare the records."""
     book = Ledger()
     change = begun(book, end)
     before, runs = book.record(change.invocation), len(book.of(RunInvocation))
@@ -52,7 +52,7 @@ def test_only_the_pin_changes(end: wal.RunEnd) -> None:
 
 
 def test_the_former_run_adds_nothing() -> None:
-    """Goal: the old code cannot extend a journal after the move. Method: a late report."""
+    """Goal: the old code cannot extend a journal after the move. How: a late report."""
     book = Ledger()
     change = begun(book, None)
     former = book.record(change.invocation).run
@@ -64,7 +64,7 @@ def test_the_former_run_adds_nothing() -> None:
 
 
 def test_refusals() -> None:
-    """Goal: no other journal than the checked one moves. Method: each way to differ from it."""
+    """Goal: no other journal than the checked one moves. How: each way to differ from it."""
     book = Ledger()
     change = begun(book, WAITING)
     unknown: RawInvocationId = raw_id(7, 99)
@@ -79,7 +79,7 @@ def test_refusals() -> None:
 
 
 def test_the_record_has_format_4() -> None:
-    """Goal: older releases stop before it. Method: encode and decode one."""
+    """Goal: older releases stop before it. How: encode and decode one."""
     envelope = wal.Envelope(None, 7, wal.Repin(b"t", begun(Ledger(), None)))
     record = encode_record(envelope)
     assert (format_of_record(record), decode_record(record)) == (Format.FOURTH, envelope)
@@ -95,7 +95,7 @@ def strand(book: Ledger, invocation: RawInvocationId, pinned: wal.Pinned = OLD) 
 
 @pytest.mark.parametrize("end", [None, WAITING], ids=["invoked", "suspended"])
 def test_a_stranded_invocation_is_announced_once(end: wal.RunEnd | None) -> None:
-    """Goal: also if the request is repeated, and not after a move. Method: three commands."""
+    """Goal: also if the request is repeated, and not after a move. How: three commands."""
     book = Ledger()
     invocation = begun(book, end).invocation
     results = [strand(book, invocation, pinned) for pinned in (NEW, OLD, OLD)]
@@ -106,7 +106,7 @@ def test_a_stranded_invocation_is_announced_once(end: wal.RunEnd | None) -> None
 
 @pytest.mark.parametrize("written", [Format.FOURTH, Format.FIFTH])
 def test_the_last_wait_stays_until_the_next_entry(written: Format) -> None:
-    """Goal: only format 5 writes the new rows. Method: a sleep ends, and the handler goes on."""
+    """Goal: only format 5 writes the new rows. How: a sleep ends, and the handler goes on."""
     book = ledger(written)
     invocation = begun(book, WAITING).invocation
     book.now_ms += 10

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from restate_node.protocol.partition.effects import Operated, RunInvocation
-from restate_node.protocol.partition.journal_table import journal_of, read_notification
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.journal_table import journal_of, read_notification
 from restate_node.types import wal
 from restate_node.types.execution.invocations import Origin, RawInvocationId, Success, raw_id
 from restate_node.types.execution.journal import (
@@ -115,7 +115,7 @@ def past() -> Past:
 )
 def test_what_is_kept(past: Past, length: int, kept: list[int] | None) -> None:
     """Goal: all entries up to that one, then the completions of their commands and no others; and
-    nothing at all when a completion is missing or the journal is shorter. Method: every length.
+    nothing at all when a completion is missing or the journal is shorter. How: every length.
     """
     status = past.restart(length)
     before = past.entries(past.call)
@@ -136,7 +136,7 @@ def test_what_is_kept(past: Past, length: int, kept: list[int] | None) -> None:
 
 
 def test_what_is_kept_is_not_done_again(past: Past) -> None:
-    """Goal: calls of the kept prefix are not repeated, and later commands work. Method: restart
+    """Goal: calls of the kept prefix are not repeated, and later commands work. How: restart
     after the call; then a step, a suspension on a known result, the end.
     """
     book = past.book
@@ -154,7 +154,7 @@ def test_what_is_kept_is_not_done_again(past: Past) -> None:
 
 def test_it_is_another_invocation_of_the_same(past: Past) -> None:
     """Goal: target, retention and, with a prefix, the seed are those of before; the idempotency key
-    and the caller are not. Method: look at the record.
+    and the caller are not. How: look at the record.
     """
     past.restart(3)
     old, new = past.book.record(past.call), past.book.record(NEW)
@@ -191,7 +191,7 @@ def test_where_it_goes_on(
 
 
 def test_an_output_that_is_kept_is_the_outcome() -> None:
-    """Goal: a handler that is replayed up to its end ends the same. Method: keep the Output."""
+    """Goal: a handler that is replayed up to its end ends the same. How: keep the Output."""
     book = Ledger()
     call = book.call(sdk.service())
     pin(book, call)
@@ -203,7 +203,7 @@ def test_an_output_that_is_kept_is_the_outcome() -> None:
 
 
 def test_asked_twice_it_is_one_restart(past: Past) -> None:
-    """Goal: a caller may retry after a lost reply. Method: repeat the command after the new
+    """Goal: a caller may retry after a lost reply. How: repeat the command after the new
     invocation has made progress.
     """
     assert past.restart(3) is ControlStatus.DONE
@@ -215,7 +215,7 @@ def test_asked_twice_it_is_one_restart(past: Past) -> None:
 
 
 def test_what_cannot_be_restarted(past: Past) -> None:
-    """Goal: each refusal. Method: an id of another partition, a workflow, a journal that is gone,
+    """Goal: each refusal. How: an id of another partition, a workflow, a journal that is gone,
     an invocation that no deployment has begun, a prefix without a deployment.
     """
     assert past.restart(3, new=raw_id(8, 1)) is ControlStatus.UNSUPPORTED

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.commands.schedules import QUEUED_MAX
-from restate_node.protocol.partition.schedule_table import read_schedule
-from restate_node.protocol.partition.timer_table import Timer
+from restate_node.protocol.partition.rows.schedule_table import read_schedule
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.protocol.schedules.runs import id_of
 from restate_node.types import wal
 from restate_node.types.data_format import Format

@@ -6,13 +6,13 @@ import pytest
 
 from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Operated
 from restate_node.protocol.partition.object_state import state_version
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.tables import (
     StateEntry,
     StateOwner,
     read_large_values,
     rows_of,
 )
-from restate_node.protocol.partition.value_table import KEPT_MS, PIECE, SENDER, VALUE, whole
+from restate_node.protocol.partition.rows.value_table import KEPT_MS, PIECE, SENDER, VALUE, whole
 from restate_node.types import wal
 from restate_node.types.execution.invocations import (
     Caller,
@@ -72,7 +72,7 @@ def assert_no_value(book: Ledger) -> None:
 
 @pytest.mark.parametrize("numbers", [(0, 1, 2), (1, 0, 0, 2, 1, 1, 0, 2, 1, 2)])
 def test_journals_hold_an_argument(numbers: tuple[int, ...]) -> None:
-    """Goal: the last holder counts. Method: pieces come once or again, also after the call; the
+    """Goal: the last holder counts. How: pieces come once or again, also after the call; the
     call is restarted, and both invocations are purged.
     """
     book, new = Ledger(), raw_id(7, 2)
@@ -97,7 +97,7 @@ def test_pieces_without_a_call_are_deleted() -> None:
 
 @pytest.mark.parametrize("sent", [(), (0, 1)])
 def test_a_call_without_its_argument_has_no_effect(sent: tuple[int, ...]) -> None:
-    """Goal: no handler runs with a part of its input. Method: pieces are missing."""
+    """Goal: no handler runs with a part of its input. How: pieces are missing."""
     book = Ledger()
     send(book, *sent)
     submit(book)
@@ -110,7 +110,7 @@ def test_a_call_without_its_argument_has_no_effect(sent: tuple[int, ...]) -> Non
     ("sent", "status"), [(2, ControlStatus.NOT_FOUND), (3, ControlStatus.DONE)]
 )
 def test_a_signal_needs_all_its_pieces(sent: int, status: ControlStatus) -> None:
-    """Goal: the client learns whether its awakeable is resolved. Method: a piece is missing."""
+    """Goal: the client learns whether its awakeable is resolved. How: a piece is missing."""
     book = Ledger()
     call = book.call(sdk.service())
     send(book, *range(sent))
@@ -121,7 +121,7 @@ def test_a_signal_needs_all_its_pieces(sent: int, status: ControlStatus) -> None
 
 
 def test_state_holds_a_value_and_has_the_version_of_its_content() -> None:
-    """Goal: state outlasts the journal, and operators can replace it. Method: a patch that expects
+    """Goal: state outlasts the journal, and operators can replace it. How: a patch that expects
     the version of what a query shows.
     """
     book, key = Ledger(), partition_key_of_key("k")
@@ -137,7 +137,7 @@ def test_state_holds_a_value_and_has_the_version_of_its_content() -> None:
 
 @pytest.mark.parametrize("holder", ["promise", "outcome"])
 def test_a_workflow_holds_a_value_without_its_journal(holder: str) -> None:
-    """Goal: promises and outcomes are holders. Method: only the outcome has a retention."""
+    """Goal: promises and outcomes are holders. How: only the outcome has a retention."""
     book = Ledger()
     call = book.call(sdk.workflow(), retention=Retention(sdk.DAY_MS))
     send_from(book, call)
@@ -149,7 +149,7 @@ def test_a_workflow_holds_a_value_without_its_journal(holder: str) -> None:
 
 
 def test_a_run_holds_what_it_sends() -> None:
-    """Goal: a report may come at any time, but not after its run. Method: kill the run."""
+    """Goal: a report may come at any time, but not after its run. How: kill the run."""
     book = Ledger()
     call = book.call(sdk.service())
     send_from(book, call)
@@ -161,7 +161,7 @@ def test_a_run_holds_what_it_sends() -> None:
 
 
 def test_the_outbox_holds_a_result_until_it_is_delivered() -> None:
-    """Goal: the other log may be unavailable for long. Method: a callee without retention."""
+    """Goal: the other log may be unavailable for long. How: a callee without retention."""
     book, caller = Ledger(KeyRange(0, 10)), Caller(raw_id(99, 1), sdk.service(), 1)
     book.write(7, wal.Invoke(Invocation(CALL, sdk.service(), b"", caller=caller)))
     send_from(book, CALL)
@@ -172,7 +172,7 @@ def test_the_outbox_holds_a_result_until_it_is_delivered() -> None:
 
 
 def test_another_partition_holds_what_it_sends_until_its_message_comes() -> None:
-    """Goal: a late message finds its value, and a duplicate leaves none. Method: a message that
+    """Goal: a late message finds its value, and a duplicate leaves none. How: a message that
     has no effect, and its pieces again.
     """
     book = Ledger()
@@ -185,7 +185,7 @@ def test_another_partition_holds_what_it_sends_until_its_message_comes() -> None
 
 
 def test_a_value_that_looks_like_a_reference_is_a_plain_value() -> None:
-    """Goal: users may store any bytes. Method: write and replace it beside a large value."""
+    """Goal: users may store any bytes. How: write and replace it beside a large value."""
     book, alike = Ledger(), MARK + b"x" * 12
     send(book, 0, 1, 2)
     call = book.call(sdk.exclusive(), alike)

@@ -7,14 +7,14 @@ from itertools import count
 
 import pytest
 
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.carried_table import CARRIED
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.effects import Operated
-from restate_node.protocol.partition.journal_table import journal_of
-from restate_node.protocol.partition.operations import operations_of, restarted_as
-from restate_node.protocol.partition.promise_table import promises_of
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.operations import operations_of, restarted_as
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.carried_table import CARRIED
+from restate_node.protocol.partition.rows.journal_table import journal_of
+from restate_node.protocol.partition.rows.promise_table import promises_of
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId, Success, raw_id
@@ -108,7 +108,7 @@ def entries(book: Ledger, invocation: RawInvocationId) -> list[Entry]:
 def test_all_is_as_at_that_entry(
     last: int, kept: int, state: dict[str, bytes], promises: str
 ) -> None:
-    """Goal: journal, state and promises of the new key. Method: restart from each entry."""
+    """Goal: journal, state and promises of the new key. How: restart from each entry."""
     two = Two()
     two.ask(last)
     assert two.deliver() == [ControlStatus.DONE]
@@ -122,7 +122,7 @@ def test_all_is_as_at_that_entry(
 
 
 def test_promises_of_an_older_format_count_if_the_journal_has_them() -> None:
-    """Goal: no promise of the future is kept. Method: a store that dates no promise."""
+    """Goal: no promise of the future is kept. How: a store that dates no promise."""
     two = Two(ledger_of("k", Format.THIRD))
     two.ask(6)
     two.deliver()
@@ -141,7 +141,7 @@ def test_both_show_the_link_and_the_operator() -> None:
 
 
 def test_a_repeated_request_succeeds_and_another_finds_the_key_taken() -> None:
-    """Goal: a lost answer is no conflict. Method: the request comes before and after its answer."""
+    """Goal: a lost answer is no conflict. How: the request comes before and after its answer."""
     two = Two()
     two.ask(3)
     two.ask(3)

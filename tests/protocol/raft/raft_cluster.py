@@ -15,8 +15,8 @@ from restate_node.protocol.metadata_kv import MetadataKv, decode_command
 from restate_node.protocol.raft.core import RaftCore
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import ReadState, Ready, RestoredState
+from restate_node.types.cluster.metadata_kv import Outcome
 from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.metadata_kv import Outcome
 from restate_node.types.raft import (
     Entry,
     EntryKind,

@@ -16,8 +16,7 @@ from restate_node.protocol.raft.ready import (
     ReadState,
     RemoveVoter,
 )
-from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata_kv import (
     DoesNotExist,
     Done,
     MatchesVersion,
@@ -27,6 +26,7 @@ from restate_node.types.metadata_kv import (
     RequestId,
     VersionedValue,
 )
+from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.raft import Entry, EntryKind, Index, RaftRole, Term
 from tests.protocol.raft.raft_cluster import Cluster, Replica, storage_of, voters_of
 
@@ -296,7 +296,7 @@ def run(seed: int, steps: int) -> Chaos:
 )
 def test_safety_and_liveness_under_faults(block: int) -> None:
     """Goal: Raft's four safety properties, linearizable compare-and-swap and reads, and convergence
-    once the faults end. Method: 30 seeds per block of loss, reordering, duplication, partitions,
+    once the faults end. How: 30 seeds per block of loss, reordering, duplication, partitions,
     crashes that lose unsynced batches, compaction, change of voterss, leadership transfers."""
     decided = 0
     for seed in range(block * 30, block * 30 + 30):

@@ -87,7 +87,7 @@ def work(core: RaftCore) -> tuple[RaftMessage, ...]:
 def test_vote(
     term: int, last: tuple[int, int], voted_for: PlainNodeId | None, granted: bool | None
 ) -> None:
-    """Goal: a vote goes once per term, to a log that covers ours. Method: a table against a
+    """Goal: a vote goes once per term, to a log that covers ours. How: a table against a
     log that ends at 3/5; None: no answer at all."""
     core = replica(1, 1, 5, voted_for=voted_for)
     core.receive(Vote(PEER, ME, Term(term), Index(last[0]), Term(last[1])))
@@ -96,7 +96,7 @@ def test_vote(
 
 
 def test_commit_stops_where_the_logs_are_known_to_agree() -> None:
-    """Goal: a follower does not commit entries that its leader has not confirmed. Method: an append
+    """Goal: a follower does not commit entries that its leader has not confirmed. How: an append
     that matches at 1 and commits up to 3, while entries 2 and 3 are from another leader.
     """
     core = replica(1, 2, 2)
@@ -123,7 +123,7 @@ def test_commit_stops_where_the_logs_are_known_to_agree() -> None:
 )
 def test_trust(message: RaftMessage, is_heard: bool) -> None:
     """Goal: messages from unknown or wrong nodes change nothing, but an unknown voter can become
-    leader. Method: a table against a log that ends at 3/5; compare status and replies.
+    leader. How: a table against a log that ends at 3/5; compare status and replies.
     """
     core = replica(1, 1, 5)
     before = core.status()
@@ -134,7 +134,7 @@ def test_trust(message: RaftMessage, is_heard: bool) -> None:
 
 @pytest.mark.parametrize(("storage_id", "campaigns"), [(100, True), (101, False)])
 def test_lost_storage_does_not_campaign(storage_id: int, campaigns: bool) -> None:
-    """Goal: a node with a replaced disk is no longer the same voter. Method: let it time out."""
+    """Goal: a node with a replaced disk is no longer the same voter. How: let it time out."""
     core = replica(storage_id=storage_id)
     for _ in range(20):
         core.tick()
@@ -142,7 +142,7 @@ def test_lost_storage_does_not_campaign(storage_id: int, campaigns: bool) -> Non
 
 
 def test_two_leaders_in_a_term_tell_a_story() -> None:
-    """Goal: a violated rule stops the replica and is explained. Method: two leaders of term 6."""
+    """Goal: a violated rule stops the replica and is explained. How: two leaders of term 6."""
     core = replica()
     core.receive(Heartbeat(PEER, ME, Term(6), Index(0), 0))
     with pytest.raises(
@@ -164,7 +164,7 @@ def test_one_ready_at_a_time() -> None:
 
 
 def test_entries_replaced_while_being_persisted_are_persisted_again() -> None:
-    """Goal: messages may arrive while a `Ready` is under way. Method: replace entries then."""
+    """Goal: messages may arrive while a `Ready` is under way. How: replace entries then."""
     core = replica(1)
     core.receive(
         AppendEntries(PEER, ME, Term(6), Index(1), Term(1), Index(0), entries(1, 6, 6)[1:])
@@ -181,7 +181,7 @@ def test_entries_replaced_while_being_persisted_are_persisted_again() -> None:
 
 
 def test_proposals_are_bounded() -> None:
-    """Goal: a leader limits its uncommitted entries. Method: propose up to each limit."""
+    """Goal: a leader limits its uncommitted entries. How: propose up to each limit."""
     options = RaftOptions(uncommitted_entries_max=3, proposal_bytes_max=4, reads_max=1)
     core = replica(voters=ALONE, options=options)
     assert isinstance(core.propose(b"12345"), ProposalRefused)
@@ -193,7 +193,7 @@ def test_proposals_are_bounded() -> None:
 
 
 def test_appends_are_bounded() -> None:
-    """Goal: appends keep their limits of size and number. Method: many entries to one follower."""
+    """Goal: appends keep their limits of size and number. How: many entries to one follower."""
     options = RaftOptions(append_entries_max=2, append_bytes_max=10, in_flight_max=2)
     voters = Voters(Version(1), {ME: 100, PEER: 200})
     core = replica(voters=voters, options=options)
@@ -225,7 +225,7 @@ def test_appends_are_bounded() -> None:
     ("field", "value"), [("election_ticks", 2), ("heartbeat_ticks", 0), ("append_entries_max", 0)]
 )
 def test_options_are_validated(field: str, value: int) -> None:
-    """Goal: contradicting options are refused at the start. Method: a table of wrong fields."""
+    """Goal: contradicting options are refused at the start. How: a table of wrong fields."""
     options = RaftOptions(**{field: value})
     with pytest.raises(ValueError, match=field):
         options.validate()
@@ -243,7 +243,7 @@ def test_options_are_validated(field: str, value: int) -> None:
     ],
 )
 def test_tally(votes: dict[int, bool], expected: Tally) -> None:
-    """Goal: a majority of the voters decides, strangers do not count. Method: a table of votes."""
+    """Goal: a majority of the voters decides, strangers do not count. How: a table of votes."""
     assert tally(THREE, {PlainNodeId(node): vote for node, vote in votes.items()}) is expected
 
 
@@ -252,13 +252,13 @@ def test_tally(votes: dict[int, bool], expected: Tally) -> None:
     [([], 0), ([4], 4), ([4, 9], 4), ([1, 5, 9], 5), ([1, 2, 3, 4], 2), ([9, 9, 1, 2, 3], 3)],
 )
 def test_majority_value(reached: list[int], expected: int) -> None:
-    """Goal: the value that a majority has reached. Method: a table of one to five voters."""
+    """Goal: the value that a majority has reached. How: a table of one to five voters."""
     voters = Voters(Version(1), {PlainNodeId(node): 0 for node in range(len(reached))})
     assert majority_value(voters, lambda node: reached[node]) == expected
 
 
 def test_nouns_survive_the_wire() -> None:
-    """Goal: messages survive encoding. Method: encode and decode messages as the union."""
+    """Goal: messages survive encoding. How: encode and decode messages as the union."""
     decoder = msgspec.msgpack.Decoder(RaftMessage)
     for message in (
         AppendEntries(ME, PEER, Term(1), Index(0), Term(0), Index(0), entries(1, 2)),
@@ -270,7 +270,7 @@ def test_nouns_survive_the_wire() -> None:
 
 
 def test_an_election_begins_within_one_and_a_half_timeouts() -> None:
-    """Goal: a fail-over has a bound, and candidates differ. Method: pre-votes without answers."""
+    """Goal: a fail-over has a bound, and candidates differ. How: pre-votes without answers."""
     core, campaigns = replica(), []
     for tick in range(1000):
         core.tick()
@@ -280,7 +280,7 @@ def test_an_election_begins_within_one_and_a_half_timeouts() -> None:
 
 
 def test_unsent_replies_are_bounded() -> None:
-    """Goal: a disk that hangs for days does not fill the memory. Method: heartbeats, and a driver
+    """Goal: a disk that hangs for days does not fill the memory. How: heartbeats, and a driver
     that takes no `Ready`.
     """
     restored = RestoredState(snapshot=Snapshot(SnapshotMeta(members=THREE)))

@@ -32,7 +32,7 @@ def replayed(text: str) -> str:
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_transcript(path: Path) -> None:
-    """Goal: the cluster answers as the file says. Method: run each command, compare all."""
+    """Goal: the cluster answers as the file says. How: run each command, compare all."""
     text = path.read_text()
     now = replayed(text)
     if os.environ.get("REWRITE_TRANSCRIPTS"):
@@ -41,5 +41,5 @@ def test_transcript(path: Path) -> None:
 
 
 def test_there_are_transcripts() -> None:
-    """Goal: the test above is not empty. Method: count."""
+    """Goal: the test above is not empty. How: count."""
     assert len(FILES) >= 9

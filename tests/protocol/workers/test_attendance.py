@@ -43,7 +43,7 @@ SHOP = application_named(after(EMPTY, "v1", "v2", "v3"), "shop")
     ],
 )
 def test_attendance(notes: dict[int, str], current: str, abandoned: str) -> None:
-    """Goal: no restart and no outage counts as a release. Method: who has workers at each time."""
+    """Goal: no restart and no outage counts as a release. How: who has workers at each time."""
     attendance = Attendance()
     for now_s, present in notes.items():
         counts = {uri_of("shop", version): 1 for version in present.split()}
@@ -65,7 +65,7 @@ def test_attendance(notes: dict[int, str], current: str, abandoned: str) -> None
     ],
 )
 def test_fates(verdict: Verdict, fates: list[Fate], paused_replays: int) -> None:
-    """Goal: only a final verdict pauses, and ends the replays. Method: the same in each pass."""
+    """Goal: only a final verdict pauses, and ends the replays. How: the same in each pass."""
     running, paused = Draining(SHOP.versions["v3"]), Draining(SHOP.versions["v3"])
     found, replays = [], 0
     for now_s in range(5):
@@ -80,7 +80,7 @@ def test_fates(verdict: Verdict, fates: list[Fate], paused_replays: int) -> None
 
 @pytest.mark.parametrize(("was", "will_be"), [(True, True), (True, False), (False, True)])
 def test_only_a_session_moves_without_a_proof(was: bool, will_be: bool) -> None:
-    """Goal: code that ignores a journal never repeats the steps of ordinary code. Method: an object
+    """Goal: code that ignores a journal never repeats the steps of ordinary code. How: an object
     is a session before the release, after it, or both.
     """
     plain, schema = replace(service("S", "h"), type=ServiceType.VIRTUAL_OBJECT), EMPTY

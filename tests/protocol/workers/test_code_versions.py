@@ -39,7 +39,7 @@ class Node:
 
 
 def test_replaced_code_never_runs_again() -> None:
-    """Goal: neither in a reload nor after the node's restart. Method: a reloader's parent."""
+    """Goal: neither in a reload nor after the node's restart. How: a reloader's parent."""
     node = Node()
     assert node.join("parent", code("1")) == "parent"
     since = node.linked["parent"].since
@@ -51,7 +51,7 @@ def test_replaced_code_never_runs_again() -> None:
 
 
 def test_older_code_runs_only_alone() -> None:
-    """Goal: a restarted old worker takes nothing over. Method: it waits, then it is alone."""
+    """Goal: a restarted old worker takes nothing over. How: it waits, then it is alone."""
     node = Node()
     node.join("blue", code("1"))
     node.join("green", code("2"))
@@ -76,7 +76,7 @@ def test_older_code_runs_only_alone() -> None:
 )
 def test_a_second_process(other: Code, expected: str) -> None:
     """Goal: only a release takes a service away, and code that is older than its files is no new
-    version. Method: a table.
+    version. How: a table.
     """
     node = Node()
     node.join("web", code("1"))
@@ -84,7 +84,7 @@ def test_a_second_process(other: Code, expected: str) -> None:
 
 
 def test_a_name_stands_for_the_sources() -> None:
-    """Goal: and the history is bounded. Method: one name for two sources, then many versions."""
+    """Goal: and the history is bounded. How: one name for two sources, then many versions."""
     node = Node()
     node.join("a", code("1", label="v1"))
     assert node.join("b", code("2", label="v1")) == "a b"

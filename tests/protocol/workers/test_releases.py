@@ -12,8 +12,8 @@ from restate_node.protocol.workers.releases import (
     promote,
     uri_of,
 )
-from restate_node.types.embedding import APPLICATION_URI
 from restate_node.types.execution.schema import Schema, Service
+from restate_node.types.workers.embedding import APPLICATION_URI
 from tests.protocol.test_schema_registration import EMPTY, deployment, refused, registered, service
 
 _numbers = count(100)
@@ -36,7 +36,7 @@ def latest(schema: Schema) -> str:
 
 
 def test_the_first_registration_orders_the_versions() -> None:
-    """Goal: an old worker takes no new calls. Method: it returns, also after its removal."""
+    """Goal: an old worker takes no new calls. How: it returns, also after its removal."""
     schema = after(EMPTY, "v1", "feature/x")
     assert offered(schema, "v1").schema is schema
     old = application_named(schema, "shop").versions["v1"]
@@ -44,7 +44,7 @@ def test_the_first_registration_orders_the_versions() -> None:
 
 
 def test_going_back() -> None:
-    """Goal: new calls follow, and a later release still wins. Method: promote the first of two."""
+    """Goal: new calls follow, and a later release still wins. How: promote the first of two."""
     schema = after(EMPTY, "v1", "v2")
     for as_newest, order in ((False, ("v1", "v2")), (True, ("v2", "v1"))):
         back = promote(schema, application_named(schema, "shop"), "v1", as_newest=as_newest).schema
@@ -54,7 +54,7 @@ def test_going_back() -> None:
 
 
 def test_one_version_has_one_set_of_handlers() -> None:
-    """Goal: no attempt goes to a worker that lacks its handler. Method: one more handler under the
+    """Goal: no attempt goes to a worker that lacks its handler. How: one more handler under the
     same version, beside a running worker and alone.
     """
     schema, changed = after(EMPTY, "v1"), service("S", "h", "new")
@@ -65,7 +65,7 @@ def test_one_version_has_one_set_of_handlers() -> None:
 
 
 def test_no_worker_takes_over_a_service() -> None:
-    """Goal: only with consent, and never from an application. Method: both kinds of owner."""
+    """Goal: only with consent, and never from an application. How: both kinds of owner."""
     granted = frozenset({"S"})
     of_http = registered(EMPTY, deployment(1)).schema
     assert "--service S" in refused(offered(of_http, "v1"), RefusalKind.CONFLICT)
@@ -75,20 +75,20 @@ def test_no_worker_takes_over_a_service() -> None:
 
 
 def test_one_version_has_one_address() -> None:
-    """Goal: a tunnel does not move the deployment of links. Method: both choose one version."""
+    """Goal: a tunnel does not move the deployment of links. How: both choose one version."""
     found = deployment(1, uri="connect://v1")
     outcome = admit(after(EMPTY, "v1"), found, Applicant("shop", "v1"), has_workers=False)
     assert "choose another name" in refused(outcome, RefusalKind.CONFLICT)
 
 
 def test_registering_by_hand_changes_nothing() -> None:
-    """Goal: the SDKs tell people to do it. Method: with force, for an old version."""
+    """Goal: the SDKs tell people to do it. How: with force, for an old version."""
     schema = after(EMPTY, "v1", "v2")
     assert registered(schema, deployment(1, uri="connect://shop/v1"), force=True).schema is schema
 
 
 def test_the_first_worker_continues_an_embedded_application() -> None:
-    """Goal: its open invocations go on. Method: the deployment keeps its id."""
+    """Goal: its open invocations go on. How: the deployment keeps its id."""
     grown = offered(registered(EMPTY, deployment(1, uri=APPLICATION_URI)).schema, "v1")
     assert isinstance(grown, Registered) and list(grown.schema.deployments) == ["dp_11"]
     assert latest(grown.schema) == "connect://shop/v1"

@@ -15,6 +15,7 @@ from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import (
     GenerationalNodeId,
     PartitionId,
@@ -24,7 +25,6 @@ from restate_node.types.ids import (
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.gossip import BrokenLink, DiskVerdicts, Leadership
 from restate_node.types.messages.gossip import NodeLiveness as Believed
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState, WorkerState
 from restate_node.types.partitions import PartitionTable
 

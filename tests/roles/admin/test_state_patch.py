@@ -61,7 +61,7 @@ def leading(scenario: Callable[[Leading], Awaitable[None]]) -> None:
 
 
 def test_patch_goes_to_the_leader_of_the_keys_partition() -> None:
-    """Goal: the key alone decides the partition. Method: keys of both halves."""
+    """Goal: the key alone decides the partition. How: keys of both halves."""
 
     async def scenario(bench: Leading) -> None:
         bench.lead(2)
@@ -75,7 +75,7 @@ def test_patch_goes_to_the_leader_of_the_keys_partition() -> None:
 
 
 def test_patch_waits_for_a_leader_and_tries_again_while_nothing_happened() -> None:
-    """Goal: a failover costs time, not the request. Method: the leader is dead, then another one is
+    """Goal: a failover costs time, not the request. How: the leader is dead, then another one is
     not ready once, then it answers.
     """
 
@@ -93,7 +93,7 @@ def test_patch_waits_for_a_leader_and_tries_again_while_nothing_happened() -> No
 
 
 def test_patch_without_a_leader_ends_at_its_deadline() -> None:
-    """Goal: the caller waits for a limited time. Method: a dead leader."""
+    """Goal: the caller waits for a limited time. How: a dead leader."""
 
     async def scenario(bench: Leading) -> None:
         bench.lead(2)
@@ -108,7 +108,7 @@ def test_patch_without_a_leader_ends_at_its_deadline() -> None:
 
 
 def test_patch_that_may_have_been_applied_is_not_repeated() -> None:
-    """Goal: no patch is applied twice. Method: the leader fails after it was asked."""
+    """Goal: no patch is applied twice. How: the leader fails after it was asked."""
 
     async def scenario(bench: Leading) -> None:
         bench.lead(2)

@@ -20,6 +20,7 @@ from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.watch import Watch
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.execution.invocations import Invocation, Outcome, Success
 from restate_node.types.execution.schema import (
@@ -51,7 +52,6 @@ from restate_node.types.messages.invocations import (
     Submitted,
 )
 from restate_node.types.messages.processors import Proposed
-from restate_node.types.metadata import MetadataKind
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 BODY_BYTES_MAX = 1000

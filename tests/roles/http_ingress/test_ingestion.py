@@ -17,7 +17,7 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader import ingestion as leader
 from restate_node.testing import Cluster
 from restate_node.types.messages.grpc_status import StatusCode
-from restate_node.types.metrics import INGESTION_BACKLOG, INGESTION_DUPLICATES
+from restate_node.types.monitoring.metrics import INGESTION_BACKLOG, INGESTION_DUPLICATES
 from restate_node.wire.ingestion import LAST_RECORDS_PATH, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 from tests.waiting import until

@@ -115,7 +115,7 @@ def test_a_leader_with_a_full_disk_gets_no_new_calls() -> None:
 
 
 def test_call_of_an_object_goes_by_its_key() -> None:
-    """Goal: the decoded key decides the partition. Method: a key that needs decoding."""
+    """Goal: the decoded key decides the partition. How: a key that needs decoding."""
 
     async def scenario(bench: Bench) -> None:
         reply = await bench.request("POST", "/Counter/a%2Fb/add", b"1")
@@ -128,7 +128,7 @@ def test_call_of_an_object_goes_by_its_key() -> None:
 
 
 def test_every_request_is_an_invocation_of_its_own() -> None:
-    """Goal: ids are drawn. Method: the same call twice."""
+    """Goal: ids are drawn. How: the same call twice."""
 
     async def scenario(bench: Bench) -> None:
         for _ in range(2):
@@ -140,7 +140,7 @@ def test_every_request_is_an_invocation_of_its_own() -> None:
 
 
 def test_send_and_delayed_send() -> None:
-    """Goal: 202 at once, with the time of a delayed call. Method: the clock of the simulation."""
+    """Goal: 202 at once, with the time of a delayed call. How: the clock of the simulation."""
 
     async def scenario(bench: Bench) -> None:
         reply = await bench.request("POST", "/Greeter/greet/send", b"1")
@@ -186,7 +186,7 @@ def test_idempotency_key_names_one_invocation() -> None:
 
 
 def test_empty_idempotency_key_is_a_key() -> None:
-    """Goal: an empty idempotency key still counts as a key. Method: two calls."""
+    """Goal: an empty idempotency key still counts as a key. How: two calls."""
 
     async def scenario(bench: Bench) -> None:
         empty = {"idempotency-key": ""}
@@ -224,7 +224,7 @@ def test_headers_of_a_handler() -> None:
 
 
 def test_invocations_named_in_a_body() -> None:
-    """Goal: targets in a body are found like those in a path; lookup returns any id. Method: one of
+    """Goal: targets in a body are found like those in a path; lookup returns any id. How: one of
     each kind, with an unknown field, and a malformed scope.
     """
 
@@ -280,7 +280,7 @@ def test_workflow_runs_once() -> None:
 
 
 def test_output_and_attach() -> None:
-    """Goal: not yet, then the outcome; attaching waits. Method: an invocation that is ended by
+    """Goal: not yet, then the outcome; attaching waits. How: an invocation that is ended by
     hand while a client is attached.
     """
 
@@ -344,7 +344,7 @@ def test_failures_of_a_handler() -> None:
 
 
 def test_content_types_of_answers() -> None:
-    """Goal: the handler's output rules. Method: nothing, nothing but labelled, bytes."""
+    """Goal: the handler's output rules. How: nothing, nothing but labelled, bytes."""
 
     async def scenario(bench: Bench) -> None:
         bench.outcome = Success(b"")
@@ -363,7 +363,7 @@ def test_content_types_of_answers() -> None:
 
 
 def test_what_takes_anything_expects_nothing_in_particular() -> None:
-    """Goal: a body without a type is refused by a handler of any type. Method: send one."""
+    """Goal: a body without a type is refused by a handler of any type. How: send one."""
 
     async def scenario(bench: Bench) -> None:
         message = refused(await bench.request("GET", "/Greeter/any"), 400)
@@ -410,7 +410,7 @@ def test_what_takes_anything_expects_nothing_in_particular() -> None:
 def test_what_is_refused(
     method: str, path: str, body: bytes, headers: dict[str, str], status: int, reason: str
 ) -> None:
-    """Goal: a client error with its words, and nothing is submitted. Method: table."""
+    """Goal: a client error with its words, and nothing is submitted. How: table."""
 
     async def scenario(bench: Bench) -> None:
         reply = await bench.request(method, path, body, headers=headers)
@@ -422,7 +422,7 @@ def test_what_is_refused(
 
 
 def test_body_that_never_ends_is_given_up() -> None:
-    """Goal: a client that stops sending loses its place after a while. Method: nothing is sent, and
+    """Goal: a client that stops sending loses its place after a while. How: nothing is sent, and
     the clock is virtual.
     """
 
@@ -481,7 +481,7 @@ def test_health_and_cors() -> None:
 
 
 def test_client_that_leaves_cancels_nothing() -> None:
-    """Goal: the request ends, and the invocation continues. Method: hang up while it runs."""
+    """Goal: the request ends, and the invocation continues. How: hang up while it runs."""
 
     async def scenario(bench: Bench) -> None:
         bench.outcome = None
@@ -501,7 +501,7 @@ def test_client_that_leaves_cancels_nothing() -> None:
 
 
 def test_each_client_that_leaves_is_noticed() -> None:
-    """Goal: one timer serves all clients, and ends only the waits of those that left. Method: calls
+    """Goal: one timer serves all clients, and ends only the waits of those that left. How: calls
     begin one after another, and every second client hangs up.
     """
 
@@ -524,7 +524,7 @@ def test_each_client_that_leaves_is_noticed() -> None:
 
 
 def test_a_body_that_has_arrived_is_checked_too() -> None:
-    """Goal: size limit and input rules hold for a body in the scope. Method: the client sends
+    """Goal: size limit and input rules hold for a body in the scope. How: the client sends
     nothing through `receive`.
     """
 
@@ -543,7 +543,7 @@ def test_a_body_that_has_arrived_is_checked_too() -> None:
 
 
 def test_node_that_begins_to_stop_fails_only_its_health_check() -> None:
-    """Goal: load balancers turn away, and calls still succeed. Method: ask before and after."""
+    """Goal: load balancers turn away, and calls still succeed. How: ask before and after."""
 
     async def scenario(bench: Bench) -> None:
         assert (await bench.request("GET", "/restate/health")).status == 200

@@ -45,7 +45,7 @@ def test_a_large_body_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_body_above_a_piece_is_sent_in_pieces(
     known: Format, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: a node never has a whole large body, unless an old release is in the cluster. Method:
+    """Goal: a node never has a whole large body, unless an old release is in the cluster. How:
     the client's parts do not match the pieces; compare what the leader got before the call.
     """
     monkeypatch.setattr(submission, "PIECE_BYTES", 100)
@@ -119,7 +119,7 @@ def test_large_bodies_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_body_in_pieces_is_bounded() -> None:
-    """Goal: reading stops at the limit. Method: three pieces, the second exceeds it."""
+    """Goal: reading stops at the limit. How: three pieces, the second exceeds it."""
 
     async def scenario(bench: Bench) -> None:
         half = b"1" * (BODY_BYTES_MAX // 2 + 1)

@@ -77,7 +77,7 @@ def parse(path: str) -> RequestPath:
     ],
 )
 def test_paths(path: str, expected: RequestPath) -> None:
-    """Goal: every documented form, with and without keys. Method: table."""
+    """Goal: every documented form, with and without keys. How: table."""
     assert parse(path) == expected
 
 
@@ -116,7 +116,7 @@ def test_paths(path: str, expected: RequestPath) -> None:
     ],
 )
 def test_bad_paths(path: str, status: int, reason: str) -> None:
-    """Goal: each is refused with what was expected. Method: table."""
+    """Goal: each is refused with what was expected. How: table."""
     with pytest.raises(BadPath, match=reason) as refused:
         parse(path)
     assert refused.value.status == status

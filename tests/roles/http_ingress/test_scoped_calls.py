@@ -22,7 +22,7 @@ GREET = "/restate/scope/s/call/Greeter/greet"
     ],
 )
 def test_a_call_carries_both(query: str, headers: dict[str, str], limit_key: str | None) -> None:
-    """Goal: the header wins over the query. Method: look at what the leader receives."""
+    """Goal: the header wins over the query. How: look at what the leader receives."""
 
     async def scenario(bench: Bench) -> None:
         await bench.request("POST", GREET + query, b"1", headers=headers)
@@ -43,7 +43,7 @@ def test_a_call_carries_both(query: str, headers: dict[str, str], limit_key: str
     ],
 )
 def test_bad_requests(path: str, reason: str) -> None:
-    """Goal: 400 with the reason, and nothing runs. Method: table."""
+    """Goal: 400 with the reason, and nothing runs. How: table."""
 
     async def scenario(bench: Bench) -> None:
         assert reason in refused(await bench.request("POST", path, b"1"), 400)
@@ -53,7 +53,7 @@ def test_bad_requests(path: str, reason: str) -> None:
 
 
 def test_a_target_needs_its_scope() -> None:
-    """Goal: a body names the invocation of one scope. Method: call, and look up in three."""
+    """Goal: a body names the invocation of one scope. How: call, and look up in three."""
 
     async def scenario(bench: Bench) -> None:
         called = await bench.request("POST", GREET, b"1", headers={"idempotency-key": "k"})
@@ -67,7 +67,7 @@ def test_a_target_needs_its_scope() -> None:
 
 
 def test_scopes_wait_for_the_upgrade() -> None:
-    """Goal: a leader of 0.1.0 never runs a call without its scope. Method: format 1."""
+    """Goal: a leader of 0.1.0 never runs a call without its scope. How: format 1."""
 
     async def scenario(bench: Bench) -> None:
         bench.format = int(Format.FIRST)

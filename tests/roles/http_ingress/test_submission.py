@@ -17,7 +17,7 @@ def calling(bench: Bench, path: str = "/Greeter/greet") -> asyncio.Task[Reply]:
 
 
 def test_same_invocation_after_failures() -> None:
-    """Goal: a request is repeated with one id. Method: failures with and without an effect."""
+    """Goal: a request is repeated with one id. How: failures with and without an effect."""
 
     async def scenario(bench: Bench) -> None:
         bench.failures += [
@@ -33,7 +33,7 @@ def test_same_invocation_after_failures() -> None:
 
 
 def test_waiting_call_follows_the_leader() -> None:
-    """Goal: a new leader is asked at once. Method: leadership moves while the handler runs."""
+    """Goal: a new leader is asked at once. How: leadership moves while the handler runs."""
 
     async def scenario(bench: Bench) -> None:
         bench.outcome = None
@@ -50,7 +50,7 @@ def test_waiting_call_follows_the_leader() -> None:
 
 
 def test_fail_over_is_no_second_run_of_a_workflow() -> None:
-    """Goal: the only caller of a workflow gets its outcome, not 409. Method: leadership moves while
+    """Goal: the only caller of a workflow gets its outcome, not 409. How: leadership moves while
     it waits, so that the new leader finds its invocation; another caller gets 409 afterwards.
     """
 
@@ -70,7 +70,7 @@ def test_fail_over_is_no_second_run_of_a_workflow() -> None:
 
 
 def test_waiting_call_leaves_a_dead_leader() -> None:
-    """Goal: a frozen leader does not hold its callers. Method: it is declared dead, nothing else
+    """Goal: a frozen leader does not hold its callers. How: it is declared dead, nothing else
     happens; then another one leads.
     """
 
@@ -89,7 +89,7 @@ def test_waiting_call_leaves_a_dead_leader() -> None:
 
 
 def test_long_call_is_asked_for_in_rounds() -> None:
-    """Goal: a handler may run for long. Method: much longer than a round and than the patience."""
+    """Goal: a handler may run for long. How: much longer than a round and than the patience."""
 
     async def scenario(bench: Bench) -> None:
         bench.outcome = None
@@ -105,7 +105,7 @@ def test_long_call_is_asked_for_in_rounds() -> None:
 def test_calls_that_began_together_do_not_repeat_together() -> None:
     """Goal: thousands of waiting callers do not hold the loop each time a round ends.
 
-    Method: forty calls in one moment; count the requests of each tenth of a second later.
+    How: forty calls in one moment; count the requests of each tenth of a second later.
     """
 
     async def scenario(bench: Bench) -> None:
@@ -124,7 +124,7 @@ def test_calls_that_began_together_do_not_repeat_together() -> None:
 
 
 def test_without_a_leader_the_answer_says_how_to_find_out() -> None:
-    """Goal: the wait is limited, and ends with 503 and the id. Method: there is no leader."""
+    """Goal: the wait is limited, and ends with 503 and the id. How: there is no leader."""
 
     async def scenario(bench: Bench) -> None:
         bench.liveness.set(life(2), Believed.DEAD)

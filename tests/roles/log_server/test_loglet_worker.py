@@ -157,7 +157,7 @@ def tell(story: Callable[[Server], Awaitable[None]], seeds: range = range(4)) ->
 
 
 def test_stores_of_one_turn_are_one_write_and_all_durable() -> None:
-    """Goal: each OK survives a power loss. Method: twenty stores at once, then a crash."""
+    """Goal: each OK survives a power loss. How: twenty stores at once, then a crash."""
 
     async def story(server: Server) -> None:
         answers = [server.send(store(first, 2)) for first in range(1, 41, 2)]
@@ -171,7 +171,7 @@ def test_stores_of_one_turn_are_one_write_and_all_durable() -> None:
 
 
 def test_unanswered_stores_promise_nothing() -> None:
-    """Goal: after a crash at any moment, what was answered with OK is there. Method: crash while
+    """Goal: after a crash at any moment, what was answered with OK is there. How: crash while
     stores are under way."""
 
     async def story(server: Server) -> None:
@@ -189,7 +189,7 @@ def test_unanswered_stores_promise_nothing() -> None:
 
 def test_backfills_of_one_turn_do_not_overlap() -> None:
     """Goal: two repairs that fill one hole at the same time, cut differently, keep every record and
-    overlap nowhere. Method: jump over a hole, then two backfills in one turn, longer one first."""
+    overlap nowhere. How: jump over a hole, then two backfills in one turn, longer one first."""
 
     async def story(server: Server) -> None:
         await server.send(store(10, 2, known=10))
@@ -206,7 +206,7 @@ def test_backfills_of_one_turn_do_not_overlap() -> None:
 
 def test_a_digest_leaves_out_what_is_not_durable() -> None:
     """Goal: a backfill is written, visible, and not yet synced: a repair must not count on it.
-    Method: stall the disk under a backfill and ask for a digest; then again when it is durable; and
+    How: stall the disk under a backfill and ask for a digest; then again when it is durable; and
     never when the sync failed."""
 
     async def story(server: Server) -> None:
@@ -230,7 +230,7 @@ def test_a_digest_leaves_out_what_is_not_durable() -> None:
 
 def test_sums_are_of_what_is_certain() -> None:
     """Goal: sums cover stored records, except trimmed and doubtful ones, even from the middle of a
-    run. Method: holes, a trim, and a backfill whose sync is stalled."""
+    run. How: holes, a trim, and a backfill whose sync is stalled."""
 
     async def story(server: Server) -> None:
         await server.send(store(1, 5))
@@ -253,7 +253,7 @@ def test_sums_are_of_what_is_certain() -> None:
 
 def test_sums_come_in_bounded_answers() -> None:
     """Goal: no request holds the loop for long, and the answers together have each record once.
-    Method: more records than one answer has, and larger ones."""
+    How: more records than one answer has, and larger ones."""
 
     async def story(server: Server) -> None:
         await server.send(store(1, CHECKSUMS_MAX + 10))
@@ -272,7 +272,7 @@ def test_sums_come_in_bounded_answers() -> None:
 
 def test_sums_end_before_damage() -> None:
     """Goal: the answer has the sums before a damaged row, and a request at the damaged row fails.
-    Method: spoil the middle of three rows."""
+    How: spoil the middle of three rows."""
 
     async def story(server: Server) -> None:
         for first in (1, 3, 5):
@@ -290,7 +290,7 @@ def test_sums_end_before_damage() -> None:
 
 def test_a_damaged_row_hides_no_other() -> None:
     """Goal: intact rows after a damaged one can be found, read and relied on, since they may hold
-    the only copy of a record. After a restart, a repair replaces the damaged row. Method: damage
+    the only copy of a record. After a restart, a repair replaces the damaged row. How: damage
     the middle of three rows.
     """
 
@@ -312,7 +312,7 @@ def test_a_damaged_row_hides_no_other() -> None:
 
 
 def test_an_ended_loglet_takes_repairs_only() -> None:
-    """Goal: a row of the store stands for a forgotten seal, also after a crash. Method: end the
+    """Goal: a row of the store stands for a forgotten seal, also after a crash. How: end the
     log up to this segment, and up to the one before."""
 
     async def story(server: Server) -> None:
@@ -386,7 +386,7 @@ def test_a_failed_disk_denies_everybody_once(faults: DiskFaults) -> None:
 
 
 def test_a_full_disk_is_waited_for() -> None:
-    """Goal: no record is promised that is not durable, and the same process goes on. Method: stores
+    """Goal: no record is promised that is not durable, and the same process goes on. How: stores
     until the disk is full, in one turn and over time, and a seal; then there is space, and a crash.
     """
 
@@ -467,7 +467,7 @@ def test_a_damaged_row_is_reported() -> None:
 
 def test_a_trim_survives_a_damaged_row() -> None:
     """Goal: one record that rots does not take the log server down when its log is trimmed: the
-    trim counts, its rows stay, stores go on. Method: flip a bit of the row that the trim looks at.
+    trim counts, its rows stay, stores go on. How: flip a bit of the row that the trim looks at.
     """
 
     async def story(server: Server) -> None:
@@ -485,7 +485,7 @@ def test_a_trim_survives_a_damaged_row() -> None:
 
 
 def test_committed_records_can_be_read_while_they_are_only_staged() -> None:
-    """Goal: a reader need not ask elsewhere if this disk is the slowest. Method: the second store
+    """Goal: a reader need not ask elsewhere if this disk is the slowest. How: the second store
     announces that the first is committed; read before the writer has its turn.
     """
 

@@ -40,7 +40,7 @@ def run(main: Callable[[Reclaim, Merging], Awaitable[None]]) -> None:
 
 
 def test_trims_of_the_same_moment_are_merged_once() -> None:
-    """Goal: the last range of each loglet, after the pause, and later ones again. Method: two
+    """Goal: the last range of each loglet, after the pause, and later ones again. How: two
     loglets, one trimmed twice, on simulated time."""
 
     async def main(reclaim: Reclaim, store: Merging) -> None:
@@ -61,7 +61,7 @@ def test_trims_of_the_same_moment_are_merged_once() -> None:
 
 
 def test_a_store_that_refuses_is_asked_again_after_the_next_trim() -> None:
-    """Goal: the task survives. Method: refuse, then not; and more loglets than are kept."""
+    """Goal: the task survives. How: refuse, then not; and more loglets than are kept."""
 
     async def main(reclaim: Reclaim, store: Merging) -> None:
         store.refuses = True

@@ -75,7 +75,7 @@ def test_only_the_rows_of_a_bad_block_are_lost(
     tmp_path: Path, finder: str, is_gapless: bool, victim: int
 ) -> None:
     """Goal: newer files keep their rows, damaged rows stand for all lost ones, and writes go on.
-    Method: the bad block is within a loglet, or between two.
+    How: the bad block is within a loglet, or between two.
     """
     files = [runs(0), runs(1), runs(2)]
 
@@ -108,7 +108,7 @@ def test_only_the_rows_of_a_bad_block_are_lost(
 
 
 def test_only_a_damaged_run_of_a_blob_file_is_lost(tmp_path: Path) -> None:
-    """Goal: long runs are repaired like short ones. Method: a byte flips in one of them."""
+    """Goal: long runs are repaired like short ones. How: a byte flips in one of them."""
     rows = [
         run_row(loglet, StoredRun(1 + 2000 * number, 2000, bytes([loglet, number]) * 10_000), 1)
         for loglet in LOGLETS

@@ -17,16 +17,16 @@ from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.medium import DiskOptions
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
-from restate_node.types.messages.metadata import Executed, MetadataServerPhase
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import (
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import (
     NODES_CONFIGURATION_KEY,
     Provision,
     Provisioned,
     RequestId,
     VersionedValue,
 )
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
+from restate_node.types.messages.metadata import Executed, MetadataServerPhase
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.types.options.metadata_server import MetadataServerOptions

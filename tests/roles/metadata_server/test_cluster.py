@@ -11,6 +11,7 @@ from restate_node.roles.metadata_server.keeper import VoteKeeper
 from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import Version
 from restate_node.types.messages.metadata import (
@@ -18,7 +19,6 @@ from restate_node.types.messages.metadata import (
     MetadataServerPhase,
     RemoveFromMetadataCluster,
 )
-from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion
 from restate_node.types.nodes import MetadataServerState
 from restate_node.types.options.metadata_server import MetadataServerOptions
 from restate_node.wire.metadata_keys import SCHEMA_KEY
@@ -32,7 +32,7 @@ HOSTS = ("n1", "n2", "n3")
 
 @simulated()
 async def test_provision_and_join_make_three_members(loop: SimLoop) -> None:
-    """Goal: the way from nothing to three voters. Method: found on one, let two join; the group,
+    """Goal: the way from nothing to three voters. How: found on one, let two join; the group,
     the nodes configuration and the caches must agree, and a write must be readable everywhere.
     """
     world = World(loop)
@@ -51,7 +51,7 @@ async def test_provision_and_join_make_three_members(loop: SimLoop) -> None:
 @pytest.mark.parametrize("seed", range(5))
 @simulated()
 async def test_two_orders_provision_once(loop: SimLoop, seed: int) -> None:
-    """Goal: a server founds one cluster. Method: two orders with different fingerprints at once;
+    """Goal: a server founds one cluster. How: two orders with different fingerprints at once;
     exactly one founds the cluster, and its fingerprint holds, also after a restart.
     """
     world = World(loop)
@@ -68,7 +68,7 @@ async def test_two_orders_provision_once(loop: SimLoop, seed: int) -> None:
 
 @simulated()
 async def test_before_provisioning_everybody_says_so_quickly(loop: SimLoop) -> None:
-    """Goal: the error that operators see first. Method: read from a server that waits; the error
+    """Goal: the error that operators see first. How: read from a server that waits; the error
     comes at once, names the address, and has the text that tools know.
     """
     world = World(loop)
@@ -84,7 +84,7 @@ async def test_before_provisioning_everybody_says_so_quickly(loop: SimLoop) -> N
 
 @simulated()
 async def test_a_blank_disk_of_a_provisioned_node_founds_nothing(loop: SimLoop) -> None:
-    """Goal: a lost disk must not found a second cluster. Method: start blank with the node's word
+    """Goal: a lost disk must not found a second cluster. How: start blank with the node's word
     that it had a cluster; it is a standby and refuses to found.
     """
     world = World(loop)
@@ -96,7 +96,7 @@ async def test_a_blank_disk_of_a_provisioned_node_founds_nothing(loop: SimLoop) 
 @pytest.mark.parametrize("death", list(Death))
 @simulated(3)
 async def test_all_restart_from_disk(loop: SimLoop, death: Death) -> None:
-    """Goal: acknowledged writes survive a crash of all voters. Method: kill all three at once.
+    """Goal: acknowledged writes survive a crash of all voters. How: kill all three at once.
     After the restart they find each other from their disks alone, elect a leader, and serve the
     value."""
     world = World(loop)
@@ -118,7 +118,7 @@ async def test_all_restart_from_disk(loop: SimLoop, death: Death) -> None:
 async def test_without_a_majority_everything_fails_with_a_reason_and_recovers(
     loop: SimLoop,
 ) -> None:
-    """Goal: no majority, no answer, within a bounded time. Method: kill two of three; writes and
+    """Goal: no majority, no answer, within a bounded time. How: kill two of three; writes and
     reads fail with each server's reason; restart one; both work again.
     """
     world = World(loop)
@@ -146,7 +146,7 @@ async def test_without_a_majority_everything_fails_with_a_reason_and_recovers(
 
 @simulated(4)
 async def test_remove_and_add_again(loop: SimLoop) -> None:
-    """Goal: membership by order. Method: remove a follower, see it as a standby that stays one;
+    """Goal: membership by order. How: remove a follower, see it as a standby that stays one;
     order it to join again; remove an unknown node; each verdict is the documented one.
     """
     world = World(loop)
@@ -175,7 +175,7 @@ async def test_remove_and_add_again(loop: SimLoop) -> None:
 
 @simulated(5)
 async def test_the_leader_removes_itself_and_the_last_member_stays(loop: SimLoop) -> None:
-    """Goal: the two special removals. Method: of two voters remove the leader; the other one
+    """Goal: the two special removals. How: of two voters remove the leader; the other one
     leads; it refuses to be removed.
     """
     world = World(loop)
@@ -197,7 +197,7 @@ async def test_the_leader_removes_itself_and_the_last_member_stays(loop: SimLoop
 
 @simulated(6)
 async def test_a_member_that_was_removed_while_it_was_down_retires(loop: SimLoop) -> None:
-    """Goal: it must not campaign against those who stayed. Method: remove a dead voter, restart
+    """Goal: it must not campaign against those who stayed. How: remove a dead voter, restart
     it; it learns from the nodes configuration that it is a standby and can be added again.
     """
     world = World(loop)
@@ -224,7 +224,7 @@ async def test_a_member_that_was_removed_while_it_was_down_retires(loop: SimLoop
 
 @simulated(7)
 async def test_a_lost_disk_is_not_taken_for_the_member(loop: SimLoop) -> None:
-    """Goal: a voter that lost its votes is ignored. Method: wipe a voter's disk. It is refused
+    """Goal: a voter that lost its votes is ignored. How: wipe a voter's disk. It is refused
     with the documented message until it is removed. Then it can be added as a new voter.
     """
     world = World(loop)
@@ -252,7 +252,7 @@ async def test_a_lost_disk_is_not_taken_for_the_member(loop: SimLoop) -> None:
 
 
 def test_large_entries_do_not_pile_up() -> None:
-    """Goal: the log of each replica is bounded in bytes, too. Method: one value of 1 MB is replaced
+    """Goal: the log of each replica is bounded in bytes, too. How: one value of 1 MB is replaced
     30 times, as registrations replace the schema.
     """
 
@@ -277,7 +277,7 @@ def test_large_entries_do_not_pile_up() -> None:
 
 @simulated(2)
 async def test_the_last_of_several_large_schemas_reaches_each_cache(loop: SimLoop) -> None:
-    """Goal: an install in steps ends with the newest value. Method: five writes, and a restart."""
+    """Goal: an install in steps ends with the newest value. How: five writes, and a restart."""
     world = World(loop)
     await world.found(HOSTS)
     n1 = world.machines["n1"]
@@ -292,7 +292,7 @@ async def test_the_last_of_several_large_schemas_reaches_each_cache(loop: SimLoo
 
 @simulated()
 async def test_a_snapshot_arrives_while_a_follower_wants_to_trim(loop: SimLoop) -> None:
-    """Goal: a follower does not trim a log that a snapshot of the leader has replaced. Method: its
+    """Goal: a follower does not trim a log that a snapshot of the leader has replaced. How: its
     disk is slow, and the leader trims often.
     """
     world = World(loop, MetadataServerOptions(log_trim_threshold=2))
@@ -316,7 +316,7 @@ async def test_a_snapshot_arrives_while_a_follower_wants_to_trim(loop: SimLoop) 
 
 @simulated(8)
 async def test_a_follower_far_behind_gets_a_snapshot(loop: SimLoop) -> None:
-    """Goal: compaction and the image for those behind it. Method: a threshold of 20 entries, one
+    """Goal: compaction and the image for those behind it. How: a threshold of 20 entries, one
     follower down for 100 writes of 100 KB; after its restart it holds all, without the old entries.
     """
     world = World(loop, MetadataServerOptions(log_trim_threshold=20))
@@ -346,7 +346,7 @@ async def test_a_follower_far_behind_gets_a_snapshot(loop: SimLoop) -> None:
 
 @simulated(12)
 async def test_a_value_larger_than_an_envelope_reaches_all(loop: SimLoop) -> None:
-    """Goal: entries travel in fragments, too. Method: 5 MB, read by each replica itself."""
+    """Goal: entries travel in fragments, too. How: 5 MB, read by each replica itself."""
     world = World(loop)
     await world.found(HOSTS)
     n1 = world.machines["n1"]
@@ -363,7 +363,7 @@ async def test_a_value_larger_than_an_envelope_reaches_all(loop: SimLoop) -> Non
 
 @simulated(9)
 async def test_an_orderly_stop_hands_the_leadership_over(loop: SimLoop) -> None:
-    """Goal: a rolling restart costs no election timeout. Method: hand over, then kill; another
+    """Goal: a rolling restart costs no election timeout. How: hand over, then kill; another
     voter leads at once.
     """
     world = World(loop)
@@ -381,7 +381,7 @@ async def test_an_orderly_stop_hands_the_leadership_over(loop: SimLoop) -> None:
 
 @simulated()
 async def test_an_idle_lone_member_writes_nothing(loop: SimLoop) -> None:
-    """Goal: no fsync without a reason. Method: count the batches written in ten idle seconds."""
+    """Goal: no fsync without a reason. How: count the batches written in ten idle seconds."""
     world = World(loop)
     await world.found(HOSTS[:1])
     await asyncio.sleep(1)
@@ -393,7 +393,7 @@ async def test_an_idle_lone_member_writes_nothing(loop: SimLoop) -> None:
 
 @simulated(10)
 async def test_updates_of_rivals_all_count(loop: SimLoop) -> None:
-    """Goal: read, edit, write loses no edit. Method: clients on three nodes increment one number,
+    """Goal: read, edit, write loses no edit. How: clients on three nodes increment one number,
     20 times each, at once.
     """
     world = World(loop)
@@ -422,7 +422,7 @@ def _state(machine: object, host: str) -> MetadataServerState | None:
 
 @simulated(11)
 async def test_foreign_storage_is_refused(loop: SimLoop) -> None:
-    """Goal: a copied data directory must not vote twice. Method: start n2 on the disk of n1; the
+    """Goal: a copied data directory must not vote twice. How: start n2 on the disk of n1; the
     node is asked to stop, with the reason.
     """
     world = World(loop)
@@ -437,7 +437,7 @@ async def test_foreign_storage_is_refused(loop: SimLoop) -> None:
 
 @simulated()
 async def test_a_replay_installs_only_the_last_value(loop: SimLoop) -> None:
-    """Goal: a start does not decode each version that the log has. Method: write fifty, restart,
+    """Goal: a start does not decode each version that the log has. How: write fifty, restart,
     and count the changes of the cache.
     """
     world = World(loop)

@@ -66,7 +66,7 @@ def server_of(machine: Machine) -> MetadataServerHandlers:
 
 
 def test_proxy_puts_gets_and_deletes() -> None:
-    """Goal: the plain way. Method: absent, put, read, jump ahead, go back without a precondition,
+    """Goal: the plain way. How: absent, put, read, jump ahead, go back without a precondition,
     delete; the empty key is a key.
     """
 
@@ -88,7 +88,7 @@ def test_proxy_puts_gets_and_deletes() -> None:
 
 
 def test_a_tool_that_drops_our_fields_changes_none_of_them() -> None:
-    """Goal: only a release ends a hold. Method: write the nodes as Restate's restatectl does."""
+    """Goal: only a release ends a hold. How: write the nodes as Restate's restatectl does."""
 
     def foreign(nodes: NodesConfiguration) -> NodesConfiguration:
         plain = nodes.edited(nodes.nodes, lambda node: replace(node, stores_generation=0))
@@ -159,7 +159,7 @@ def test_a_tool_that_drops_our_fields_changes_none_of_them() -> None:
 def test_proxy_refuses_with_the_documented_words(
     request_: proxy_pb2.PutRequest, code: StatusCode, text: str
 ) -> None:
-    """Goal: tools match these. Method: each refusal, on a key that has version 1."""
+    """Goal: tools match these. How: each refusal, on a key that has version 1."""
 
     async def test(_: World, machine: Machine) -> None:
         proxy = MetadataProxyHandlers(machine.client)
@@ -173,7 +173,7 @@ def test_proxy_refuses_with_the_documented_words(
 
 
 def test_before_provisioning() -> None:
-    """Goal: a new node says what it waits for, and is founded once. Method: status, read, found
+    """Goal: a new node says what it waits for, and is founded once. How: status, read, found
     twice through the control plane.
     """
 
@@ -201,7 +201,7 @@ def test_before_provisioning() -> None:
 
 
 def test_the_standing_of_a_member_and_its_membership_orders() -> None:
-    """Goal: the figures and the codes of the membership commands. Method: the only voter of a
+    """Goal: the figures and the codes of the membership commands. How: the only voter of a
     cluster is asked, ordered to join, to remove itself, and to remove a stranger.
     """
 
@@ -247,7 +247,7 @@ def test_the_standing_of_a_member_and_its_membership_orders() -> None:
 
 
 def test_requests_for_another_cluster_are_denied() -> None:
-    """Goal: a request never lands in the wrong store. Method: wrong fingerprint, wrong name, then
+    """Goal: a request never lands in the wrong store. How: wrong fingerprint, wrong name, then
     the right ones.
     """
 
@@ -279,7 +279,7 @@ def test_requests_for_another_cluster_are_denied() -> None:
 
 @simulated()
 async def test_a_follower_and_a_standby_send_tools_elsewhere(loop: SimLoop) -> None:
-    """Goal: codes that make tools try the next node. Method: read and remove on a follower; then
+    """Goal: codes that make tools try the next node. How: read and remove on a follower; then
     make it a standby and read again.
     """
     world = World(loop)

@@ -18,8 +18,8 @@ from restate_node.sim.linearizability import (
     check,
     violations,
 )
+from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion
 from restate_node.types.ids import Version
-from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion
 from restate_node.types.options.metadata_server import MetadataServerOptions
 from tests.roles.metadata_server.metadata_world import Machine, World, value
 
@@ -127,7 +127,7 @@ class Trouble:
 @pytest.mark.parametrize("seed", range(4))
 def test_compare_and_swap_is_linearizable(seed: int) -> None:
     """Goal: whatever happens, the clients' history is that of plain variables, and the store comes
-    back. Method: four clients swap versions of two keys while servers are killed, paused, cut off
+    back. How: four clients swap versions of two keys while servers are killed, paused, cut off
     and slowed down; the checker knows nothing of the store; at the end a write succeeds.
     """
 

@@ -17,12 +17,12 @@ from restate_node.roles.metadata_server.recovery import (
 from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
 from restate_node.runtime.simulated.hosts import Death
 from restate_node.runtime.simulated.loop import SimLoop
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.grpc_status import GrpcError
 from restate_node.types.messages.metadata import ChangeVerdict, MetadataServerPhase
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.nodes import MetadataServerState
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.logs import decode_logs, encode_logs
@@ -77,7 +77,7 @@ def states(machine: Machine) -> list[MetadataServerState]:
 @simulated()
 async def test_the_survivor_goes_on_with_what_it_has(loop: SimLoop) -> None:
     """Goal: nothing that it had is lost, all objects are renumbered, writes work, also after a
-    restart; before, they are refused. Method: kill two of three, recover, read, write, restart."""
+    restart; before, they are refused. How: kill two of three, recover, read, write, restart."""
     world = World(loop)
     n2 = await bereaved(world)
     assert n2.server is not None
@@ -105,7 +105,7 @@ async def test_the_survivor_goes_on_with_what_it_has(loop: SimLoop) -> None:
 @pytest.mark.parametrize("seed", range(20))
 @simulated()
 async def test_a_crash_leaves_one_group_or_the_other(loop: SimLoop, seed: int) -> None:
-    """Goal: recovery is one step. Method: lose power at some moment of it; the next life has the
+    """Goal: recovery is one step. How: lose power at some moment of it; the next life has the
     three former voters, or itself, and then all objects renumbered; a second attempt succeeds."""
     world = World(loop)
     n2 = await bereaved(world)
@@ -126,7 +126,7 @@ async def test_a_crash_leaves_one_group_or_the_other(loop: SimLoop, seed: int) -
 
 @simulated()
 async def test_what_nodes_know_better_is_taken_from_them(loop: SimLoop) -> None:
-    """Goal: objects that the store lost are in caches. Method: give a newer copy of the logs; an
+    """Goal: objects that the store lost are in caches. How: give a newer copy of the logs; an
     older one changes nothing; one of another cluster is refused."""
     world = World(loop)
     n2 = await bereaved(world)
@@ -157,7 +157,7 @@ def is_retired(machine: Machine) -> bool:
 @simulated()
 async def test_former_members_that_come_back_are_refused(loop: SimLoop, seed: int) -> None:
     """Goal: the old majority never serves again, and logs that in one line; with an empty disk, a
-    node may come back. Method: boot both with their disks; ask one for a value; restart it; then
+    node may come back. How: boot both with their disks; ask one for a value; restart it; then
     wipe it and add it again."""
     world = World(loop)
     n2 = await bereaved(world)
@@ -197,7 +197,7 @@ async def test_former_members_that_come_back_are_refused(loop: SimLoop, seed: in
 
 @simulated()
 async def test_the_old_majority_gives_up_without_meeting_the_survivor(loop: SimLoop) -> None:
-    """Goal: old voters give up when they learn of the recovered group from any source. Method: cut
+    """Goal: old voters give up when they learn of the recovered group from any source. How: cut
     off the survivor. The two others return and elect a leader. Then one receives a nodes
     configuration that it cannot have written."""
     world = World(loop)
@@ -220,7 +220,7 @@ async def test_the_old_majority_gives_up_without_meeting_the_survivor(loop: SimL
 
 @simulated(3)
 async def test_an_ordinary_leader_never_gives_up(loop: SimLoop) -> None:
-    """Goal: caches that are ahead of a new leader's store for a moment do no harm. Method: change
+    """Goal: caches that are ahead of a new leader's store for a moment do no harm. How: change
     the nodes configuration repeatedly while leaders are killed; no voter leaves its group."""
     world = World(loop)
     await world.found(HOSTS)
@@ -238,7 +238,7 @@ async def test_an_ordinary_leader_never_gives_up(loop: SimLoop) -> None:
 @simulated()
 async def test_refusals(loop: SimLoop) -> None:
     """Goal: nothing is given up while a majority answers or another one knows more; the only
-    voter has nothing to recover. Method: a whole group; a lone one."""
+    voter has nothing to recover. How: a whole group; a lone one."""
     world = World(loop)
     n1 = await world.boot("n1")
     assert n1.server is not None
@@ -264,7 +264,7 @@ async def test_refusals(loop: SimLoop) -> None:
 @simulated()
 async def test_a_forced_recovery_ends_a_group_that_is_alive(loop: SimLoop) -> None:
     """Goal: operators get the refusal first; with --force the rest of the group, leader included,
-    hears that it is over. Method: the service on a whole group: ask, order, force; then read."""
+    hears that it is over. How: the service on a whole group: ask, order, force; then read."""
     world = World(loop)
     await world.found(HOSTS)
     leader = world.leader()
@@ -294,7 +294,7 @@ async def test_a_forced_recovery_ends_a_group_that_is_alive(loop: SimLoop) -> No
 
 @simulated()
 async def test_of_two_survivors_the_one_with_more_is_named(loop: SimLoop) -> None:
-    """Goal: recovery drops no entry that a survivor has. Method: five voters, three lost; one of
+    """Goal: recovery drops no entry that a survivor has. How: five voters, three lost; one of
     the two survivors was down while the others continued."""
     world = World(loop)
     hosts = ("n1", "n2", "n3", "n4", "n5")

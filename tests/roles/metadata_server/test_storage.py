@@ -20,8 +20,8 @@ from restate_node.runtime.ports import StoreOptions
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
+from restate_node.types.cluster.metadata_kv import ClusterIdentity
 from restate_node.types.ids import PlainNodeId, Version
-from restate_node.types.metadata_kv import ClusterIdentity
 from restate_node.types.raft import (
     Entry,
     EntryKind,
@@ -53,7 +53,7 @@ def image(index: int) -> Snapshot:
 
 @simulated()
 async def test_what_is_written_is_loaded(loop: SimLoop) -> None:
-    """Goal: each kind of write, after a restart. Method: blank, mark, entries, replaced entries,
+    """Goal: each kind of write, after a restart. How: blank, mark, entries, replaced entries,
     compaction, installed snapshot; reload after each.
     """
     medium = SimMedium("n1", random.Random(1))
@@ -88,7 +88,7 @@ async def test_what_is_written_is_loaded(loop: SimLoop) -> None:
 @pytest.mark.parametrize("seed", range(8))
 @simulated()
 async def test_founding_is_all_or_nothing(loop: SimLoop, seed: int) -> None:
-    """Goal: no half cluster after a crash. Method: die right after the write, before its sync; a
+    """Goal: no half cluster after a crash. How: die right after the write, before its sync; a
     restart sees a blank storage or the whole foundation.
     """
     medium = SimMedium("n1", loop.streams.stream("disk"))
@@ -108,7 +108,7 @@ async def test_founding_is_all_or_nothing(loop: SimLoop, seed: int) -> None:
 
 @simulated()
 async def test_a_busy_store_is_waited_for(loop: SimLoop) -> None:
-    """Goal: a pause of the store is no failure. Method: it is busy half of the time."""
+    """Goal: a pause of the store is no failure. How: it is busy half of the time."""
     medium = SimMedium("n1", random.Random(1))
     storage = RaftStorage.open(SimDisk(medium, loop.boot("n1")))
     medium.faults = DiskFaults(busy_probability=0.5)
@@ -118,7 +118,7 @@ async def test_a_busy_store_is_waited_for(loop: SimLoop) -> None:
 
 
 def test_a_full_disk_is_waited_for() -> None:
-    """Goal: a write returns when it is durable, not before. Method: fill the disk during a write,
+    """Goal: a write returns when it is durable, not before. How: fill the disk during a write,
     make space later, and lose the power right after it has returned.
     """
 
@@ -144,7 +144,7 @@ def test_a_full_disk_is_waited_for() -> None:
 
 @simulated()
 async def test_damage_is_reported_with_the_way_out(loop: SimLoop) -> None:
-    """Goal: never vote from garbage. Method: a value that is no entry."""
+    """Goal: never vote from garbage. How: a value that is no entry."""
     medium = SimMedium("n1", random.Random(1))
     disk = SimDisk(medium, loop.boot("n1"))
     store = disk.open_store(DIRECTORY, StoreOptions(("state", LOG)))
@@ -157,7 +157,7 @@ async def test_damage_is_reported_with_the_way_out(loop: SimLoop) -> None:
 
 @simulated()
 async def test_a_later_format_names_the_way_out(loop: SimLoop) -> None:
-    """Goal: after a downgrade, the error names the way out. Method: a mark of a later release."""
+    """Goal: after a downgrade, the error names the way out. How: a mark of a later release."""
     medium = SimMedium("n1", random.Random(1))
     store = SimDisk(medium, loop.boot("n1")).open_store(DIRECTORY, StoreOptions(("state", LOG)))
     batch = store.batch()

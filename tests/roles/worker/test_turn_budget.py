@@ -15,7 +15,7 @@ SLICE_S = PARTITIONS_TURN_S_MAX / (SLICES_PER_TURN + 0.5)
 
 @pytest.mark.parametrize("partitions", [1, 2, 24])
 async def test_partitions_have_one_budget(partitions: int) -> None:
-    """Goal: a turn has the slices of one budget, and all partitions get equal shares. Method: all
+    """Goal: a turn has the slices of one budget, and all partitions get equal shares. How: all
     have endless work, and another task counts their slices in each turn.
     """
     budget, slices = TurnBudget(), Counter[int]()
@@ -36,7 +36,7 @@ async def test_partitions_have_one_budget(partitions: int) -> None:
 
 
 async def test_a_partition_that_stops_holds_up_no_other() -> None:
-    """Goal: the line outlives its first member. Method: cancel it while another waits behind it."""
+    """Goal: the line outlives its first member. How: cancel it while another waits behind it."""
     budget = TurnBudget()
     budget.spend(PARTITIONS_TURN_S_MAX)
     first, second = (asyncio.create_task(budget.room_for(SLICE_S)) for _ in range(2))
@@ -46,7 +46,7 @@ async def test_a_partition_that_stops_holds_up_no_other() -> None:
 
 
 async def test_short_steps_do_not_starve_a_long_one() -> None:
-    """Goal: a step that needs a whole turn gets one. Method: another partition spends a little in
+    """Goal: a step that needs a whole turn gets one. How: another partition spends a little in
     each turn.
     """
     budget = TurnBudget()

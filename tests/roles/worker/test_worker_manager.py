@@ -27,7 +27,7 @@ P1 = PartitionId(1)
 
 
 def test_nothing_runs_without_an_order() -> None:
-    """Goal: the controller decides. Method: wait after the start, then ask for the state."""
+    """Goal: the controller decides. How: wait after the start, then ask for the state."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -38,7 +38,7 @@ def test_nothing_runs_without_an_order() -> None:
 
 
 def test_a_replica_that_is_moved_away_stops_and_may_return() -> None:
-    """Goal: processors follow the replica sets. Method: move away, back, and back at once."""
+    """Goal: processors follow the replica sets. How: move away, back, and back at once."""
 
     async def main(world: World) -> None:
         one, two = await world.add_workers(2)
@@ -66,7 +66,7 @@ def test_a_replica_that_is_moved_away_stops_and_may_return() -> None:
 
 
 def test_older_orders_are_ignored() -> None:
-    """Goal: the newest metadata counts, in whatever order it comes. Method: an order from before a
+    """Goal: the newest metadata counts, in whatever order it comes. How: an order from before a
     move arrives after it; a broken one arrives too."""
 
     async def main(world: World) -> None:
@@ -84,7 +84,7 @@ def test_older_orders_are_ignored() -> None:
 
 
 def test_an_order_may_come_before_the_partition_table() -> None:
-    """Goal: no order is lost. Method: the table appears after the order."""
+    """Goal: no order is lost. How: the table appears after the order."""
 
     async def main(world: World) -> None:
         world.table.set(PartitionTable(INVALID_VERSION))
@@ -106,7 +106,7 @@ def test_an_order_may_come_before_the_partition_table() -> None:
 
 
 def test_partitions_flush_at_different_times() -> None:
-    """Goal: flushes do not add up to one long delay. Method: two partitions that start together."""
+    """Goal: flushes do not add up to one long delay. How: two partitions that start together."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -123,7 +123,7 @@ def test_partitions_flush_at_different_times() -> None:
 
 
 def test_a_node_outside_of_the_replica_set_claims_nothing() -> None:
-    """Goal: an epoch goes to replicas only. Method: the placement changes behind the order."""
+    """Goal: an epoch goes to replicas only. How: the placement changes behind the order."""
 
     async def main(world: World) -> None:
         one, _ = await world.add_workers(2)
@@ -166,7 +166,7 @@ def _reborn(nodes: NodesConfiguration) -> NodesConfiguration:
 )
 def test_activation(before: Change, after: WorkerState) -> None:
     """Goal: a new worker becomes active, but keeps changes by operators or later generations.
-    Method: change the configuration while the store is unreachable, then reconnect the worker."""
+    How: change the configuration while the store is unreachable, then reconnect the worker."""
 
     async def main(world: World) -> None:
         world.metadata.unavailable = True

@@ -14,12 +14,12 @@ from restate_node.bifrost.errors import AppendFailed, LogUnavailable, UnknownLog
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.fabric.router import Router
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.log.read_cursor import Gap, RecordRun
+from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.protocol.log.record_limit import RecordLimit
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.apply import apply, raise_format
-from restate_node.protocol.partition.tables import StateOwner, TableReader
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.slots import Slots
@@ -41,6 +41,7 @@ from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
 from restate_node.sim.probes.state_hash import state_hash
+from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.ids import (
@@ -69,7 +70,6 @@ from restate_node.types.messages.processors import (
     ReplayStatus,
     SnapshotCreated,
 )
-from restate_node.types.metadata_kv import VersionedValue
 from restate_node.types.nodes import Node, NodesConfiguration, Role
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partition_keys import partition_key_of_key
@@ -123,7 +123,7 @@ class MemoryReader:
         log = self._logs.logs.get(self._log)
         return Lsn(max(self._position, 0 if log is None else log.tail.value))
 
-    async def next(self, bytes_max: int) -> Sequence[RecordRun | Gap]:
+    async def next(self, bytes_max: int) -> Sequence[RecordRun | TrimGap]:
         del bytes_max
         log = await self._logs.existing(self._log)
         await log.tail.until(lambda tail: tail > self._position)
@@ -133,7 +133,7 @@ class MemoryReader:
         first = self._position
         if first <= log.trimmed:
             self._position = log.trimmed + 1
-            return [Gap(Lsn(first), Lsn(log.trimmed))]
+            return [TrimGap(Lsn(first), Lsn(log.trimmed))]
         count = min(self._logs.run_records_max, log.tail.value - first)
         self._position += count
         return [RecordRun(Lsn(first), records.pack(log.records[first - 1 : first - 1 + count]))]

@@ -13,14 +13,14 @@ from tests.runtime.contracts.conftest import Machine
 
 
 async def test_a_file_is_replaced_whole_and_survives_reopening(machine: Machine) -> None:
-    """Goal: the last content wins and stays. Method: write, replace, reopen, read."""
+    """Goal: the last content wins and stays. How: write, replace, reopen, read."""
     machine.disk.write_file("raft/vote", b"one")
     machine.disk.write_file("raft/vote", b"two")
     assert machine.reopened().read_file("raft/vote") == b"two"
 
 
 async def test_absent_files_read_as_none(machine: Machine) -> None:
-    """Goal: a missing file gives None. Method: read one that never existed, and a removed one."""
+    """Goal: a missing file gives None. How: read one that never existed, and a removed one."""
     assert machine.disk.read_file("none") is None
     machine.disk.write_file("a/b", b"x")
     assert machine.disk.exists("a/b")
@@ -32,7 +32,7 @@ async def test_absent_files_read_as_none(machine: Machine) -> None:
 
 @pytest.mark.parametrize("path", ["../out", "a/../../out", "/etc/passwd", ""])
 async def test_paths_stay_inside(machine: Machine, path: str) -> None:
-    """Goal: no path leads out of the data directory. Method: try the ways that would."""
+    """Goal: no path leads out of the data directory. How: try the ways that would."""
     with pytest.raises(ValueError):
         machine.disk.write_file(path, b"x")
     with pytest.raises(ValueError):
@@ -42,13 +42,13 @@ async def test_paths_stay_inside(machine: Machine, path: str) -> None:
 
 
 async def test_locking_twice_in_one_process_is_fine(machine: Machine) -> None:
-    """Goal: a lock is idempotent for its holder. Method: take it twice."""
+    """Goal: a lock is idempotent for its holder. How: take it twice."""
     machine.disk.lock()
     machine.disk.lock()
 
 
 async def test_a_probe_can_be_cancelled(machine: Machine) -> None:
-    """Goal: no caller is bound to a disk that hangs. Method: cancel a probe, and make another."""
+    """Goal: no caller is bound to a disk that hangs. How: cancel a probe, and make another."""
     machine.disk.lock()
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
@@ -73,7 +73,7 @@ def content(disk: Disk, path: str) -> bytes:
 
 
 async def test_large_files_are_written_and_read_in_pieces(machine: Machine) -> None:
-    """Goal: streams keep every byte and their order. Method: more than a piece, and nothing."""
+    """Goal: streams keep every byte and their order. How: more than a piece, and nothing."""
     whole = random.Random(1).randbytes(FILE_PIECE_BYTES_MAX + 5)
     await machine.disk.write_pieces("d/large", filling(whole[:1_000_000], whole[1_000_000:]))
     await machine.disk.write_pieces("d/empty", filling())
@@ -84,7 +84,7 @@ async def test_large_files_are_written_and_read_in_pieces(machine: Machine) -> N
 
 
 async def test_space_is_reserved(machine: Machine) -> None:
-    """Goal: a file can reserve space. Method: reserve, replace, discard."""
+    """Goal: a file can reserve space. How: reserve, replace, discard."""
     space = machine.disk.space()
     assert 0 < space.free_bytes <= space.size_bytes
     for size_bytes in (100_000, 0, 5_000):
@@ -95,7 +95,7 @@ async def test_space_is_reserved(machine: Machine) -> None:
 
 
 async def test_trees_are_discarded(machine: Machine) -> None:
-    """Goal: a directory is deleted with its content. Method: with files, then again."""
+    """Goal: a directory is deleted with its content. How: with files, then again."""
     machine.disk.write_file("a/one", b"1")
     machine.disk.write_file("a/b/two", b"2")
     for _ in range(2):
@@ -104,7 +104,7 @@ async def test_trees_are_discarded(machine: Machine) -> None:
 
 
 async def test_a_file_whose_source_fails_does_not_appear(machine: Machine) -> None:
-    """Goal: a file is complete or missing. Method: a source that fails after its first piece."""
+    """Goal: a file is complete or missing. How: a source that fails after its first piece."""
 
     async def breaking(write: Write) -> None:
         write(b"half")
@@ -117,7 +117,7 @@ async def test_a_file_whose_source_fails_does_not_appear(machine: Machine) -> No
 
 
 async def test_directories_are_listed_and_renamed(machine: Machine) -> None:
-    """Goal: names, sizes, and a move of all below. Method: three files, one deeper; move them."""
+    """Goal: names, sizes, and a move of all below. How: three files, one deeper; move them."""
     machine.disk.write_file("a/two", b"22")
     machine.disk.write_file("a/one", b"1")
     machine.disk.write_file("a/b/three", b"333")

@@ -41,7 +41,7 @@ async def stop(running, inbox) -> None:
 
 
 async def test_children_end_alone_and_have_successors() -> None:
-    """Goal: the whole life of a child. Method: kill one of two, replace it, and stop both."""
+    """Goal: the whole life of a child. How: kill one of two, replace it, and stop both."""
     transport = DataPlane()
     processes = RealProcesses(number_child.__name__, None, 2, transport)
     async with asyncio.timeout(120):
@@ -65,7 +65,7 @@ async def test_children_end_alone_and_have_successors() -> None:
     ids=["real", "simulated"],
 )
 async def test_a_coprocess_is_a_stream_until_it_ends(start) -> None:
-    """Goal: the whole life of a coprocess. Method: send more than a socket holds while the echo
+    """Goal: the whole life of a coprocess. How: send more than a socket holds while the echo
     comes back; then one process ends itself, and the other is closed.
     """
     ending, closed, data = start(), start(), Random(1).randbytes(2_000_000)

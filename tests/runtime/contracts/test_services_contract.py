@@ -57,7 +57,7 @@ async def received(exchange: Exchange, count: int) -> bytes:
 
 @limited
 async def test_request_and_response(site: Site) -> None:
-    """Goal: the plain case. Method: fetch an echo, look at status, header and body."""
+    """Goal: the plain case. How: fetch an echo, look at status, header and body."""
     found = await fetch(site.transport, site.address, post("/echo"), b"hi", body_bytes_max=100)
     assert (found.head.status, found.body) == (200, b"hi")
     assert found.head.header("x-method") == "POST"
@@ -66,14 +66,14 @@ async def test_request_and_response(site: Site) -> None:
 
 @limited
 async def test_empty_bodies(site: Site) -> None:
-    """Goal: empty bodies work. Method: fetch without a body, from a service that returns none."""
+    """Goal: empty bodies work. How: fetch without a body, from a service that returns none."""
     found = await fetch(site.transport, site.address, RequestHead("GET", "/none"), body_bytes_max=0)
     assert (found.head.status, found.body) == (404, b"")
 
 
 @limited
 async def test_error_status_is_an_answer(site: Site) -> None:
-    """Goal: a 500 is a response, not an error of the transport. Method: an HTML error page."""
+    """Goal: a 500 is a response, not an error of the transport. How: an HTML error page."""
     found = await fetch(site.transport, site.address, post("/html"), b"x", body_bytes_max=100)
     assert (found.head.status, found.body) == (500, b"<html>broken</html>")
     assert found.head.header("content-type") == "text/html"
@@ -81,7 +81,7 @@ async def test_error_status_is_an_answer(site: Site) -> None:
 
 @limited
 async def test_many_pieces_make_one_body(site: Site) -> None:
-    """Goal: the body arrives whole, in order. Method: send pieces in turns of their own; count."""
+    """Goal: the body arrives whole, in order. How: send pieces in turns of their own; count."""
     exchange = await site.transport.open(site.address, post("/whole"))
     for _ in range(50):
         exchange.send(b"x" * 1000)
@@ -91,12 +91,12 @@ async def test_many_pieces_make_one_body(site: Site) -> None:
     assert await received(exchange, 5) == b"50000"
     assert await exchange.receive() == b""
     assert await exchange.receive() == b""
-    assert exchange.backlog_bytes == 0
+    assert exchange.unsent_bytes == 0
 
 
 @limited
 async def test_exchanges_do_not_mix(site: Site) -> None:
-    """Goal: concurrent exchanges share connections only. Method: 40 at a time, own bodies."""
+    """Goal: concurrent exchanges share connections only. How: 40 at a time, own bodies."""
 
     async def one(number: int) -> None:
         body = str(number).encode() * 1000
@@ -110,7 +110,7 @@ async def test_exchanges_do_not_mix(site: Site) -> None:
 
 @limited
 async def test_large_response_waits_for_its_reader(site: Site) -> None:
-    """Goal: 16 MiB come whole through a bounded buffer. Method: let it stall, then read it all."""
+    """Goal: 16 MiB come whole through a bounded buffer. How: let it stall, then read it all."""
     exchange = await site.transport.open(site.address, post("/large"))
     exchange.send(b"256")
     exchange.finish()
@@ -127,19 +127,19 @@ async def _pieces(exchange: Exchange) -> AsyncIterator[bytes]:
 
 @limited
 async def test_large_request_waits_for_its_service(site: Site) -> None:
-    """Goal: a sender can wait for its service. Method: 8 MiB, `drained` after each piece."""
+    """Goal: a sender can wait for its service. How: 8 MiB, `drained` after each piece."""
     exchange = await site.transport.open(site.address, post("/whole"))
     for _ in range(128):
         exchange.send(PIECE)
         await exchange.drained()
-        assert exchange.backlog_bytes < 4 * 1024 * 1024
+        assert exchange.unsent_bytes < 4 * 1024 * 1024
     exchange.finish()
     assert await received(exchange, 7) == str(128 * len(PIECE)).encode()
 
 
 @limited
 async def test_no_listener(connected: Site) -> None:
-    """Goal: the error is safe to retry, and names the address in one line. Method: no listener."""
+    """Goal: the error is safe to retry, and names the address in one line. How: no listener."""
     with pytest.raises(ServiceUnreachable, match="refused") as caught:
         await connected.transport.open(connected.absent, post("/echo"))
     assert str(caught.value).startswith(connected.absent.uri)
@@ -149,7 +149,7 @@ async def test_no_listener(connected: Site) -> None:
 
 @limited
 async def test_service_that_breaks_off(site: Site) -> None:
-    """Goal: an unfinished response is an error, on every call. Method: a service raises an
+    """Goal: an unfinished response is an error, on every call. How: a service raises an
     exception.
     """
     exchange = await site.transport.open(site.address, post("/raises"))
@@ -164,7 +164,7 @@ async def test_service_that_breaks_off(site: Site) -> None:
 
 @limited
 async def test_too_large_for_fetch(site: Site) -> None:
-    """Goal: discovery is limited, and cleans up. Method: fetch more than allowed."""
+    """Goal: discovery is limited, and cleans up. How: fetch more than allowed."""
     with pytest.raises(ExchangeBroken) as caught:
         await fetch(site.transport, site.address, post("/large"), b"2", body_bytes_max=1000)
     assert caught.value.cause is FailureCause.TOO_LARGE
@@ -174,7 +174,7 @@ async def test_too_large_for_fetch(site: Site) -> None:
 
 @limited
 async def test_abort_ends_the_exchange(site: Site) -> None:
-    """Goal: no wait outlives an abort. Method: abort while waiting for a stalled service."""
+    """Goal: no wait outlives an abort. How: abort while waiting for a stalled service."""
     exchange = await site.transport.open(site.address, post("/stalled"))
     exchange.finish()
     waiting = asyncio.ensure_future(exchange.response())
@@ -190,7 +190,7 @@ async def test_abort_ends_the_exchange(site: Site) -> None:
 @limited
 async def test_release_ends_in_order(site: Site) -> None:
     """Goal: a caller that needs no more data ends without a reset, and the connection stays usable.
-    Method: release before, during and after the response, then run another exchange.
+    How: release before, during and after the response, then run another exchange.
     """
     for path, count in (("/whole", 0), ("/large", 1), ("/echo", 2)):
         exchange = await site.transport.open(site.address, post(path))
@@ -208,7 +208,7 @@ async def test_release_ends_in_order(site: Site) -> None:
 
 @limited
 async def test_cancelled_waits_lose_nothing(site: Site) -> None:
-    """Goal: response and receive can be retried. Method: cancel each once, then continue."""
+    """Goal: response and receive can be retried. How: cancel each once, then continue."""
     exchange = await site.transport.open(site.address, post("/stalled"))
     exchange.send(b"four")
     exchange.finish()
@@ -224,7 +224,7 @@ async def test_cancelled_waits_lose_nothing(site: Site) -> None:
 
 @limited
 async def test_close_breaks_what_runs(site: Site) -> None:
-    """Goal: a stopping node does not wait for exchanges. Method: close during an exchange."""
+    """Goal: a stopping node does not wait for exchanges. How: close during an exchange."""
     exchange = await site.transport.open(site.address, post("/stalled"))
     exchange.finish()
     await site.transport.close()
@@ -237,7 +237,7 @@ async def test_close_breaks_what_runs(site: Site) -> None:
 
 @limited
 async def test_both_directions_at_once(duplex: Site) -> None:
-    """Goal: full duplex. Method: ping-pong on one exchange before the request is finished."""
+    """Goal: full duplex. How: ping-pong on one exchange before the request is finished."""
     exchange = await duplex.transport.open(duplex.address, post("/echo"))
     assert (await exchange.response()).status == 200
     for number in range(10):
@@ -249,7 +249,7 @@ async def test_both_directions_at_once(duplex: Site) -> None:
 
 @limited
 async def test_service_learns_of_an_abort(duplex: Site) -> None:
-    """Goal: a service can stop working. Method: abort an open echo, which records the reset."""
+    """Goal: a service can stop working. How: abort an open echo, which records the reset."""
     exchange = await duplex.transport.open(duplex.address, post("/echo"))
     exchange.send(b"x")
     assert await exchange.receive() == b"x"
@@ -259,7 +259,7 @@ async def test_service_learns_of_an_abort(duplex: Site) -> None:
 
 @limited
 async def test_stalled_service_holds_the_sender(duplex: Site) -> None:
-    """Goal: the sender limits its memory. Method: 8 MiB to a service that does not read: `drained`
+    """Goal: the sender limits its memory. How: 8 MiB to a service that does not read: `drained`
     waits. Once the service reads, it returns.
     """
     exchange = await duplex.transport.open(duplex.address, post("/stalled"))
@@ -267,7 +267,7 @@ async def test_stalled_service_holds_the_sender(duplex: Site) -> None:
     draining = asyncio.ensure_future(exchange.drained())
     done, _ = await asyncio.wait([draining], timeout=0.2)
     assert not done
-    assert exchange.backlog_bytes > 1024 * 1024
+    assert exchange.unsent_bytes > 1024 * 1024
     duplex.services.let_go.set()
     await draining
     exchange.finish()
@@ -276,7 +276,7 @@ async def test_stalled_service_holds_the_sender(duplex: Site) -> None:
 
 @limited
 async def test_one_unread_response_does_not_stop_others(duplex: Site) -> None:
-    """Goal: no head-of-line blocking. Method: several large responses unread, echo goes on."""
+    """Goal: no head-of-line blocking. How: several large responses unread, echo goes on."""
     unread = [await duplex.transport.open(duplex.address, post("/large")) for _ in range(5)]
     for exchange in unread:
         exchange.send(b"200")

@@ -33,7 +33,7 @@ def fill(store: KeyValueStore, family: str, rows: dict[bytes, bytes]) -> None:
 
 
 async def test_a_batch_is_visible_at_once_in_its_order(store: KeyValueStore) -> None:
-    """Goal: later changes of a batch win. Method: put, delete and put again in one batch."""
+    """Goal: later changes of a batch win. How: put, delete and put again in one batch."""
     batch = store.batch()
     batch.put("data", b"a", b"1")
     batch.delete("data", b"a")
@@ -44,7 +44,7 @@ async def test_a_batch_is_visible_at_once_in_its_order(store: KeyValueStore) -> 
 
 
 async def test_families_do_not_meet(store: KeyValueStore) -> None:
-    """Goal: each family has its own keys. Method: the same key in both, unbounded scans."""
+    """Goal: each family has its own keys. How: the same key in both, unbounded scans."""
     fill(store, "data", {b"": b"d0", b"k": b"d", b"\xff\xff": b"d1"})
     fill(store, "metadata", {b"k": b"m"})
     assert store.get("metadata", b"k") == b"m"
@@ -54,7 +54,7 @@ async def test_families_do_not_meet(store: KeyValueStore) -> None:
 
 
 async def test_a_scan_continues_behind_its_last_row(store: KeyValueStore) -> None:
-    """Goal: a page hides no row from the next one. Method: stop at each limit, and at the end."""
+    """Goal: a page hides no row from the next one. How: stop at each limit, and at the end."""
     fill(store, "data", {b"a": b"1", b"b": b"2"})
     for rows_max, bytes_max in ((1, 99), (9, 2), (9, 3)):
         assert len(store.scan("data", b"", b"z", rows_max=rows_max, bytes_max=bytes_max)) == 1
@@ -87,7 +87,7 @@ async def test_scans(
     bytes_max: int,
     expected: list[bytes],
 ) -> None:
-    """Goal: bounds, order and limits. Method: five rows of 11 bytes, a table of scans."""
+    """Goal: bounds, order and limits. How: five rows of 11 bytes, a table of scans."""
     fill(store, "data", {bytes((letter,)): b"v" * 10 for letter in b"abcde"})
     rows = store.scan("data", start, end, rows_max=rows_max, bytes_max=bytes_max, reverse=reverse)
     assert [key for key, _ in rows] == expected
@@ -95,14 +95,14 @@ async def test_scans(
 
 @pytest.mark.parametrize("reverse", [False, True])
 async def test_keys_without_values(store: KeyValueStore, reverse: bool) -> None:
-    """Goal: a scan of keys counts only keys. Method: values above the limit of bytes."""
+    """Goal: a scan of keys counts only keys. How: values above the limit of bytes."""
     fill(store, "data", {bytes((letter,)): b"v" * 99 for letter in b"abc"})
     rows = store.scan("data", b"a", b"z", rows_max=9, bytes_max=9, reverse=reverse, keys_only=True)
     assert sorted(rows) == [(b"a", b""), (b"b", b""), (b"c", b"")]
 
 
 async def test_rows_are_read_past_the_caches(store: KeyValueStore) -> None:
-    """Goal: a scrubber sees all rows. Method: one in a file, one in memory."""
+    """Goal: a scrubber sees all rows. How: one in a file, one in memory."""
     fill(store, "data", {b"a": b"1"})
     await store.flush()
     fill(store, "data", {b"b": b"2"})
@@ -111,7 +111,7 @@ async def test_rows_are_read_past_the_caches(store: KeyValueStore) -> None:
 
 
 async def test_ranges_are_deleted_up_to_their_end(store: KeyValueStore) -> None:
-    """Goal: only `[start, end)` is deleted. Method: delete inside, empty and inverted ranges."""
+    """Goal: only `[start, end)` is deleted. How: delete inside, empty and inverted ranges."""
     fill(store, "data", {bytes((letter,)): b"v" for letter in b"abcd"})
     batch = store.batch()
     batch.delete_range("data", b"b", b"d")
@@ -122,7 +122,7 @@ async def test_ranges_are_deleted_up_to_their_end(store: KeyValueStore) -> None:
 
 
 async def test_concurrent_syncs_all_return(store: KeyValueStore) -> None:
-    """Goal: every caller of a sync returns. Method: a hundred callers, some cancelled."""
+    """Goal: every caller of a sync returns. How: a hundred callers, some cancelled."""
 
     async def synced(number: int) -> None:
         fill(store, "data", {b"%d" % number: b"v"})
@@ -137,7 +137,7 @@ async def test_concurrent_syncs_all_return(store: KeyValueStore) -> None:
 
 
 async def test_what_was_flushed_survives_reopening(machine: Machine, options: StoreOptions) -> None:
-    """Goal: durable after flush, in every family. Method: write, flush, close, open again."""
+    """Goal: durable after flush, in every family. How: write, flush, close, open again."""
     store = machine.disk.open_store("again", options)
     fill(store, "data", {b"k": b"d"})
     fill(store, "metadata", {b"k": b"m"})
@@ -151,7 +151,7 @@ async def test_what_was_flushed_survives_reopening(machine: Machine, options: St
 
 
 async def test_a_power_failure_takes_only_what_was_not_synced(machine: Machine) -> None:
-    """Goal: after a power failure, the store opens with all synced writes. Method: sync some of
+    """Goal: after a power failure, the store opens with all synced writes. How: sync some of
     several writes, then open the remaining files.
     """
     options = StoreOptions(FAMILIES, write_buffer_bytes=1 << 20)
@@ -170,7 +170,7 @@ async def test_a_power_failure_takes_only_what_was_not_synced(machine: Machine) 
 
 
 async def test_a_range_is_merged(machine: Machine, options: StoreOptions) -> None:
-    """Goal: a merge keeps deletions and all other rows. Method: delete a range, merge it."""
+    """Goal: a merge keeps deletions and all other rows. How: delete a range, merge it."""
     store = machine.disk.open_store("merged", options)
     fill(store, "data", {b"a": b"1", b"b": b"2", b"c": b"3"})
     await store.flush()
@@ -183,7 +183,7 @@ async def test_a_range_is_merged(machine: Machine, options: StoreOptions) -> Non
 
 
 async def test_a_store_is_open_once(machine: Machine, options: StoreOptions) -> None:
-    """Goal: a second writer is rejected until the first closes. Method: open twice, close, open."""
+    """Goal: a second writer is rejected until the first closes. How: open twice, close, open."""
     first = machine.disk.open_store("once", options)
     with pytest.raises(StoreLocked):
         machine.disk.open_store("once", options)
@@ -192,7 +192,7 @@ async def test_a_store_is_open_once(machine: Machine, options: StoreOptions) -> 
 
 
 async def test_a_closed_store_refuses(machine: Machine, options: StoreOptions) -> None:
-    """Goal: a closed store rejects writes instead of losing them. Method: close, then write."""
+    """Goal: a closed store rejects writes instead of losing them. How: close, then write."""
     store = machine.disk.open_store("closed", options)
     batch = store.batch()
     batch.put("data", b"k", b"v")
@@ -202,7 +202,7 @@ async def test_a_closed_store_refuses(machine: Machine, options: StoreOptions) -
 
 
 async def test_a_store_is_opened_again_in_place(machine: Machine, options: StoreOptions) -> None:
-    """Goal: the owner continues with the durable data. Method: reopen, read, write, reopen."""
+    """Goal: the owner continues with the durable data. How: reopen, read, write, reopen."""
     store = machine.disk.open_store("again", options)
     for number in range(3):
         fill(store, "data", {b"%d" % number: b"v"})
@@ -219,7 +219,7 @@ async def test_a_store_is_opened_again_in_place(machine: Machine, options: Store
 async def test_a_checkpoint_is_a_store_of_that_moment(
     machine: Machine, options: StoreOptions
 ) -> None:
-    """Goal: rows of the moment, all of them, and none written later. Method: checkpoint, write on,
+    """Goal: rows of the moment, all of them, and none written later. How: checkpoint, write on,
     move the copy, open it beside the original.
     """
     store = machine.disk.open_store("store", options)

@@ -57,7 +57,7 @@ async def connected(link: Link) -> tuple[FrameConnection, Inbox, Server]:
 
 
 async def test_frames_arrive_whole_and_in_order(link: Link) -> None:
-    """Goal: frames of every size stay separate. Method: empty to large, both ways, compare."""
+    """Goal: frames of every size stay separate. How: empty to large, both ways, compare."""
     connection, inbox, server = await connected(link)
     sent = [bytes([size % 251]) * size for size in (0, 1, 3, 4, 5, 70_000, 0, 1_000_000, 2, 300)]
     for frame in sent:
@@ -74,7 +74,7 @@ async def test_frames_arrive_whole_and_in_order(link: Link) -> None:
 
 
 async def test_close_sends_what_is_queued_and_tells_both_sides_once(link: Link) -> None:
-    """Goal: closing a connection loses no data. Method: send, close twice in the same turn, check
+    """Goal: closing a connection loses no data. How: send, close twice in the same turn, check
     both sides.
     """
     connection, inbox, server = await connected(link)
@@ -87,7 +87,7 @@ async def test_close_sends_what_is_queued_and_tells_both_sides_once(link: Link) 
     assert len(server.inbox.frames) == 2
     assert inbox.lost == ["going away"]
     assert len(server.inbox.lost) == 1
-    assert connection.backlog_bytes == 0
+    assert connection.unsent_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ async def test_close_sends_what_is_queued_and_tells_both_sides_once(link: Link) 
     ],
 )
 async def test_sizes_are_limited(link: Link, size: int, first: bool) -> None:
-    """Goal: the first frame has a smaller limit. Method: the same link, before and after the first
+    """Goal: the first frame has a smaller limit. How: the same link, before and after the first
     frame.
     """
     server, inbox = Server(link), Inbox()
@@ -117,7 +117,7 @@ async def test_sizes_are_limited(link: Link, size: int, first: bool) -> None:
 
 
 async def test_a_frame_above_the_limit_is_refused_to_the_sender(link: Link) -> None:
-    """Goal: the sender gets the error. Method: send one byte too many."""
+    """Goal: the sender gets the error. How: send one byte too many."""
     connection, inbox, _ = await connected(link)
     with pytest.raises(ValueError):
         connection.send(b"x" * (FRAME_LIMITS.frame_bytes_max + 1))
@@ -126,23 +126,23 @@ async def test_a_frame_above_the_limit_is_refused_to_the_sender(link: Link) -> N
 
 
 async def test_drained_returns_when_the_peer_has_taken_the_backlog(link: Link) -> None:
-    """Goal: senders can wait for the peer. Method: queue more than the high-water mark, await,
+    """Goal: senders can wait for the peer. How: queue more than the high-water mark, await,
     measure.
     """
     connection, inbox, server = await connected(link)
     for _ in range(8):
         connection.send(b"x" * 1_500_000)
-    assert connection.backlog_bytes > 0
+    assert connection.unsent_bytes > 0
     async with asyncio.timeout(5):
         await connection.drained()
-    assert connection.backlog_bytes < 4 * 1024 * 1024
+    assert connection.unsent_bytes < 4 * 1024 * 1024
     await server.inbox.until(frames=9)
     connection.close("done")
     await inbox.until(lost=1)
 
 
 async def test_no_listener_is_unreachable(link: Link) -> None:
-    """Goal: one exception for all errors that are safe to retry. Method: connect without a
+    """Goal: one exception for all errors that are safe to retry. How: connect without a
     listener.
     """
     with pytest.raises(Unreachable):
@@ -150,7 +150,7 @@ async def test_no_listener_is_unreachable(link: Link) -> None:
 
 
 async def test_an_address_resolves_to_what_can_be_connected(link: Link) -> None:
-    """Goal: every resolved address works with `connect`. Method: resolve, connect to each."""
+    """Goal: every resolved address works with `connect`. How: resolve, connect to each."""
     Server(link)
     for address in await link.client.resolve(link.address):
         connection = await link.client.connect(address, Swimlane.APPEND, Inbox())

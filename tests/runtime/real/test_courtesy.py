@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from restate_node.runtime.real.courtesy import BUSY_BYTES_PER_S_MAX, LOOK_SECONDS_MIN, Courtesy
+from restate_node.runtime.real.courtesy import BUSY_BYTES_PER_S_MAX, POLL_SECONDS_MIN, Courtesy
 
 PIECE_BYTES = BUSY_BYTES_PER_S_MAX // 64
 
@@ -98,7 +98,7 @@ def test_threads_rest_by_turns() -> None:
     now, together = [1000.0], threading.Event()
     courtesy = Courtesy(lambda: now[0], rest)
     courtesy.observe(lambda: now[0])
-    now[0] += LOOK_SECONDS_MIN
+    now[0] += POLL_SECONDS_MIN
     threads = [threading.Thread(target=courtesy.wait, args=(1,)) for _ in range(3)]
     for thread in threads:
         thread.start()
@@ -116,13 +116,13 @@ async def test_the_loop_is_known_by_its_thread() -> None:
     courtesy.observe()
     async with asyncio.timeout(20):
         while not rests:
-            end = time.thread_time() + 2 * LOOK_SECONDS_MIN
+            end = time.thread_time() + 2 * POLL_SECONDS_MIN
             while time.thread_time() < end:
                 pass
             await asyncio.to_thread(courtesy.wait, PIECE_BYTES)
         rested = 0
         while rested < len(rests):
             rested = len(rests)
-            await asyncio.sleep(4 * LOOK_SECONDS_MIN)
+            await asyncio.sleep(4 * POLL_SECONDS_MIN)
             await asyncio.to_thread(courtesy.wait, PIECE_BYTES)
     assert set(rests) == {PIECE_BYTES / BUSY_BYTES_PER_S_MAX}

@@ -18,7 +18,7 @@ MORE_THAN_ANY_CALL = 8 * WRITE_BYTES_MAX
     "size_bytes", [0, 1, WRITE_BYTES_MAX, WRITE_BYTES_MAX + 1, 3 * WRITE_BYTES_MAX + 5]
 )
 def test_a_piece_arrives_whole_by_short_calls(size_bytes: int) -> None:
-    """Goal: every byte, in order, no call longer than the limit. Method: write to a socket that
+    """Goal: every byte, in order, no call longer than the limit. How: write to a socket that
     keeps the bounds of calls, and look at what each of them brought.
     """
     content = random.Random(size_bytes).randbytes(size_bytes)
@@ -42,7 +42,7 @@ def test_a_piece_arrives_whole_by_short_calls(size_bytes: int) -> None:
 
 
 def test_a_call_that_takes_less_is_followed_by_another() -> None:
-    """Goal: nothing is left out when the kernel takes a part. Method: a pipe that is almost full
+    """Goal: nothing is left out when the kernel takes a part. How: a pipe that is almost full
     and does not wait; the error comes after all that it had room for.
     """
     content = random.Random(7).randbytes(2 * WRITE_BYTES_MAX)

@@ -13,7 +13,7 @@ from restate_node.runtime.real.late import Late
 
 async def test_a_part_is_built_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: nothing is imported before the first use, and a thread does it. Callers that arrive
-    together get one part, also if another gives up. Method: a module that notes its thread.
+    together get one part, also if another gives up. How: a module that notes its thread.
     """
     source = "import threading\nTHREAD = threading.current_thread().name"
     (tmp_path / "late_part.py").write_text(source)

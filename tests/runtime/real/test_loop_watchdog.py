@@ -43,7 +43,7 @@ def hold_by_waiting(seconds: float) -> None:
 async def test_a_stall_is_reported_with_its_culprit(
     hold: Callable[[float], None], cause: StallCause
 ) -> None:
-    """Goal: the report names the code, and whether it computed. Method: hold the loop, wait for the
+    """Goal: the report names the code, and whether it computed. How: hold the loop, wait for the
     report, read it.
     """
     reported: asyncio.Future[LoopStall] = asyncio.get_running_loop().create_future()
@@ -65,7 +65,7 @@ async def test_a_stall_is_reported_with_its_culprit(
 async def test_a_stall_inside_a_tick_is_reported(
     after_reading: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: no time is lost between two intervals. Method: the clocks stand still, and both jump
+    """Goal: no time is lost between two intervals. How: the clocks stand still, and both jump
     after one of the watchdog's readings, as if a signal handler or the garbage collector had run.
     """
     readings, loop_thread = count(), threading.get_ident()
@@ -85,7 +85,7 @@ async def test_a_stall_inside_a_tick_is_reported(
 
 
 async def test_a_stall_keeps_no_values() -> None:
-    """Goal: a large value that holds the loop is not kept until the next stall. Method: hold the
+    """Goal: a large value that holds the loop is not kept until the next stall. How: hold the
     loop in a function that has one, and look for it after the report.
     """
 
@@ -109,7 +109,7 @@ async def test_a_stall_keeps_no_values() -> None:
 
 
 def test_run_uses_uvloop_without_debug() -> None:
-    """Goal: production runs on the fast loop. Method: ask the running loop."""
+    """Goal: production runs on the fast loop. How: ask the running loop."""
 
     async def main() -> tuple[bool, bool]:
         loop = asyncio.get_running_loop()
@@ -125,7 +125,7 @@ def test_run_uses_uvloop_without_debug() -> None:
 def test_repeated_pauses_add_up(
     pauses: list[float], ago_s: float, expected: float, monkeypatch
 ) -> None:
-    """Goal: the share is that of the recent past. Method: one pause in each second of a clock."""
+    """Goal: the share is that of the recent past. How: one pause in each second of a clock."""
     clock = SimpleNamespace(now=0.0)
     monkeypatch.setattr(loop_module, "time", SimpleNamespace(monotonic=lambda: clock.now))
     watchdog = LoopWatchdog(lambda _: None)

@@ -23,7 +23,7 @@ sys.stdin.read()
 
 
 def test_the_lock_holds_against_another_process_and_ends_with_it(tmp_path: Path) -> None:
-    """Goal: one process per directory. Method: a second process holds it, then is killed."""
+    """Goal: one process per directory. How: a second process holds it, then is killed."""
     command = [sys.executable, "-c", HOLDER, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout is not None
@@ -42,7 +42,7 @@ def test_only_the_owner_reads_the_data(tmp_path: Path) -> None:
 
 
 def test_a_leftover_of_a_crash_does_not_matter(tmp_path: Path) -> None:
-    """Goal: half-written files are invisible. Method: leave one where the disk writes."""
+    """Goal: half-written files are invisible. How: leave one where the disk writes."""
     disk = RealDisk(tmp_path)
     (tmp_path / ".marker.new").write_bytes(b"half")
     assert disk.read_file("marker") is None
@@ -51,7 +51,7 @@ def test_a_leftover_of_a_crash_does_not_matter(tmp_path: Path) -> None:
 
 
 async def test_open_stores_are_known_until_they_close(tmp_path: Path) -> None:
-    """Goal: an operator's compaction reaches what is open and nothing else. Method: open two,
+    """Goal: an operator's compaction reaches what is open and nothing else. How: open two,
     compact one, close it."""
     disk = RealDisk(tmp_path)
     first = disk.open_store("log-store", StoreOptions(("a", "b")))

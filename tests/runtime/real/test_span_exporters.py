@@ -15,7 +15,7 @@ from restate_node.runtime.real.tracing.exporters import PROBE_SPANS_MAX, Probing
 
 @pytest.mark.parametrize("failure", [SpanExportResult.FAILURE, OSError()])
 def test_only_probes_pass_while_exports_fail(failure: SpanExportResult | OSError) -> None:
-    """Goal: an outage is cheap, and ends by itself. Method: two failures, then a success."""
+    """Goal: an outage is cheap, and ends by itself. How: two failures, then a success."""
     results = iter([failure, failure, SpanExportResult.SUCCESS])
 
     class Scripted(SpanExporter):

@@ -18,7 +18,7 @@ class Cycle:
 
 
 def test_former_simulations_are_freed_when_the_heap_has_grown() -> None:
-    """Goal: memory does not grow with each simulation. Method: one leaves much garbage."""
+    """Goal: memory does not grow with each simulation. How: one leaves much garbage."""
     collector = Collector()
     with collector.paused():
         kept = Cycle(blocks=sys.getallocatedblocks() // 2)
@@ -30,7 +30,7 @@ def test_former_simulations_are_freed_when_the_heap_has_grown() -> None:
 
 
 def test_small_simulations_cause_no_full_collection() -> None:
-    """Goal: short simulations stay quick in a large process. Method: one leaves one object."""
+    """Goal: short simulations stay quick in a large process. How: one leaves one object."""
     collector = Collector()
     with collector.paused():
         kept = Cycle()

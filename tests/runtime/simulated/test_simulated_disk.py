@@ -68,7 +68,7 @@ def content(store: KeyValueStore, family: str = "data") -> dict[str, str]:
 def test_crash_keeps_a_prefix_of_batches(seed: int, death: Death) -> None:
     """Goal: synced batches survive, unsynced ones as a prefix, each whole.
 
-    Method: sync three of ten batches, each of two rows, crash, count.
+    How: sync three of ten batches, each of two rows, crash, count.
     """
 
     async def main(host: Host) -> None:
@@ -88,7 +88,7 @@ def test_crash_keeps_a_prefix_of_batches(seed: int, death: Death) -> None:
 
 
 def test_seeds_lose_differently() -> None:
-    """Goal: every prefix length is tried. Method: 100 seeds, three unsynced batches."""
+    """Goal: every prefix length is tried. How: 100 seeds, three unsynced batches."""
     survivors: set[int] = set()
 
     async def main(host: Host) -> None:
@@ -104,7 +104,7 @@ def test_seeds_lose_differently() -> None:
 
 
 def test_crash_takes_back_every_kind_of_change() -> None:
-    """Goal: undo restores exactly. Method: random batches on top of a synced state, crash without
+    """Goal: undo restores exactly. How: random batches on top of a synced state, crash without
     survivors (no log), compare with the state at the flush, over many seeds.
     """
 
@@ -261,7 +261,7 @@ def test_failed_sync_is_for_ever() -> None:
 
 
 def test_failed_write_may_have_happened() -> None:
-    """Goal: a write that raised is sometimes visible. Method: many seeds, both outcomes."""
+    """Goal: a write that raised is sometimes visible. How: many seeds, both outcomes."""
     seen: set[int] = set()
 
     async def main(host: Host) -> None:
@@ -416,7 +416,7 @@ def test_files_and_trees() -> None:
 
 
 def test_failed_file_write_is_old_or_new() -> None:
-    """Goal: EIO of a file leaves one whole content. Method: many seeds, both outcomes."""
+    """Goal: EIO of a file leaves one whole content. How: many seeds, both outcomes."""
     seen: set[bytes | None] = set()
 
     async def main(host: Host) -> None:
@@ -446,7 +446,7 @@ def test_wiped_disk_is_empty() -> None:
 
 
 def test_a_bit_flips_where_it_is_asked_for() -> None:
-    """Goal: rot strikes one family of one store. Method: flips among two stores."""
+    """Goal: rot strikes one family of one store. How: flips among two stores."""
 
     async def main(host: Host) -> None:
         for path in ("log", "other"):
@@ -464,7 +464,7 @@ def test_a_bit_flips_where_it_is_asked_for() -> None:
 
 
 def test_a_lost_store_is_gone_and_the_rest_stays() -> None:
-    """Goal: a log server's database can go alone. Method: lose one of two stores."""
+    """Goal: a log server's database can go alone. How: lose one of two stores."""
 
     async def main(host: Host) -> None:
         for path in ("log", "other"):
@@ -477,7 +477,7 @@ def test_a_lost_store_is_gone_and_the_rest_stays() -> None:
 
 
 def test_a_checkpoint_that_cannot_be_read_stays_unreadable() -> None:
-    """Goal: a bad file does not become an empty store at the second attempt. Method: cut the file
+    """Goal: a bad file does not become an empty store at the second attempt. How: cut the file
     of a checkpoint and open it twice.
     """
 

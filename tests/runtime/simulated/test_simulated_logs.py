@@ -12,7 +12,7 @@ logger = structlog.get_logger("a node")
 
 
 def test_lines_are_reported_with_their_life_and_level(capsys: pytest.CaptureFixture[str]) -> None:
-    """Goal: each line carries its level and its process. Method: log inside and outside one."""
+    """Goal: each line carries its level and its process. How: log inside and outside one."""
     reported: list[tuple[str, str, str]] = []
     logs = NodeLogs()
     with logs.captured():
@@ -29,7 +29,7 @@ def test_lines_are_reported_with_their_life_and_level(capsys: pytest.CaptureFixt
 
 
 def test_the_former_logging_comes_back() -> None:
-    """Goal: a run leaves no trace in the process. Method: compare the configuration."""
+    """Goal: a run leaves no trace in the process. How: compare the configuration."""
     before = structlog.get_config()
     with pytest.raises(RuntimeError), NodeLogs().captured():
         raise RuntimeError

@@ -27,7 +27,7 @@ DAY = 86_400
 
 
 def test_time_is_virtual() -> None:
-    """Goal: a day passes at once. Method: sleep a day, compare the loop's clock."""
+    """Goal: a day passes at once. How: sleep a day, compare the loop's clock."""
 
     async def main(loop: SimLoop) -> float:
         await asyncio.sleep(DAY)
@@ -37,7 +37,7 @@ def test_time_is_virtual() -> None:
 
 
 def test_asyncio_tools_work() -> None:
-    """Goal: timeout, wait_for, TaskGroup, to_thread behave. Method: use each once."""
+    """Goal: timeout, wait_for, TaskGroup, to_thread behave. How: use each once."""
 
     async def fail() -> None:
         await asyncio.sleep(1)
@@ -68,7 +68,7 @@ def test_asyncio_tools_work() -> None:
 
 
 def test_executor_errors_reach_the_caller() -> None:
-    """Goal: a job's exception is the awaiter's. Method: a job that raises."""
+    """Goal: a job's exception is the awaiter's. How: a job that raises."""
 
     async def main(loop: SimLoop) -> None:
         await loop.run_in_executor(None, int, "x")
@@ -99,7 +99,7 @@ def test_abandoned_generators_are_closed() -> None:
 
 
 def test_a_task_from_the_end_of_a_run_leaves_no_warning() -> None:
-    """Goal: its coroutine is closed, so no later collection reports it as never awaited. Method: a
+    """Goal: its coroutine is closed, so no later collection reports it as never awaited. How: a
     task that starts another one while the end of the run unwinds it.
     """
     cleanup = asyncio.sleep(0)
@@ -155,18 +155,18 @@ async def race(loop: SimLoop) -> str:
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_one_seed_is_one_run(seed: int) -> None:
-    """Goal: same seed, same trace. Method: run twice in one process, compare hash and steps."""
+    """Goal: same seed, same trace. How: run twice in one process, compare hash and steps."""
     first, second = simulate(seed, race), simulate(seed, race)
     assert first == second
 
 
 def test_seeds_differ() -> None:
-    """Goal: the seed chooses the order. Method: ten seeds give ten hashes."""
+    """Goal: the seed chooses the order. How: ten seeds give ten hashes."""
     assert len({simulate(seed, race).trace_hash for seed in range(10)}) == 10
 
 
 def test_fresh_processes_agree() -> None:
-    """Goal: no address or string hash leaks in. Method: processes with other hash seeds."""
+    """Goal: no address or string hash leaks in. How: processes with other hash seeds."""
     hashes = {run_in_process(hash_seed) for hash_seed in ("0", "1", "random")}
     assert hashes == {simulate(7, race).trace_hash}
 
@@ -183,7 +183,7 @@ def run_in_process(hash_seed: str) -> str:
 
 
 def test_streams_are_independent() -> None:
-    """Goal: drawing from one stream does not move another. Method: draw in between."""
+    """Goal: drawing from one stream does not move another. How: draw in between."""
 
     async def main(loop: SimLoop, extra: int) -> list[float]:
         numbers: list[float] = []
@@ -285,13 +285,13 @@ async def collected_task(loop: SimLoop) -> None:
     ],
 )
 def test_what_nobody_handles_fails_the_run(main, message: str) -> None:  # type: ignore[no-untyped-def]
-    """Goal: no error is lost. Method: one program per way of losing it."""
+    """Goal: no error is lost. How: one program per way of losing it."""
     with pytest.raises(SimulationFailed, match=message):
         simulate(1, main, LoopOptions(collect_steps=2))
 
 
 def test_cancelled_timers_do_not_pile_up() -> None:
-    """Goal: a timeout per call does not grow the heap. Method: many cancelled timers."""
+    """Goal: a timeout per call does not grow the heap. How: many cancelled timers."""
 
     async def main(loop: SimLoop) -> int:
         for _ in range(10_000):
@@ -337,7 +337,7 @@ def test_paused_process_stands_still() -> None:
 def test_slow_process_is_late_for_its_timers() -> None:
     """Goal: work takes time, for the process that does it and no other.
 
-    Method: each callback of one process takes 0.3 s. The times of callbacks that are ready together
+    How: each callback of one process takes 0.3 s. The times of callbacks that are ready together
     add up. Callbacks that become ready meanwhile wait, and die with their process.
     """
 
@@ -363,7 +363,7 @@ def test_slow_process_is_late_for_its_timers() -> None:
 
 
 def test_killed_process_runs_no_finally() -> None:
-    """Goal: kill -9. Method: kill a task in `try`; its `finally` must not run before the end."""
+    """Goal: kill -9. How: kill a task in `try`; its `finally` must not run before the end."""
     during: list[list[str]] = []
 
     async def main(loop: SimLoop) -> list[float]:
@@ -418,7 +418,7 @@ def test_errors_of_the_dead_do_not_count() -> None:
 
 
 def test_a_process_may_kill_itself() -> None:
-    """Goal: fail-stop from inside. Method: code after the kill runs to its next await only."""
+    """Goal: fail-stop from inside. How: code after the kill runs to its next await only."""
 
     async def main(loop: SimLoop) -> list[str]:
         seen: list[str] = []
@@ -495,7 +495,7 @@ def test_outcome_tells_the_run() -> None:
 
 
 def test_timers_of_one_process_are_hastened() -> None:
-    """Goal: time may pass for some and stand still for others. Method: two sleep an hour, one of
+    """Goal: time may pass for some and stand still for others. How: two sleep an hour, one of
     them has it taken away; a cancelled timer does not count.
     """
 
@@ -520,7 +520,7 @@ def test_timers_of_one_process_are_hastened() -> None:
 
 
 def test_the_machine_is_out_of_reach() -> None:
-    """Goal: the error for a socket says what to do. Method: open a connection, start it."""
+    """Goal: the error for a socket says what to do. How: open a connection, start it."""
 
     async def main(loop: SimLoop) -> None:
         del loop

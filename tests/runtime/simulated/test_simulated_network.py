@@ -91,7 +91,7 @@ def frames_of(count: int) -> list[bytes]:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_frames_arrive_in_order(seed: int) -> None:
-    """Goal: FIFO whatever the delays and losses. Method: frames over many turns, both ways."""
+    """Goal: FIFO whatever the delays and losses. How: frames over many turns, both ways."""
     link = LinkOptions(delay_seconds_mean=0.05, loss_probability=0.3, bytes_per_second=1000)
 
     async def main(world: World) -> None:
@@ -103,7 +103,7 @@ def test_frames_arrive_in_order(seed: int) -> None:
             await asyncio.sleep(0.001)
         await asyncio.sleep(60)
         assert world.accepted[0].frames == log.frames == frames_of(200)
-        assert connection.backlog_bytes == 0
+        assert connection.unsent_bytes == 0
 
     run(main, seed, NetworkOptions(link=link))
 
@@ -134,7 +134,7 @@ def test_same_seed_same_network() -> None:
 
 
 def test_close_sends_what_is_queued() -> None:
-    """Goal: close flushes, tells each side once, and later frames vanish. Method: close twice."""
+    """Goal: close flushes, tells each side once, and later frames vanish. How: close twice."""
 
     async def main(world: World) -> None:
         connection, log = await world.connect()
@@ -161,18 +161,18 @@ def test_backlog_drains() -> None:
         for _ in range(10):
             connection.send(bytes(100_000))
             await asyncio.sleep(0)
-        assert connection.backlog_bytes == 1_000_009
+        assert connection.unsent_bytes == 1_000_009
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(connection.drained(), 0.1)
         await connection.drained()
-        assert connection.backlog_bytes <= 64 * 1024
+        assert connection.unsent_bytes <= 64 * 1024
         assert 0.9 < world.loop.time() < 1.1
 
     run(main, options=slow)
 
 
 def test_drained_returns_when_the_connection_ends() -> None:
-    """Goal: `drained` ends with the connection. Method: the peer is paused, the caller closes."""
+    """Goal: `drained` ends with the connection. How: the peer is paused, the caller closes."""
 
     async def main(world: World) -> None:
         connection, _ = await world.connect()
@@ -250,7 +250,7 @@ def test_connect_through_a_cut(source: str) -> None:
 
 
 def test_cancelled_connect_leaves_nothing() -> None:
-    """Goal: cancellation closes what was opened. Method: cancel while the answer is under way."""
+    """Goal: cancellation closes what was opened. How: cancel while the answer is under way."""
     link = LinkOptions(delay_seconds_min=0.1, delay_seconds_mean=0)
 
     async def main(world: World) -> None:
@@ -272,11 +272,11 @@ def test_paused_host_accepts_later() -> None:
         connection.send(b"patience")
         await asyncio.sleep(5)
         assert world.accepted == []
-        assert connection.backlog_bytes == len(b"patience")
+        assert connection.unsent_bytes == len(b"patience")
         world.loop.resume(world.two)
         await asyncio.sleep(1)
         assert world.accepted[0].frames == [b"patience"]
-        assert connection.backlog_bytes == 0
+        assert connection.unsent_bytes == 0
 
     run(main)
 
@@ -343,7 +343,7 @@ def test_restarted_host_answers_with_reset() -> None:
 
 
 def test_short_partition_only_delays() -> None:
-    """Goal: TCP survives a cut shorter than the keep-alive. Method: send into it, heal, look."""
+    """Goal: TCP survives a cut shorter than the keep-alive. How: send into it, heal, look."""
 
     async def main(world: World) -> None:
         connection, log = await world.connect()
@@ -431,7 +431,7 @@ def test_reset_loses_a_suffix(seed: int) -> None:
 def test_frames_overtake_across_connections() -> None:
     """Goal: a frame of a broken connection may arrive after one of its successor.
 
-    Method: many seeds; send, reset, reconnect as soon as the client knows, compare the order.
+    How: many seeds; send, reset, reconnect as soon as the client knows, compare the order.
     """
     orders: set[tuple[bytes, ...]] = set()
 
@@ -467,7 +467,7 @@ def test_random_resets() -> None:
 
 
 def test_dead_sender_sends_nothing_of_its_last_turn() -> None:
-    """Goal: frames still in the process die with it. Method: send and be killed in one turn."""
+    """Goal: frames still in the process die with it. How: send and be killed in one turn."""
 
     async def main(world: World) -> None:
         connection, _ = await world.connect()

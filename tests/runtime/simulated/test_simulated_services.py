@@ -78,7 +78,7 @@ def run(
 
 
 def test_same_seed_same_exchanges() -> None:
-    """Goal: one seed, one trace; another seed, another. Method: a few exchanges under faults."""
+    """Goal: one seed, one trace; another seed, another. How: a few exchanges under faults."""
     options = SimServiceOptions(
         refuse_probability=0.2, refuse_stream_probability=0.2, cut_probability=0.3
     )
@@ -100,7 +100,7 @@ def test_same_seed_same_exchanges() -> None:
 def test_refusals_mean_that_nothing_ran(
     options: SimServiceOptions, outcome: str, ends: list[str]
 ) -> None:
-    """Goal: a refusal is really safe to retry. Method: check what the service saw for each one."""
+    """Goal: a refusal is really safe to retry. How: check what the service saw for each one."""
 
     async def main(world: World) -> None:
         assert await world.try_once() == outcome
@@ -112,7 +112,7 @@ def test_refusals_mean_that_nothing_ran(
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_cut_breaks_both_sides(seed: int) -> None:
-    """Goal: a cut is seen by the node at once, by the service when it listens. Method: an open
+    """Goal: a cut is seen by the node at once, by the service when it listens. How: an open
     exchange that is cut for certain.
     """
 
@@ -132,7 +132,7 @@ def test_cut_breaks_both_sides(seed: int) -> None:
 
 @pytest.mark.parametrize("death", list(Death))
 def test_service_outlives_its_caller(death: Death) -> None:
-    """Goal: nothing of a dead node goes on, its services do. Method: kill the node in the middle of
+    """Goal: nothing of a dead node goes on, its services do. How: kill the node in the middle of
     an exchange; the service notices, a new incarnation is served.
     """
 
@@ -158,7 +158,7 @@ def test_service_outlives_its_caller(death: Death) -> None:
 
 
 def test_stopped_service_is_refused_until_it_is_back() -> None:
-    """Goal: a service restarts as a process does. Method: stop with an exchange open, go on."""
+    """Goal: a service restarts as a process does. How: stop with an exchange open, go on."""
 
     async def main(world: World) -> None:
         exchange = await world.transport.open(ADDRESS, POST)
@@ -175,7 +175,7 @@ def test_stopped_service_is_refused_until_it_is_back() -> None:
 
 
 def test_service_that_raises_is_reset() -> None:
-    """Goal: a service that fails is an error of its exchange alone. Method: one that raises."""
+    """Goal: a service that fails is an error of its exchange alone. How: one that raises."""
 
     async def failing(call: ServiceCall) -> None:
         await call.receive()

@@ -111,14 +111,14 @@ def strained(*events: Event) -> list[Event]:
     return [began(1, 20.0), StrainBegan(92.0), *events, StrainEnded(104.0)]
 
 
-def looks(applied: int, *, leads: bool, node: str = "n1#1") -> list[Event]:
+def polls(applied: int, *, leads: bool, node: str = "n1#1") -> list[Event]:
     """One replica, looked at every second from 10 to 20 s."""
     return [ReplicaProgress(10.0 + i, node, 0, applied, applied + 1, leads) for i in range(11)]
 
 
 def behind(*later: Event) -> list[Event]:
     """A history of two replicas, one of which lacks an acknowledged patch, followed by `later`."""
-    both = [*looks(8, leads=True), *looks(7, leads=False, node="n3#1")]
+    both = [*polls(8, leads=True), *polls(7, leads=False, node="n3#1")]
     acknowledged = PatchAcknowledged(11.0, "n2#1", 0, 8)
     return [acknowledged, *sorted(both, key=lambda event: event.at), WELL, *later]
 
@@ -170,20 +170,20 @@ GOOD: dict[str, list[list[Event]]] = {
     "H1": [
         behind(ReplicaProgress(21.0, "n1#1", 0, 8, 9, True)),
         [
-            *looks(8, leads=True)[:6],
+            *polls(8, leads=True)[:6],
             ReplicaProgress(15.5, "n3#1", 0, 2, 9, False),  # removed, and added again at 20.4
-            *looks(8, leads=True)[6:],
+            *polls(8, leads=True)[6:],
             PatchAcknowledged(11.0, "n2#1", 0, 8),
             WELL,
             ReplicaProgress(20.4, "n3#1", 0, 2, 9, False),
             ReplicaProgress(21.0, "n3#1", 0, 8, 9, False),
         ],
-        [*looks(8, leads=True), PatchAcknowledged(11.0, "n2#1", 0, 8), WELL],
-        [*looks(8, leads=True), PatchAcknowledged(19.0, "n2#1", 0, 9), WELL],
-        [*looks(8, leads=False), StatusSaid(20.0, healthy=False)],
-        [*looks(8, leads=False), EpochBegan(19.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
+        [*polls(8, leads=True), PatchAcknowledged(11.0, "n2#1", 0, 8), WELL],
+        [*polls(8, leads=True), PatchAcknowledged(19.0, "n2#1", 0, 9), WELL],
+        [*polls(8, leads=False), StatusSaid(20.0, healthy=False)],
+        [*polls(8, leads=False), EpochBegan(19.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
         [
-            *looks(8, leads=True),
+            *polls(8, leads=True),
             ReplicaProgress(15.0, "n3#1", 0, 2, 9, False),
             PatchAcknowledged(11.0, "n2#1", 0, 8),
             WELL,
@@ -267,9 +267,9 @@ BAD: dict[str, list[list[Event]]] = {
         [record(1, 1, "k", "a"), record(3, 2, "j", "c"), dump(3, k="a", j="c")],
     ],
     "H1": [
-        [*looks(8, leads=False), WELL],
+        [*polls(8, leads=False), WELL],
         behind(ReplicaProgress(21.0, "n3#1", 0, 7, 9, False)),
-        [*looks(8, leads=False), EpochBegan(13.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
+        [*polls(8, leads=False), EpochBegan(13.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
     ],
     "C1": [
         [Healed(9.0), seen(log=LogSeen(0, 4, 1, (1, 2)))],

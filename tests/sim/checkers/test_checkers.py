@@ -12,7 +12,6 @@ from restate_node.sim.history.events import (
     CommandApplied,
     EpochBegan,
     Event,
-    GapRead,
     Healed,
     History,
     Leading,
@@ -30,6 +29,7 @@ from restate_node.sim.history.events import (
     SegmentSeen,
     StateSeen,
     TailFound,
+    TrimGapRead,
     Trimming,
 )
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request
@@ -110,7 +110,7 @@ GOOD: dict[str, list[list[Event]]] = {
             acked(1),
             Trimming(3.0, "n1#1", 0, 3),
             ReadStarted(4.0, "n2#1", 1, 0, 1),
-            GapRead(5.0, "n2#1", 1, 0, 1, 4),
+            TrimGapRead(5.0, "n2#1", 1, 0, 1, 4),
             ReadEnded(6.0, "n2#1", 1, 0, 4, True),
         ],
     ],
@@ -176,7 +176,7 @@ BAD: dict[str, list[list[Event]]] = {
         [
             Trimming(3.0, "n1#1", 0, 2),
             ReadStarted(4.0, "n2#1", 1, 0, 1),
-            GapRead(5.0, "n2#1", 1, 0, 1, 4),
+            TrimGapRead(5.0, "n2#1", 1, 0, 1, 4),
         ],
         [acked(1), acked(2), *reading(1, end=3)],
         [acked(1), acked(2), *reading(1, end=2)],
@@ -261,21 +261,21 @@ BAD |= flow_histories.BAD | ingestion_histories.BAD
 
 
 def test_every_checker_has_good_and_bad_histories() -> None:
-    """Goal: no checker goes untested. Method: compare names."""
+    """Goal: no checker goes untested. How: compare names."""
     assert BY_NAME.keys() == GOOD.keys() == BAD.keys()
     assert len(BY_NAME) == len(CHECKERS)
 
 
 @pytest.mark.parametrize("name", GOOD)
 def test_accepts_good_histories(name: str) -> None:
-    """Goal: no false alarm. Method: histories that look suspicious and are not."""
+    """Goal: no false alarm. How: histories that look suspicious and are not."""
     for events in GOOD[name]:
         assert violations([BY_NAME[name]], history_of(*events)) == []
 
 
 @pytest.mark.parametrize("name", BAD)
 def test_rejects_bad_histories(name: str) -> None:
-    """Goal: each way to break an invariant is found. Method: one violation per history."""
+    """Goal: each way to break an invariant is found. How: one violation per history."""
     for events in BAD[name]:
         found = violations([BY_NAME[name]], history_of(*events))
         assert found, events
@@ -284,5 +284,5 @@ def test_rejects_bad_histories(name: str) -> None:
 
 @pytest.mark.parametrize("name", BY_NAME)
 def test_an_empty_history_breaks_nothing(name: str) -> None:
-    """Goal: a checker needs evidence. Method: no events at all."""
+    """Goal: a checker needs evidence. How: no events at all."""
     assert violations([BY_NAME[name]], History()) == []

@@ -67,7 +67,7 @@ async def test_claim_is_struck_while_armed_a_few_times_and_let_go(loop: SimLoop)
 @simulated()
 async def test_who_makes_a_snapshot_known_is_struck_too(loop: SimLoop) -> None:
     """Goal: publishers are frozen before their put arrives, regardless of earlier ambushes on
-    claims. Method: put several objects, with a random source that always triggers the ambush.
+    claims. How: put several objects, with a random source that always triggers the ambush.
     """
     hosts = Hosts()
     recorder = Recorder(loop, Timeline(loop.trace, None))

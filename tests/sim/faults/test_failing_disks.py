@@ -25,7 +25,7 @@ def run_with(fault: FailingDisk, monkeypatch, mutant: str | None = None) -> Repo
 
 @pytest.mark.parametrize("fault", [HUNG, SlowDisk(0, "n1", 0.4, SECONDS)], ids=str)
 def test_all_leaders_leave(fault: FailingDisk, monkeypatch) -> None:
-    """Goal: calls go on, and the node returns by itself. Method: the checker V6."""
+    """Goal: calls go on, and the node returns by itself. How: the checker V6."""
     report = run_with(fault, monkeypatch)
     assert report.is_green, failure_text(report)
 
@@ -33,6 +33,6 @@ def test_all_leaders_leave(fault: FailingDisk, monkeypatch) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", ["alive-is-enough", "successor-only-in-log"])
 def test_leaders_that_stay_are_found(mutant: str, monkeypatch) -> None:
-    """Goal: the checker can fail. Method: the same run with a planted bug."""
+    """Goal: the checker can fail. How: the same run with a planted bug."""
     findings = run_with(HUNG, monkeypatch, mutant).findings
     assert any(finding.startswith("V6 violated") for finding in findings)

@@ -22,14 +22,14 @@ def away_at(faults: tuple[Fault, ...], moment: float) -> list[Fault]:
 
 
 def test_equal_seeds_give_equal_schedules() -> None:
-    """Goal: a seed names a schedule. Method: plan twice, and with other seeds."""
+    """Goal: a seed names a schedule. How: plan twice, and with other seeds."""
     assert schedule(7) == schedule(7)
     assert len({schedule(seed) for seed in range(20)}) == 20
 
 
 @pytest.mark.parametrize("impaired", [0, 1, 2])
 def test_the_budget_holds_at_every_instant(impaired: int) -> None:
-    """Goal: never more hosts away than allowed. Method: look right after each fault begins."""
+    """Goal: never more hosts away than allowed. How: look right after each fault begins."""
     budget = Budget(impaired_hosts_max=impaired, blackouts_max=1)
     most = 0
     for seed in range(200):
@@ -45,7 +45,7 @@ def test_the_budget_holds_at_every_instant(impaired: int) -> None:
 
 
 def test_all_kinds_of_faults_occur() -> None:
-    """Goal: no kind is planned away by the budget. Method: the kinds of 200 schedules. Failing
+    """Goal: no kind is planned away by the budget. How: the kinds of 200 schedules. Failing
     disks last longer, and are planned before these.
     """
     kinds = {type(fault).__name__ for seed in range(200) for fault in schedule(seed)}
@@ -58,12 +58,12 @@ def test_all_kinds_of_faults_occur() -> None:
 
 
 def test_a_quiet_budget_has_no_faults() -> None:
-    """Goal: the sunny day exists. Method: several seeds without faults."""
+    """Goal: the sunny day exists. How: several seeds without faults."""
     assert all(schedule(seed, QUIET) == () for seed in range(5))
 
 
 def test_faults_say_what_they_do() -> None:
-    """Goal: a schedule can be read. Method: every fault names its hosts."""
+    """Goal: a schedule can be read. How: every fault names its hosts."""
     for seed in range(50):
         for fault in schedule(seed):
             hosts = getattr(fault, "hosts", None) or (getattr(fault, "host", ""),)

@@ -22,7 +22,7 @@ def strained(seed: int, partitions: int, mutant: str | None = None) -> Report:
 
 
 def test_leaders_stay_while_all_nodes_live() -> None:
-    """Goal: an overloaded node is not a dead one. Method: as many partitions as by default."""
+    """Goal: an overloaded node is not a dead one. How: as many partitions as by default."""
     report = strained(5, MANY_PARTITIONS)
     assert report.is_green, failure_text(report)
 
@@ -30,6 +30,6 @@ def test_leaders_stay_while_all_nodes_live() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", ("future-is-false", "slow-is-dead"))
 def test_moves_without_a_cause_are_found(mutant: str) -> None:
-    """Goal: the checker has teeth. Method: nodes that take each other for dead."""
+    """Goal: the checker has teeth. How: nodes that take each other for dead."""
     reports = (strained(seed, 2, mutant) for seed in range(1, 20))
     assert any(f.startswith("C6 violated") for report in reports for f in report.findings)

@@ -7,19 +7,19 @@ from restate_node.sim.history.events import SnapshotsKept
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.probes.bucket_watch import BucketWatch
-from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.log.offsets import Lsn
-from restate_node.types.snapshots import (
+from restate_node.types.archives.snapshots import (
     LatestSnapshot,
     RetainedSnapshot,
     SnapshotId,
     SnapshotOwner,
 )
+from restate_node.types.ids import LogId, PartitionId
+from restate_node.types.log.offsets import Lsn
 from restate_node.wire.snapshots import encode_latest
 
 
 def test_kept_snapshots_are_reported_newest_first() -> None:
-    """Goal: the history knows what is archived. Method: a real latest.json, and other objects."""
+    """Goal: the history knows what is archived. How: a real latest.json, and other objects."""
     owner = SnapshotOwner(
         cluster_name="c", cluster_fingerprint=7, partition_id=PartitionId(3), log_id=LogId(3)
     )

@@ -20,7 +20,7 @@ from restate_node.types.execution.failure_texts import failure_text, headline
     ],
 )
 def test_codes_have_names(code: int, text: str) -> None:
-    """Goal: a failure reads as Restate 1.7 shows it. Method: codes that it names, and others."""
+    """Goal: a failure reads as Restate 1.7 shows it. How: codes that it names, and others."""
     assert failure_text(code, "m") == text
 
 
@@ -38,6 +38,6 @@ def test_codes_have_names(code: int, text: str) -> None:
     ],
 )
 def test_a_headline_has_what_helps(code: int, message: str, line: str) -> None:
-    """Goal: a mismatch shows its differences, not its preamble. Method: the SDKs' two layouts."""
+    """Goal: a mismatch shows its differences, not its preamble. How: the SDKs' two layouts."""
     assert headline(failure_text(code, message)) == failure_text(code, line)
     assert headline(f"[{code}] {message}") == f"[{code}] {line}", "as in `completion_failure`"

@@ -53,7 +53,7 @@ def schema(*deployments: Deployment) -> Schema:
 
 
 def test_new_calls_go_to_the_highest_revision() -> None:
-    """Goal: latest is by revision, not by order. Method: the middle one is newest."""
+    """Goal: latest is by revision, not by order. How: the middle one is newest."""
     known = schema(
         deployment(1, greeter(revision=1)),
         deployment(2, greeter(revision=3)),
@@ -77,7 +77,7 @@ def test_unknown_names_are_none() -> None:
 
 
 def test_handler_before_service_before_node() -> None:
-    """Goal: each level fills what the previous leaves open. Method: one value at each level."""
+    """Goal: each level fills what the previous leaves open. How: one value at each level."""
     own = Overrides(
         idempotency_retention_ms=1, enable_lazy_state=False, retry=RetryOverrides(attempts_max=3)
     )
@@ -127,7 +127,7 @@ def test_public_means_both(service: bool, handler: bool | None, expected: bool) 
     ],
 )
 def test_retention(kind: TargetKind, expected: Retention) -> None:
-    """Goal: the outcome by kind of call, the journal never longer. Method: table."""
+    """Goal: the outcome by kind of call, the journal never longer. How: table."""
     defaults = HandlerDefaults(
         idempotency_retention_ms=10, workflow_completion_retention_ms=200, journal_retention_ms=30
     )
@@ -152,5 +152,5 @@ def test_defaults_are_those_of_the_node() -> None:
     ],
 )
 def test_content_patterns(pattern: ContentPattern, content_type: str, expected: bool) -> None:
-    """Goal: wildcards, case, parameters. Method: table."""
+    """Goal: wildcards, case, parameters. How: table."""
     assert pattern.matches(content_type) is expected

@@ -6,14 +6,14 @@ import pytest
 
 from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse_scope
 from restate_node.types.execution.targets import Target, TargetKind
-from restate_node.types.textual_ids import InvocationId
+from restate_node.types.texts.textual_ids import InvocationId
 
 
 @pytest.mark.parametrize(
     "text", ["", "x" * 37, "*", "a/b", "a b", "ü", "a\n", "x" * 100_000], ids=len
 )
 def test_malformed_scopes(text: str) -> None:
-    """Goal: the error is one short line. Method: table."""
+    """Goal: the error is one short line. How: table."""
     with pytest.raises(BadScope, match=r"^bad scope value: .{1,200}$"):
         parse_scope(text)
 
@@ -23,19 +23,19 @@ def test_malformed_scopes(text: str) -> None:
     [(None, None), ("", None), ("a/", "a"), ("A_.-9/b/", "A_.-9/b"), ("x" * 36, "x" * 36)],
 )
 def test_limit_keys(text: str | None, limit_key: str | None) -> None:
-    """Goal: each limit key has one spelling. Method: table."""
+    """Goal: each limit key has one spelling. How: table."""
     assert parse_limit_key(text, "s") == limit_key
 
 
 @pytest.mark.parametrize("text", ["a/b/c", "a//b", "/a", "a//", "/", "a/*", "a/" + "x" * 37])
 def test_malformed_limit_keys(text: str) -> None:
-    """Goal: they are rejected. Method: table."""
+    """Goal: they are rejected. How: table."""
     with pytest.raises(BadScope, match="invalid limit-key"):
         parse_limit_key(text, "s")
 
 
 def test_a_scope_has_one_partition_key() -> None:
-    """Goal: one leader sees all calls of a scope. Method: vary everything else."""
+    """Goal: one leader sees all calls of a scope. How: vary everything else."""
     keys = {
         Target(kind, name, "h", name, "s").partition_key(idempotency_key, bucket)
         for kind in TargetKind
@@ -53,7 +53,7 @@ def test_a_scope_has_one_partition_key() -> None:
     ],
 )
 def test_ids_are_those_of_restate(target: Target, uuid: str) -> None:
-    """Goal: ids never change. Method: compare with answers of `/restate/lookup` on 1.8.1."""
+    """Goal: ids never change. How: compare with answers of `/restate/lookup` on 1.8.1."""
     known = InvocationId.parse("inv_11110Rzeqthr" + uuid)
     assert (target.partition_key("k", 0), target.known_uuid("k")) == (
         known.partition_key,

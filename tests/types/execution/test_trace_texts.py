@@ -22,7 +22,7 @@ TRACE, SPAN = "ab" * 16, "cd" * 8
     ],
 )
 def test_headers(parent: str, state: str, expected: SpanContext | None) -> None:
-    """Goal: only a valid context continues. Method: parse, write, and parse again."""
+    """Goal: only a valid context continues. How: parse, write, and parse again."""
     assert parse_span_context({"traceparent": parent, "tracestate": state}) == expected
     assert expected is None or parse_span_context(dict(expected.headers())) == expected
 
@@ -38,7 +38,7 @@ def test_headers(parent: str, state: str, expected: SpanContext | None) -> None:
     ],
 )
 def test_endpoints(written: str, protocol: OtlpProtocol, url: str) -> None:
-    """Goal: the scheme chooses the protocol, and the special option wins. Method: a table."""
+    """Goal: the scheme chooses the protocol, and the special option wins. How: a table."""
     assert TracingOptions(endpoint="other", services_endpoint=written).receiver() == (protocol, url)
 
 
@@ -46,6 +46,6 @@ def test_endpoints(written: str, protocol: OtlpProtocol, url: str) -> None:
     "written", ["ftp://c", "http://", "http://c:x", "http://[", "u:p@c", "a b"]
 )
 def test_malformed_endpoints(written: str) -> None:
-    """Goal: the error names the option and its forms. Method: a table."""
+    """Goal: the error names the option and its forms. How: a table."""
     with pytest.raises(ValueError, match=r"tracing-endpoint: .*; write http://host:4317"):
         TracingOptions(endpoint=written).receiver()

@@ -33,14 +33,14 @@ def segment(base: int, index: int) -> ReplicatedSegment:
 def test_segment_for(lsn: int, index: int | None) -> None:
     """Goal: every LSN from the head on belongs to exactly one segment.
 
-    Method: table at the edges.
+    How: table at the edges.
     """
     found = Chain((segment(1, 0), segment(4, 1), segment(9, 2))).segment_for(Lsn(lsn))
     assert (None if found is None else found.index) == index
 
 
 def test_ends_and_kinds() -> None:
-    """Goal: a segment ends at the base of the next one. Method: a chain of every kind."""
+    """Goal: a segment ends at the base of the next one. How: a chain of every kind."""
     memory = InMemorySegment(Lsn(1), SegmentIndex(0), loglet_id=5)
     marker = SealMarker(Lsn(9), SegmentIndex(1), sealed_at=1)
     chain = Chain((memory, segment(4, 1), marker))
@@ -60,6 +60,6 @@ def test_ends_and_kinds() -> None:
     ],
 )
 def test_refuses_what_is_no_chain(segments: tuple[Segment, ...], complaint: str) -> None:
-    """Goal: the invariants of a chain hold from construction on. Method: break each."""
+    """Goal: the invariants of a chain hold from construction on. How: break each."""
     with pytest.raises(ValueError, match=complaint):
         Chain(segments)

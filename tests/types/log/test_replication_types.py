@@ -21,7 +21,7 @@ from restate_node.types.log.replication import LocationScope, ReplicationPropert
 def test_parses_and_displays(text: str, shown: str, copies: int) -> None:
     """Goal: every accepted spelling has one canonical form.
 
-    Method: table, and parse what is shown.
+    How: table, and parse what is shown.
     """
     parsed = ReplicationProperty.parse(text)
     assert (str(parsed), parsed.copies) == (shown, copies)
@@ -45,7 +45,7 @@ def test_parses_and_displays(text: str, shown: str, copies: int) -> None:
     ],
 )
 def test_refuses_with_advice(text: str, complaint: str) -> None:
-    """Goal: an invalid property is refused with advice. Method: table of texts."""
+    """Goal: an invalid property is refused with advice. How: table of texts."""
     with pytest.raises(ValueError, match=complaint):
         ReplicationProperty.parse(text)
 
@@ -53,7 +53,7 @@ def test_refuses_with_advice(text: str, complaint: str) -> None:
 def test_node_factor_is_the_number_of_copies() -> None:
     """Goal: nodes are always a scope of quorums, named or not.
 
-    Method: factors of a zone-only property.
+    How: factors of a zone-only property.
     """
     zones = ReplicationProperty.of({LocationScope.ZONE: 2})
     factors = [zones.factor(scope) for scope in LocationScope]
@@ -73,6 +73,6 @@ def test_node_factor_is_the_number_of_copies() -> None:
     ],
 )
 def test_which_replication_survives_more(one: str, other: str, expected: bool) -> None:
-    """Goal: more copies do not make up for fewer zones. Method: a table."""
+    """Goal: more copies do not make up for fewer zones. How: a table."""
     parse = ReplicationProperty.parse
     assert parse(one).survives_as_much_as(parse(other)) is expected

@@ -31,7 +31,7 @@ from restate_node.types.execution.batches import (
     Refusal,
 )
 from restate_node.types.execution.selections import Selection
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 EXAMPLES_MAX: Final = 5
 LINES_MAX: Final = 10

@@ -28,7 +28,7 @@ from restate_node.types.execution.selections import (
     Selection,
     stopped_sql,
 )
-from restate_node.types.timestamps import moment_text
+from restate_node.types.texts.timestamps import moment_text
 
 SHOWN_CHARACTERS_MAX: Final = 80
 

@@ -16,8 +16,8 @@ from restate_node.ctl.errors import CallFailed, CtlError, parsing
 from restate_node.ctl.output.render import Report
 from restate_node.types.execution.invocations import parse_id_text
 from restate_node.types.execution.selections import TIME_MS_MAX, Selection, Status
-from restate_node.types.moments import parse_moment_ms
 from restate_node.types.nodes import Role
+from restate_node.types.texts.moments import parse_moment_ms
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
 from restate_node.wire.pb.methods import InvocationsSvc
 

@@ -16,7 +16,7 @@ from typing import Annotated
 import typer
 
 from restate_node.ctl.client.connection import Cluster, failures_text
-from restate_node.ctl.client.link import Link
+from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import parse_node
@@ -86,7 +86,7 @@ async def recover(
        "keys": [{{columns}}]}
     """
     wanted = parse_node(voter)
-    link, preview = await _find(session.cluster, wanted)
+    node_client, preview = await _find(session.cluster, wanted)
     copies = [
         MetadataCopy(kind=int(kind), encoded=blob)
         for kind, blob in (await session.cluster.newest_copies()).items()
@@ -95,35 +95,37 @@ async def recover(
         session.show(*_blocks(preview))
     request = RecoverMetadataRequest(accept_loss=accept_loss, force=force, copies=copies)
     try:
-        response = await session.cluster.call(link, OperatorSvc.RecoverMetadata, request)
+        response = await session.cluster.call(node_client, OperatorSvc.RecoverMetadata, request)
     except CallFailed as failure:
         if accept_loss and failure.unreachable:
-            look = "see `restatectl metadata-server list-servers` whether it took effect"
-            raise CtlError(f"{failure}; {look}") from None
+            hint = "see `restatectl metadata-server list-servers` whether it took effect"
+            raise CtlError(f"{failure}; {hint}") from None
         raise
     return recovery_report(response, accept_loss)
 
 
-async def _find(cluster: Cluster, wanted: PlainNodeId) -> tuple[Link, RecoverMetadataResponse]:
+async def _find(
+    cluster: Cluster, wanted: PlainNodeId
+) -> tuple[NodeClient, RecoverMetadataResponse]:
     """The connection to the voter, and its plan for a recovery."""
-    links = [cluster.link(address) for address in cluster.addresses]
+    node_clients = [cluster.node_client(address) for address in cluster.addresses]
     try:
         node = (await cluster.nodes_configuration()).node(wanted)
         if node is not None:
-            links.insert(0, cluster.link_to(node))
+            node_clients.insert(0, cluster.client_for(node))
     except CtlError:
         pass  # Without a majority, a restarted node has no metadata yet.
     failures: list[CallFailed] = []
-    for link in dict.fromkeys(links):
+    for node_client in dict.fromkeys(node_clients):
         try:
             preview = await cluster.call(
-                link, OperatorSvc.RecoverMetadata, RecoverMetadataRequest()
+                node_client, OperatorSvc.RecoverMetadata, RecoverMetadataRequest()
             )
         except CallFailed as failure:
             failures.append(failure)
             continue
         if preview.node_id == wanted:
-            return link, preview
+            return node_client, preview
     name = plain_text(wanted)
     raise CtlError(
         failures_text(

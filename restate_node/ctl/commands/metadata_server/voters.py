@@ -121,9 +121,9 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
     outcomes: list[tuple[Node, str]] = []
     for node in voters:
         try:
-            link = cluster.link_to(node)
+            node_client = cluster.client_for(node)
             await _patiently(
-                cluster, partial(cluster.call, link, MetadataServerSvc.AddNode, Empty())
+                cluster, partial(cluster.call, node_client, MetadataServerSvc.AddNode, Empty())
             )
             outcomes.append((node, "added"))
         except CallFailed as failure:
@@ -170,7 +170,7 @@ async def _remove(session: Session, configuration: NodesConfiguration, node: Nod
         if voter.metadata_server_state is not MetadataServerState.MEMBER:
             continue
         try:
-            await cluster.call(cluster.link_to(voter), MetadataServerSvc.RemoveNode, request)
+            await cluster.call(cluster.client_for(voter), MetadataServerSvc.RemoveNode, request)
             return
         except CallFailed as failure:
             if failure.status == "INVALID_ARGUMENT":

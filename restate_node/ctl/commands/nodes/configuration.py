@@ -156,7 +156,7 @@ DIRECT = Columns[Answer](
     Column("NODE", "", lambda row: via("ident.node_id.id", plain_text)(row) or "n/a"),
     Column("GEN", "", "ident.node_id.generation"),
     Column("NAME", "", lambda _: ABSENT),
-    Column("ADDRESS", "address", "link.address.text"),
+    Column("ADDRESS", "address", "node_client.address.text"),
     Column("ROLES", "roles", lambda row: sorted(row.ident.roles), roles_text),
     absent="",
 )

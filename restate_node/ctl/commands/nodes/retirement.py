@@ -27,7 +27,7 @@ from restate_node.wire.pb.operator_pb2 import RetirementStep, RetireNodeRequest,
 
 app = part()
 
-LOOK_AGAIN_S: Final = 0.3
+POLL_AGAIN_S: Final = 0.3
 TROUBLE_S_MAX: Final = 30.0
 """How long calls may fail or be refused after the start, for example during an election."""
 STEPS: Final = {
@@ -113,7 +113,7 @@ async def _to_its_end(
                 f"N{nodes[0]} has not retired yet, and waits at: {_step_text(step)}. `restatectl "
                 "status` and `restatectl why` show the cause; repeat the command to continue"
             )
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(POLL_AGAIN_S)
 
 
 async def _ask_patiently(session: Session, nodes: Sequence[PlainNodeId]) -> RetireNodeResponse:
@@ -129,7 +129,7 @@ async def _ask_patiently(session: Session, nodes: Sequence[PlainNodeId]) -> Reti
         if _now() > deadline:
             raise CtlError(f"{trouble}. Repeat the command to continue the retirement")
         session.cluster.forgive()
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(POLL_AGAIN_S)
 
 
 async def _ask(

@@ -157,7 +157,7 @@ async def rebuild(
             progress.show(response.received_bytes, response.size_bytes)
 
     request = RebuildReplicaRequest(partition_id=number, source=chosen)
-    await session.cluster.link_to(nodes[0]).follow(IntegritySvc.RebuildReplica, request, take)
+    await session.cluster.client_for(nodes[0]).follow(IntegritySvc.RebuildReplica, request, take)
     lines = [f"The {name} was rebuilt."]
     if last.kept_in:
         lines.append(f"Its former store stays in {last.kept_in}, until you delete it.")

@@ -33,7 +33,7 @@ from restate_node.wire.pb.operator_pb2 import (
 
 app = part()
 
-LOOK_AGAIN_S = 0.2
+POLL_AGAIN_S = 0.2
 SILENCES_MAX = 5
 """Answers that may be missing before the node counts as lost; each waits for the time-outs."""
 OPTION = "log-server.repair-after-data-loss = true"
@@ -121,19 +121,19 @@ async def _to_its_end(
     session: Session, node: Node, dry_run: bool, bar: ProgressBar
 ) -> RepairProgress:
     cluster, name = session.cluster, plain_text(node.id)
-    link = cluster.link_to(node)
+    node_client = cluster.client_for(node)
     start = StartRepairRequest(node=node.id, dry_run=dry_run)
     try:
-        progress = await cluster.call(link, OperatorSvc.StartRepair, start)
+        progress = await cluster.call(node_client, OperatorSvc.StartRepair, start)
     except CallFailed as failure:
         raise CtlError(_not_started(node, failure)) from None
     silences = 0
     while progress.phase not in ("done", "refused"):
         bar.draw(progress_line(name, progress))
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(POLL_AGAIN_S)
         try:
             progress = await cluster.call(
-                link, OperatorSvc.GetRepair, GetRepairRequest(node=node.id)
+                node_client, OperatorSvc.GetRepair, GetRepairRequest(node=node.id)
             )
             silences = 0
         except CallFailed as failure:

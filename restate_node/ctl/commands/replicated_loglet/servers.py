@@ -191,7 +191,7 @@ async def _found(session: Session, text: str) -> tuple[Found, Infos]:
     request = GetLogletInfoRequest(loglet_id=loglet)
 
     async def ask(node: Node) -> LogletInfo:
-        response = await cluster.call(cluster.link_to(node), LogServerSvc.GetLogletInfo, request)
+        response = await cluster.call(cluster.client_for(node), LogServerSvc.GetLogletInfo, request)
         return checked_info(response.info)
 
     answers = await cluster.each(nodes, ask)

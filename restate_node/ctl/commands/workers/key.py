@@ -16,7 +16,7 @@ from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.render import Report
 from restate_node.runtime.request_identity import base58
-from restate_node.types.tunnel import ENVIRONMENT_PREFIX, NO_SIGNING_KEY, why_no_application
+from restate_node.types.workers.tunnel import ENVIRONMENT_PREFIX, NO_SIGNING_KEY, why_no_application
 
 KEY_PREFIX: Final = "rstcloudv1_"
 TOKEN_BYTES_MAX: Final = 16 * 1024

@@ -11,7 +11,7 @@ from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.runtime.terminal import visible
-from restate_node.types.worker_documents import (
+from restate_node.types.workers.worker_documents import (
     ListedVersion,
     ListedWorker,
     ListedWorkers,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import LeaderAnnounced
 from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.rows import tables
 from restate_node.types.wal import AnnounceLeader
 
 

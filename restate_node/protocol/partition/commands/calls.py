@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import assert_never
 
-from restate_node.protocol.partition.invocation_table import InvocationRecord
 from restate_node.protocol.partition.machine import Machine
-from restate_node.types import textual_ids
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.types.execution.invocations import (
     Caller,
     Invocation,
@@ -31,6 +30,7 @@ from restate_node.types.partition_keys import (
     partition_key_of_key,
     partition_key_of_scope,
 )
+from restate_node.types.texts import textual_ids
 from restate_node.types.wal import AttachTo, Callee, Invoke, Notify
 
 

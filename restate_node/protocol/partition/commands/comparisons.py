@@ -10,7 +10,7 @@ from typing import Final
 
 from restate_node.protocol.partition.effects import ComparisonReached
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.tables import LastComparison, write_comparison
+from restate_node.protocol.partition.rows.tables import LastComparison, write_comparison
 from restate_node.types.wal import CompareRows, NoteComparison
 
 

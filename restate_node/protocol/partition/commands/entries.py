@@ -10,17 +10,17 @@ from typing import TypeAlias, assert_never
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.commands.calls import attach, call, send_signal
 from restate_node.protocol.partition.commands.promises import (
     complete_promise,
     get_promise,
     peek_promise,
 )
-from restate_node.protocol.partition.invocation_table import InvocationRecord
-from restate_node.protocol.partition.lifecycle import owner_of
+from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.partition.timer_table import Timer
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.execution import journal_commands as does
 from restate_node.types.execution.invocations import RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, MessageType

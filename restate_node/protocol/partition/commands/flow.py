@@ -6,9 +6,9 @@ from typing import Final
 
 from restate_node.protocol.partition.flow.rule_table import write_rule
 from restate_node.protocol.partition.flow.tree import read_ticket
+from restate_node.protocol.partition.invocations.stages import Phase
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.stages import Phase
-from restate_node.protocol.partition.timer_table import Timer
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.wal import ChangeRules, PauseQueue
 
 

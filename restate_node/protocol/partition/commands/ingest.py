@@ -12,11 +12,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from restate_node.protocol.dedup import is_new
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.backlog_table import pop, push, read_backlog
-from restate_node.protocol.partition.bookmark_table import write_bookmark
 from restate_node.protocol.partition.effects import BacklogDrained, BacklogGrew, DuplicatesDropped
 from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.backlog_table import pop, push, read_backlog
+from restate_node.protocol.partition.rows.bookmark_table import write_bookmark
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id
 from restate_node.types.wal import DrainBacklog, Ingest, IngestWithBookmark, Invoke
 

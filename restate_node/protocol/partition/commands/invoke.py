@@ -7,22 +7,22 @@ from typing import Final
 from restate_node.protocol.partition.commands.values import has_pieces
 from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Ended
 from restate_node.protocol.partition.flow.scheduler import queue_of
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.lifecycle import enqueue, forget, tell, update
+from restate_node.protocol.partition.invocations.stages import Phase, Stage
+from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     Waiter,
     read_invocation,
     write_invocation,
 )
-from restate_node.protocol.partition.journal_table import (
+from restate_node.protocol.partition.rows.journal_table import (
     JournalRow,
     write_entry,
     write_notification,
 )
-from restate_node.protocol.partition.lifecycle import enqueue, forget, tell, update
-from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.scoped_keys import write_scoped_key
-from restate_node.protocol.partition.stages import Phase, Stage
-from restate_node.protocol.partition.timer_table import Timer
+from restate_node.protocol.partition.rows.scoped_keys import write_scoped_key
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.execution.invocations import WORKFLOW_ALREADY_INVOKED, Invocation, Outcome
 from restate_node.types.execution.journal import MessageType, is_command, is_notification
 from restate_node.types.execution.journal_commands import Output

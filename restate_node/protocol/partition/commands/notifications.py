@@ -9,13 +9,7 @@ from restate_node.protocol.partition.commands.operate import cancel
 from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.commands.values import forget_value, has_pieces
 from restate_node.protocol.partition.effects import Operated
-from restate_node.protocol.partition.invocation_table import (
-    MarkedRecord,
-    Waiter,
-    find_invocation,
-    read_invocation,
-)
-from restate_node.protocol.partition.lifecycle import (
+from restate_node.protocol.partition.invocations.lifecycle import (
     delete_journal,
     enqueue,
     forget,
@@ -23,11 +17,17 @@ from restate_node.protocol.partition.lifecycle import (
     respond,
     update,
 )
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.outbox_table import numbers_to, write_message
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import read_outbox_number
-from restate_node.protocol.partition.timer_table import Timer, read_timer, without_timer
+from restate_node.protocol.partition.rows.invocation_table import (
+    MarkedRecord,
+    Waiter,
+    find_invocation,
+    read_invocation,
+)
+from restate_node.protocol.partition.rows.outbox_table import numbers_to, write_message
+from restate_node.protocol.partition.rows.tables import read_outbox_number
+from restate_node.protocol.partition.rows.timer_table import Timer, read_timer, without_timer
 from restate_node.types.execution.invocations import NOT_FOUND, partition_key_of_id
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.timers import TimerKind

@@ -7,20 +7,8 @@ from typing import Final, assert_never
 from restate_node.protocol.partition.commands.restart import restart
 from restate_node.protocol.partition.commands.workflow_restart import send_workflow
 from restate_node.protocol.partition.effects import Operated, RunAgainNow, StopRun
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    MarkedRecord,
-    find_invocation,
-    read_invocation,
-    write_invocation,
-)
-from restate_node.protocol.partition.journal_events import paused_by_hand
-from restate_node.protocol.partition.journal_table import (
-    journal_of,
-    read_notification,
-    write_event,
-)
-from restate_node.protocol.partition.lifecycle import (
+from restate_node.protocol.partition.invocations.journal_events import paused_by_hand
+from restate_node.protocol.partition.invocations.lifecycle import (
     complete,
     delete_journal,
     forget,
@@ -29,15 +17,27 @@ from restate_node.protocol.partition.lifecycle import (
     stop,
     update,
 )
-from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.operations import (
+from restate_node.protocol.partition.invocations.operations import (
     is_restarted,
     note_operation,
     note_restart,
     restarted_as,
 )
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.stops import ended_by, marked, stop_of
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.invocations.stops import ended_by, marked, stop_of
+from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    MarkedRecord,
+    find_invocation,
+    read_invocation,
+    write_invocation,
+)
+from restate_node.protocol.partition.rows.journal_table import (
+    journal_of,
+    read_notification,
+    write_event,
+)
 from restate_node.types.execution.invocations import (
     CANCELLED,
     KILLED,

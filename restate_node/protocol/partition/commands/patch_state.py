@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.object_state import replace_state
-from restate_node.protocol.partition.queue_table import StatePatch, read_lock, write_patch
-from restate_node.protocol.partition.tables import StateOwner
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.queue_table import StatePatch, read_lock, write_patch
+from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.types.wal import PatchState, PatchStateInTurn
 
 

@@ -17,16 +17,9 @@ from msgspec.structs import replace
 from restate_node.protocol.invocation.awaiting import is_runnable
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.effects import Stored
-from restate_node.protocol.partition.incidents import announce, take_passed_event
-from restate_node.protocol.partition.invocation_table import (
-    InvocationRecord,
-    MarkedRecord,
-    read_invocation,
-    write_invocation,
-)
-from restate_node.protocol.partition.journal_events import last_event
-from restate_node.protocol.partition.journal_table import EventRecord, write_entry, write_event
-from restate_node.protocol.partition.lifecycle import (
+from restate_node.protocol.partition.invocations.incidents import announce, take_passed_event
+from restate_node.protocol.partition.invocations.journal_events import last_event
+from restate_node.protocol.partition.invocations.lifecycle import (
     add_notification,
     arrivals,
     back_off,
@@ -35,9 +28,16 @@ from restate_node.protocol.partition.lifecycle import (
     stop,
     update,
 )
+from restate_node.protocol.partition.invocations.passages import keep_whole_drafts
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.passages import keep_whole_drafts
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    MarkedRecord,
+    read_invocation,
+    write_invocation,
+)
+from restate_node.protocol.partition.rows.journal_table import EventRecord, write_entry, write_event
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import Failure, RawInvocationId, Success

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from restate_node.protocol.partition.commands.calls import resolve
-from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
-from restate_node.protocol.partition.lifecycle import owner_of, respond
+from restate_node.protocol.partition.invocations.lifecycle import owner_of, respond
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.partition.promise_table import (
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
+from restate_node.protocol.partition.rows.promise_table import (
     DatedPromise,
     PromiseRecord,
     PromiseWaiter,
     read_promise,
     write_promise,
 )
-from restate_node.protocol.partition.tables import StateOwner, read_format
+from restate_node.protocol.partition.rows.tables import StateOwner, read_format
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Failure, RawInvocationId
 from restate_node.types.execution.journal import Entry, MessageType

@@ -10,18 +10,18 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.protocol.partition.effects import Operated
-from restate_node.protocol.partition.incidents import announce
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.incidents import announce
+from restate_node.protocol.partition.invocations.journal_events import paused_as_stranded
+from restate_node.protocol.partition.invocations.lifecycle import run, stop
+from restate_node.protocol.partition.invocations.operations import note_operation
+from restate_node.protocol.partition.invocations.stages import STAGES, Stage
+from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     find_invocation,
     write_invocation,
 )
-from restate_node.protocol.partition.journal_events import paused_as_stranded
-from restate_node.protocol.partition.journal_table import write_event
-from restate_node.protocol.partition.lifecycle import run, stop
-from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.operations import note_operation
-from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.protocol.partition.rows.journal_table import write_event
 from restate_node.types.execution.incidents import KEEPER
 from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.wal import AttemptProgressWithHook, Paused, Pinned, Repin, Repinning, Strand

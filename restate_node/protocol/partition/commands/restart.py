@@ -12,18 +12,18 @@ from __future__ import annotations
 
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.commands.invoke import begin
-from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.journal_table import JournalRow
-from restate_node.protocol.partition.kept_journal import (
+from restate_node.protocol.partition.invocations.kept_journal import (
     completions_in,
     kept_entries,
     open_commands,
     seen_state,
     state_objection,
 )
-from restate_node.protocol.partition.lifecycle import notify, owner_of
+from restate_node.protocol.partition.invocations.lifecycle import notify, owner_of
+from restate_node.protocol.partition.invocations.passages import kept_text, restore_text
 from restate_node.protocol.partition.machine import Machine
-from restate_node.protocol.partition.passages import kept_text, restore_text
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.journal_table import JournalRow
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     Invocation,

@@ -18,13 +18,13 @@ from typing import Final, TypeAlias, assert_never
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.schedule_table import (
+from restate_node.protocol.partition.rows.schedule_table import (
     address_of,
     read_schedule,
     schedule_at,
     write_schedule,
 )
-from restate_node.protocol.partition.timer_table import Timer, read_timer, without_timer
+from restate_node.protocol.partition.rows.timer_table import Timer, read_timer, without_timer
 from restate_node.protocol.schedules.runs import id_of, invocation_of, seed_of
 from restate_node.types import wal
 from restate_node.types.execution.invocations import partition_key_of_id

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.partition import passages, stream_table
-from restate_node.protocol.partition.invocation_table import read_invocation
+from restate_node.protocol.partition.invocations import passages
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.rows import stream_table
+from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.types.wal import DropDrafts, WriteStream
 
 

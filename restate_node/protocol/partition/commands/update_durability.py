@@ -6,7 +6,7 @@ from typing import Final
 
 from restate_node.protocol.partition.effects import DurabilityAdvanced
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.tables import (
     DurablePoint,
     read_durable_point,
     write_durable_point,

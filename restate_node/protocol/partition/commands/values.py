@@ -11,12 +11,12 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.protocol.dedup import is_new, number_of, producer_of
-from restate_node.protocol.partition.invocation_table import read_invocation
+from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import read_highest
-from restate_node.protocol.partition.timer_table import Timer
-from restate_node.protocol.partition.value_table import (
+from restate_node.protocol.partition.rows.invocation_table import read_invocation
+from restate_node.protocol.partition.rows.tables import read_highest
+from restate_node.protocol.partition.rows.timer_table import Timer
+from restate_node.protocol.partition.rows.value_table import (
     expiry,
     held_by_run,
     held_by_sender,

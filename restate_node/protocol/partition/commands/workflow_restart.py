@@ -16,7 +16,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.carried_table import parts_prefix, read_parts, write_part
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.commands.entries import change_state
 from restate_node.protocol.partition.commands.promises import settle
@@ -27,14 +26,19 @@ from restate_node.protocol.partition.commands.restart import (
     pin_of,
 )
 from restate_node.protocol.partition.effects import Operated
-from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.journal_table import JournalRow
-from restate_node.protocol.partition.lifecycle import forget, owner_of
+from restate_node.protocol.partition.invocations.lifecycle import forget, owner_of
+from restate_node.protocol.partition.invocations.operations import (
+    note_operation,
+    note_restart,
+    result_of,
+)
+from restate_node.protocol.partition.invocations.passages import kept_text, restore_text
 from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.operations import note_operation, note_restart, result_of
-from restate_node.protocol.partition.passages import kept_text, restore_text
-from restate_node.protocol.partition.promise_table import DatedPromise, promises_of
-from restate_node.protocol.partition.tables import StateOwner
+from restate_node.protocol.partition.rows.carried_table import parts_prefix, read_parts, write_part
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.journal_table import JournalRow
+from restate_node.protocol.partition.rows.promise_table import DatedPromise, promises_of
+from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id
 from restate_node.types.execution.journal import is_command
 from restate_node.types.execution.journal_commands import (

@@ -6,11 +6,11 @@ import msgspec
 
 from restate_node.protocol.partition.flow.rule_table import Match, find_rule
 from restate_node.protocol.partition.flow.tree import TICKET, Counter, Queue, Ticket, Tree
-from restate_node.protocol.partition.invocation_table import InvocationRecord
-from restate_node.protocol.partition.lifecycle import owner_of
-from restate_node.protocol.partition.queue_table import read_lock
-from restate_node.protocol.partition.stages import Phase, Stage
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.invocations.lifecycle import owner_of
+from restate_node.protocol.partition.invocations.stages import Phase, Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import queue_id_text
 

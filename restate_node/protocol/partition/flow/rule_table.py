@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.tables import (
     KIND_BYTES,
     CorruptTable,
     Mutation,
@@ -21,8 +21,8 @@ from restate_node.protocol.partition.tables import (
     rows_of,
 )
 from restate_node.protocol.rule_book import patterns_for
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.rules import Limits
+from restate_node.types.texts.decoding import UNDECODABLE
 
 RULE: Final = b"qr"
 

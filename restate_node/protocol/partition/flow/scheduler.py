@@ -39,10 +39,10 @@ from restate_node.protocol.partition.flow.tree import (
     due_key,
     row_id,
 )
-from restate_node.protocol.partition.stages import Phase
-from restate_node.protocol.partition.tables import Mutation, rows_between, successor
-from restate_node.protocol.partition.timer_table import Timer, without_timer, write_timer
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.invocations.stages import Phase
+from restate_node.protocol.partition.rows.tables import Mutation, rows_between, successor
+from restate_node.protocol.partition.rows.timer_table import Timer, without_timer, write_timer
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types.execution.invocations import (
     RAW_ID_BYTES,
     RawInvocationId,

@@ -19,18 +19,18 @@ from typing import Final, TypeVar
 import msgspec
 
 from restate_node.protocol.partition.flow.token_bucket import TokenBucket
-from restate_node.protocol.partition.stages import Phase
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.invocations.stages import Phase
+from restate_node.protocol.partition.rows.tables import (
     KIND_BYTES,
     CorruptTable,
     Mutation,
     TableReader,
     successor,
 )
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, raw_id
 from restate_node.types.execution.rules import Limits
-from restate_node.types.textual_ids import digest_of
+from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.types.texts.textual_ids import digest_of
 from restate_node.types.wal import BackingOff
 
 ROOT: Final = b"qt"

@@ -35,12 +35,12 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
+from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.gossip import BrokenLink
 from restate_node.types.messages.gossip import NodeLiveness as Believed
 from restate_node.types.messages.processors import GetNodeState, NodeState, ProcessorStatus
-from restate_node.types.metadata import MetadataVersions
 from restate_node.types.nodes import Node
 
 POLL_TIMEOUT_S: Final = 1.0

@@ -29,13 +29,13 @@ from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
 from restate_node.roles.admin.controller.liveness import dead_in
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types.cluster_configuration import ClusterConfiguration, refused_change
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration, refused_change
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId, PlainNodeId, Version, nodes_text
 from restate_node.types.log.chains import ProviderKind
 from restate_node.types.log.storage_rules import shared_hosts_text
 from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import PartitionTable
 from restate_node.wire.logs import decode_logs, encode_logs

@@ -61,7 +61,7 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
-from restate_node.types.decision_events import DECISION_EVENTS_MAX, DecisionEvent
+from restate_node.types.cluster.decision_events import DECISION_EVENTS_MAX, DecisionEvent
 from restate_node.types.ids import (
     GenerationalNodeId,
     PartitionId,
@@ -82,8 +82,8 @@ logger = structlog.get_logger(__name__)
 
 REREAD_S: Final = 10.0
 """Operators change epoch metadata, too, and need not notify the controller."""
-LOOK_S: Final = 1.0
-LOOK_UNSETTLED_S: Final = 0.2
+POLL_S: Final = 1.0
+POLL_UNSETTLED_S: Final = 0.2
 HURRY_S: Final = 10.0
 """How long after a change the workers are asked more often than every heartbeat."""
 RETRY_S: Final = 0.2
@@ -225,7 +225,7 @@ class Controller:
             if self.is_controller:
                 await self._step_safely()
                 await asyncio.sleep(rest_s(self._metadata.partition_table.value))
-            await wait_at_most(LOOK_S if self._settled else LOOK_UNSETTLED_S, first_change(*seen))
+            await wait_at_most(POLL_S if self._settled else POLL_UNSETTLED_S, first_change(*seen))
 
     async def _take_turn(self) -> None:
         """A new controller decides nothing before all nodes were asked for their state."""
@@ -258,7 +258,7 @@ class Controller:
         alive, disks = self._liveness.alive.value, self._liveness.disks.value
         return self._enabled and controller_of(self._metadata.nodes.value, alive, disks) == self._me
 
-    # ------------------------------------------------------------ one look
+    # ------------------------------------------------------------ one poll
 
     async def _step_safely(self) -> None:
         try:
@@ -483,7 +483,7 @@ class Controller:
         now = self._clock.monotonic()
         if self._settled or now >= self._hurry_until:
             return
-        if now - self._hurried_at >= LOOK_UNSETTLED_S:
+        if now - self._hurried_at >= POLL_UNSETTLED_S:
             self._hurried_at = now
             self._collector.hurry()
 

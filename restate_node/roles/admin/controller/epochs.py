@@ -32,8 +32,8 @@ from restate_node.protocol.controller.placement import (
     SetInitialReplicas,
 )
 from restate_node.runtime.ports import Clock
+from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.ids import INVALID_VERSION, PartitionId
-from restate_node.types.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from restate_node.protocol.controller.cluster_view import ClusterView
-from restate_node.types.decision_events import DecisionEvent
+from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import Node, Role, WorkerState
 from restate_node.types.partitions import EpochMetadata

@@ -40,7 +40,8 @@ from restate_node.roles.admin.grpc.configuration_message import (
     read_replication,
 )
 from restate_node.runtime.ports import Clock
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -52,7 +53,6 @@ from restate_node.types.ids import (
 from restate_node.types.log.chains import Chain, InMemorySegment, ProviderKind, SealMarker, Segment
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn, TailState
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, invalid_argument
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node
 from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.wire.logs import encode_chain, encode_params

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import TypeVar
 
-from restate_node.types.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.grpc_status import StatusCode, as_status, invalid_argument

@@ -13,13 +13,13 @@ import msgspec
 from restate_node.roles.admin.registry import DeploymentChange, SchemaRegistry
 from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
 from restate_node.roles.admin.replay.uses import deployment_uses
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.replay_documents import (
     CheckDeployment,
     CheckPage,
     MoveInvocations,
 )
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire.pb.deployments_pb2 import (
     Answer,
     CheckRequest,

@@ -15,7 +15,7 @@ from restate_node.bifrost.errors import LogUnavailable, UnknownLog
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.reader import Delivery
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.protocol.log.read_cursor import Gap
+from restate_node.protocol.log.read_cursor import TrimGap
 from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn
 from restate_node.types.log.records import cut
@@ -63,7 +63,7 @@ class LogReading:
             if delivery.first > last:
                 break
             page.stretches.append(stretch_of(delivery, last))
-            if not isinstance(delivery, Gap) and len(delivery.batch.body) > PAGE_BYTES_MAX:
+            if not isinstance(delivery, TrimGap) and len(delivery.batch.body) > PAGE_BYTES_MAX:
                 break
         return page
 
@@ -72,14 +72,14 @@ class LogReading:
         with suppress(LogUnavailable, TimeoutError):
             async with asyncio.timeout(TRIM_POINT_S_MAX):
                 if first <= (trim_point := await self._bifrost.trim_point(log)):
-                    return [Gap(first, trim_point)]
+                    return [TrimGap(first, trim_point)]
         return await self._bifrost.reader(log, first).next(PAGE_BYTES_MAX)
 
 
 def stretch_of(delivery: Delivery, last: int) -> LogStretch:
     """The part up to that LSN. Of too large a batch: its first record, or only the size of that."""
     first = delivery.first
-    if isinstance(delivery, Gap):
+    if isinstance(delivery, TrimGap):
         return LogStretch(first_lsn=first, last_lsn=min(delivery.last, last), is_trimmed=True)
     batch = delivery.batch
     count = 1 if len(batch.body) > BATCH_BYTES_MAX else last - first + 1

@@ -25,8 +25,8 @@ from restate_node.roles.admin.controller.storage_states import plan_storage_stat
 from restate_node.roles.admin.controller.why import event_message
 from restate_node.roles.admin.controller.worker_states import plan_worker_states
 from restate_node.roles.admin.grpc.configuration_message import read_choice, read_configuration
-from restate_node.types.cluster_configuration import ClusterConfiguration
-from restate_node.types.decision_events import DecisionEvent
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, plain_text
 from restate_node.types.messages.grpc_status import StatusCode, as_status, invalid_argument
 from restate_node.types.nodes import StorageState, WorkerState

@@ -23,6 +23,7 @@ from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.controller.retirement import Retirement, Step, joint_steps
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness, dead_in
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.messages.grpc_status import (
     GrpcError,
@@ -35,7 +36,6 @@ from restate_node.types.messages.metadata import (
     ChangeVerdict,
     RemoveFromMetadataCluster,
 )
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.pb import operator_pb2 as messages

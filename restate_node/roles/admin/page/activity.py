@@ -27,7 +27,7 @@ from restate_node.runtime.ports import Clock
 from restate_node.types.execution.batches import BatchAction
 from restate_node.types.execution.failure_texts import headline
 from restate_node.types.execution.selections import Status, stopped_sql
-from restate_node.types.timestamps import moment_text
+from restate_node.types.texts.timestamps import moment_text
 
 Row: TypeAlias = dict[str, Any]
 

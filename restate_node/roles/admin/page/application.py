@@ -36,7 +36,7 @@ from restate_node.access.gate import Gates
 from restate_node.protocol.access.credentials import credentials_of
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.protocol.partition.object_state import state_version
-from restate_node.protocol.partition.tables import StateEntry, StateOwner
+from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
 from restate_node.protocol.schedules.definition import next_runs
 from restate_node.protocol.schedules.timetable import InvalidSchedule
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
@@ -55,7 +55,7 @@ from restate_node.roles.admin.sql.errors import QueryError
 from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.execution.schedule_documents import NewSchedule
 from restate_node.types.execution.schema import HandlerDefaults

@@ -20,7 +20,7 @@ from restate_node.protocol.access.keyring import SIGNED_BYTES_MAX
 from restate_node.protocol.access.principals import Principal
 from restate_node.roles.admin.rest.exchange import ErrorAnswer, RequestRefused, json_response, read
 from restate_node.roles.admin.rest.guard import visit_of
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.options.choices import AuthMode
 
 _TOKEN: Final = re.compile(r"[\w.~+/=@-]+", re.ASCII)

@@ -19,7 +19,7 @@ from restate_node.protocol.invocation.stream_reading import NoStream, StreamRead
 from restate_node.roles.admin.rest.exchange import RequestRefused
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import parse_id_text
-from restate_node.types.streams import RESUME_HEADER
+from restate_node.types.execution.streams import RESUME_HEADER
 
 WAIT_S_MAX: Final = 2.0
 """An open page delays the stop of its node no longer."""

@@ -35,7 +35,7 @@ from restate_node.protocol.invocation.check_scope import (
     scope_of_move,
     successors,
 )
-from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.roles.admin.replay.replayer import HandlerNotes, Replayer
@@ -50,7 +50,6 @@ from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Feature
-from restate_node.types.decoding import UNDECODABLE
 from restate_node.types.execution.invocations import (
     RawInvocationId,
     id_text,
@@ -77,7 +76,8 @@ from restate_node.types.execution.replays import (
 from restate_node.types.execution.schema import CONNECTED, Deployment, Schema
 from restate_node.types.messages.invocations import Controlled, ControlStatus
 from restate_node.types.messages.journals import MoveInvocation
-from restate_node.types.textual_ids import IdKind, parse_id
+from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.types.texts.textual_ids import IdKind, parse_id
 from restate_node.types.wal import Repinning
 from restate_node.wire.journal_files import encode_journal
 

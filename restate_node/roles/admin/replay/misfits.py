@@ -26,7 +26,7 @@ from restate_node.types.execution.replay_documents import (
 )
 from restate_node.types.execution.replays import Doubt, Journal, Misfit, MisfitCause, Verdict
 from restate_node.types.messages.invocations import Control
-from restate_node.types.plurals import counted
+from restate_node.types.texts.plurals import counted
 
 OPERATOR: Final = "replay check"
 """The name under which the records of invocations note these pauses."""

@@ -68,7 +68,7 @@ from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
 from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.options.choices import AuthMode

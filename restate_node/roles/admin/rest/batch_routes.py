@@ -30,7 +30,7 @@ from restate_node.roles.admin.rest.paths import AdminPath
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import QueryError, QueryRefused
 from restate_node.roles.admin.sql.forms import ResultFormat
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.batches import APPLY_PATH, PLAN_PATH, BatchPart, BatchRequest
 from restate_node.types.execution.selections import LIST_PATH, Condition, ListRequest, SelectedRow
 from restate_node.types.messages.invocations import Reading

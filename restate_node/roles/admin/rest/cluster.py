@@ -17,7 +17,7 @@ from restate_node.installation import Extra
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
 
 ADMIN_API_VERSION_MIN = 2

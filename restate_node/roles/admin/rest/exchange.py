@@ -16,8 +16,8 @@ import msgspec
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from restate_node.types.decoding import is_json, utf8_json, with_choices
-from restate_node.types.durations import parse_duration_ms
+from restate_node.types.texts.decoding import is_json, utf8_json, with_choices
+from restate_node.types.texts.durations import parse_duration_ms
 
 BODY_BYTES_MAX: Final = 10 * 1024 * 1024
 

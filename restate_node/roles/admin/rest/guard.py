@@ -18,7 +18,7 @@ from restate_node.protocol.access.principals import Denial, Principal
 from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler, answering, json_response
 from restate_node.roles.admin.rest.paths import AdminPath
 from restate_node.runtime.asgi import Scope
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 
 _VISIT: Final = "restate.visit"
 _CHANGE: Final = "restate.change"

@@ -17,7 +17,7 @@ from restate_node.roles.admin.invocation_list import (
 )
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.paths import Parameter, serves
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 
 LISTED_MAX: Final = 10_000
 LISTED_DEFAULT: Final = 100

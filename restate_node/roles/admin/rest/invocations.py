@@ -32,12 +32,12 @@ from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.guard import audit, operator_of
 from restate_node.roles.admin.rest.paths import AdminPath, Parameter
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
 from restate_node.types.execution.invocations import RawInvocationId, id_text, parse_id_text
 from restate_node.types.execution.schema import Deployment, Schema
 from restate_node.types.messages.invocations import Control, Controlled, ControlStatus
-from restate_node.types.textual_ids import IdKind, parse_id
+from restate_node.types.texts.textual_ids import IdKind, parse_id
 
 _Options: TypeAlias = Mapping[str, str]
 

@@ -18,7 +18,7 @@ from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
 from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
 from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import serves
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.rules import Rule, parse_queue_id
 from restate_node.wire.storage_codec import CodecError
 

@@ -19,7 +19,7 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 _JSON: Final = "application/json"

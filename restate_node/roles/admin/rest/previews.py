@@ -29,7 +29,7 @@ from restate_node.runtime.services import (
     fetch,
 )
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.schema import Deployment, Schema
 
 TIMEOUT_S: Final = 20.0

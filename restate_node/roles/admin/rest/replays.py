@@ -34,7 +34,7 @@ from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.runtime.service_addresses import without_credentials
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.replay_documents import (
     CheckDeployment,
     CheckPage,

@@ -29,7 +29,7 @@ from restate_node.roles.admin.rest.views import (
 )
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
-from restate_node.types.access import AccessRole
+from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.handler_durations import read_durations, with_durations
 from restate_node.types.execution.schema import Deployment, HandlerDefaults, Schema, Service
 from restate_node.types.execution.scopes import BadScope, parse_scope

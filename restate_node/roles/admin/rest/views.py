@@ -29,7 +29,6 @@ from restate_node.roles.admin.rest.view_types import (
     ServiceRevision,
     ServiceView,
 )
-from restate_node.types.durations import duration_text
 from restate_node.types.execution.handler_durations import (
     COMMON_NAMES,
     Durations,
@@ -52,7 +51,8 @@ from restate_node.types.execution.schema import (
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.retry import InvocationRetryOptions
 from restate_node.types.steps import Steps, mapped
-from restate_node.types.timestamps import moment_text
+from restate_node.types.texts.durations import duration_text
+from restate_node.types.texts.timestamps import moment_text
 
 _HANDLER_TYPES = {
     TargetKind.OBJECT_EXCLUSIVE: "Exclusive",

@@ -32,7 +32,7 @@ from restate_node.roles.admin.sql.errors import (
 )
 from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery
 from restate_node.runtime.asgi import Receive, Scope, Send
-from restate_node.types.decoding import is_json, utf8_json
+from restate_node.types.texts.decoding import is_json, utf8_json
 
 QUERY_BYTES_MAX: Final = 1024 * 1024
 RETRY_AFTER_S: Final = "5"

@@ -21,7 +21,7 @@ import msgspec
 
 from restate_node.roles.admin.sql.arrow import DataType, pa
 from restate_node.roles.admin.sql.json_calls import JsonFunction
-from restate_node.types.decoding import UNDECODABLE
+from restate_node.types.texts.decoding import UNDECODABLE
 
 _datafusion: Any = datafusion
 """Its types are made of those of pyarrow, which has none."""

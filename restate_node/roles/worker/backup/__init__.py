@@ -1,4 +1,4 @@
-"""Backup and restore of the whole cluster. `types.backups` explains their words.
+"""Backup and restore of the whole cluster. `types.archives.backups` explains their words.
 
 archive, catalog                 the files at a destination; they need only an object store
 agent, uploader, ownership       each worker with a destination; the one of them that writes

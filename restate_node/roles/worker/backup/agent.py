@@ -34,7 +34,7 @@ from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
-from restate_node.types import metrics
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.data_format import Feature
 from restate_node.types.diagnosis.facts import BackupFacts, BackupGap, BackupProof
 from restate_node.types.ids import PartitionId
@@ -48,13 +48,13 @@ from restate_node.types.messages.backups import (
     Verification,
 )
 from restate_node.types.messages.fabric import Peer, RpcFailure
-from restate_node.types.metadata import MetadataKind
+from restate_node.types.monitoring import metrics
 from restate_node.types.nodes import Role
 from restate_node.wire.storage_codec import encode_shape
 
 ANSWER_S_MAX: Final = 2.0
 UPLOAD_S_MAX: Final = 5.0
-LOOK_S_MAX: Final = 5.0
+POLL_S_MAX: Final = 5.0
 EARLIER_RELEASE: Final = "the backup begins when all nodes are upgraded"
 
 
@@ -132,7 +132,7 @@ class BackupAgent:
         if self.uploader is None:
             request = GetBackupStatus(has_verified=True)
             self._heard = await self._ask_lower_workers(request, UPLOAD_S_MAX) or self._heard
-        await self._look_again()
+        await self._poll_again()
 
     # ------------------------------------------------------------ for leaders
 
@@ -173,8 +173,8 @@ class BackupAgent:
                 self._heard = heard if heard.uploader else replace(self._heard, uploader=None)
             elif self.uploader is None and self._is_possible:
                 self._begin_uploading()
-            look_s = min(LOOK_S_MAX, context.options.upload_interval_ms / 1000)
-            await wait_at_most(look_s, alive.changed(revision))
+            poll_s = min(POLL_S_MAX, context.options.upload_interval_ms / 1000)
+            await wait_at_most(poll_s, alive.changed(revision))
 
     async def _ask_lower_workers(
         self, request: GetBackupStatus, timeout_s: float
@@ -193,10 +193,10 @@ class BackupAgent:
         if request.after_upload and self.uploader is not None:
             await self.upload_now()
         if request.has_verified:
-            await self._look_again()
+            await self._poll_again()
         return self.status
 
-    async def _look_again(self) -> None:
+    async def _poll_again(self) -> None:
         if self._inspector is not None:
             self._inspector.is_check_wanted.set()
             with suppress(MetadataError):
@@ -207,7 +207,7 @@ class BackupAgent:
         keeper = self.keeper = Keeper(self.context, uploader)
         inspector = self._inspector = Inspector(self.context, uploader)
         spawn = self.context.worker.tasks.spawn
-        # A fault of the backup must not stop the node. The next look begins again.
+        # A fault of the backup must not stop the node. The next poll begins again.
         self._uploading = [
             spawn(TaskKind.PARTITION_PROCESSOR, name, work, partial(self._ended, uploader))
             for name, work in (

@@ -43,7 +43,7 @@ from restate_node.runtime.ports import (
     StoredObject,
     Unconditional,
 )
-from restate_node.types.backups import (
+from restate_node.types.archives.backups import (
     BackupError,
     Claim,
     DamagedBackup,
@@ -52,7 +52,7 @@ from restate_node.types.backups import (
     MissingFile,
     history_name,
 )
-from restate_node.types.snapshots import SnapshotFile
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.wire.backups import decode_manifest, encode_manifest
 
 Folder: TypeAlias = Literal["increments", "records", "metadata", "full", "stores"]

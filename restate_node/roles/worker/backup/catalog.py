@@ -24,7 +24,7 @@ from restate_node.roles.worker.backup.archive import (
     number_in,
 )
 from restate_node.runtime.ports import ObjectStoreDenied
-from restate_node.types.backups import (
+from restate_node.types.archives.backups import (
     BackupError,
     Claim,
     DamagedBackup,
@@ -34,7 +34,7 @@ from restate_node.types.backups import (
     history_name,
 )
 from restate_node.types.messages.backups import Listing
-from restate_node.types.moments import moment_text
+from restate_node.types.texts.moments import moment_text
 
 QUESTIONS_MAX: Final = 32
 """With more new increments than that, a listing is cheaper."""

@@ -17,7 +17,7 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.snapshots.taking import DOWNLOADS
 from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.watch import Watch
-from restate_node.types.backups import Progress
+from restate_node.types.archives.backups import Progress
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.options.backup import BackupOptions

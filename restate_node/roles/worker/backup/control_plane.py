@@ -25,7 +25,7 @@ from restate_node.roles.worker.backup.verification import verify
 from restate_node.roles.worker.backup.workshop import FAILURES
 from restate_node.roles.worker.reporting import with_progress
 from restate_node.runtime.tasks import TaskCenter
-from restate_node.types.backups import BackupError, Progress, history_name
+from restate_node.types.archives.backups import BackupError, Progress, history_name
 from restate_node.types.messages.backups import Drill, ListedFull, Listing, Reclaimed, Verification
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import backup_pb2 as messages

@@ -20,7 +20,7 @@ from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.restoration import check_space, restore
 from restate_node.roles.worker.backup.workshop import Workshop
 from restate_node.roles.worker.snapshots.transfer import side_by_side
-from restate_node.types.backups import BackupError, RestoreRefused, history_name
+from restate_node.types.archives.backups import BackupError, RestoreRefused, history_name
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.backups import (

@@ -24,7 +24,7 @@ from restate_node.roles.worker.backup.archive import (
 )
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import ListedObject
-from restate_node.types.backups import DamagedBackup, FullBackup, Progress
+from restate_node.types.archives.backups import DamagedBackup, FullBackup, Progress
 from restate_node.types.messages.backups import Expiry
 
 DELETION_ORDER: Final[tuple[Folder, ...]] = ("full", "stores", "increments", "records", "metadata")

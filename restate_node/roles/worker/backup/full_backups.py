@@ -18,7 +18,13 @@ from restate_node.roles.worker.backup.archive import History, number_text
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import ObjectStoreError
-from restate_node.types.backups import BackupError, FullBackup, Increment, Progress, StoreCopy
+from restate_node.types.archives.backups import (
+    BackupError,
+    FullBackup,
+    Increment,
+    Progress,
+    StoreCopy,
+)
 from restate_node.types.messages.backups import CopyStore, StoreCopied
 from restate_node.types.messages.fabric import RpcCode
 from restate_node.types.partitions import Partition

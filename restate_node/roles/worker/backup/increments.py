@@ -33,14 +33,20 @@ from restate_node.roles.worker.backup.sharing import Sharing
 from restate_node.roles.worker.backup.versions import Versions
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.steps import run_steps
-from restate_node.types.backups import BackupError, ClockStep, Increment, Position, Positions
+from restate_node.types.archives.backups import (
+    BackupError,
+    ClockStep,
+    Increment,
+    Position,
+    Positions,
+)
+from restate_node.types.archives.snapshots import SnapshotFile
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.log.records import cut
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.moments import moment_text
 from restate_node.types.partitions import Partition
-from restate_node.types.snapshots import SnapshotFile
+from restate_node.types.texts.moments import moment_text
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)

@@ -22,8 +22,8 @@ from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.roles.worker.backup.verification import verify
 from restate_node.roles.worker.backup.workshop import FAILURES
 from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.archives.backups import DamagedBackup, Progress
 from restate_node.types.backoff import Backoff
-from restate_node.types.backups import DamagedBackup, Progress
 from restate_node.types.messages.backups import Damage
 
 INTERVALS_PER_LISTING: Final = 2

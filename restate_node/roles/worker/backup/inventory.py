@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 from restate_node.protocol.backup.ranges import Base
 from restate_node.roles.worker.backup.archive import Folder, History, number_in
 from restate_node.roles.worker.snapshots.transfer import Nowhere, side_by_side
-from restate_node.types.backups import Increment
-from restate_node.types.snapshots import SnapshotFile
+from restate_node.types.archives.backups import Increment
+from restate_node.types.archives.snapshots import SnapshotFile
 
 FILES_PER_LISTING: Final = 1000
 READS: Final = 3

@@ -16,8 +16,8 @@ from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.expiry import expire
 from restate_node.roles.worker.backup.full_backups import take_full_backup
 from restate_node.roles.worker.backup.uploader import Uploader
+from restate_node.types.archives.backups import FullBackup, Progress
 from restate_node.types.backoff import Backoff
-from restate_node.types.backups import FullBackup, Progress
 from restate_node.types.data_format import Feature
 from restate_node.types.messages.backups import Expiry
 

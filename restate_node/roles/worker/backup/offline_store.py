@@ -11,12 +11,12 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.apply import apply, raise_format
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.backup.spool import when_not_busy
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Disk, StoreError
-from restate_node.types.backups import BackupError
+from restate_node.types.archives.backups import BackupError
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
 from restate_node.types.wal import Envelope

@@ -9,7 +9,7 @@ import structlog
 from restate_node.protocol.backup.claims import decide_claim, is_silent, silence_needed_ms
 from restate_node.roles.worker.backup.catalog import find_end
 from restate_node.roles.worker.backup.context import BackupContext
-from restate_node.types.backups import BackupError, Claim
+from restate_node.types.archives.backups import BackupError, Claim
 
 logger = structlog.get_logger(__name__)
 

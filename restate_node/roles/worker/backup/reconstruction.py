@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from restate_node.protocol.backup.cut import Traffic, consistent_cut
 from restate_node.protocol.backup.restore_time import work_ms
 from restate_node.protocol.backup.window import Window
-from restate_node.protocol.partition.tables import CorruptTable
+from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.roles.worker.backup.archive import History
 from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
 from restate_node.roles.worker.backup.replaying import Replay, Replayed
@@ -31,7 +31,12 @@ from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.roles.worker.store_jobs import Cause, JobFailure
 from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.steps import run_steps
-from restate_node.types.backups import BackupError, DamagedBackup, RestoreRefused, StoreCopy
+from restate_node.types.archives.backups import (
+    BackupError,
+    DamagedBackup,
+    RestoreRefused,
+    StoreCopy,
+)
 from restate_node.types.data_format import objection
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn

@@ -21,11 +21,11 @@ from restate_node.protocol.backup.series import SeriesEnds, new_records, positio
 from restate_node.roles.worker.backup.archive import described, number_text
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.snapshots.transfer import side_by_side
-from restate_node.types.backups import ArchivedRun, Positions
+from restate_node.types.archives.backups import ArchivedRun, Positions
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn
 from restate_node.types.messages.backups import ShareUploaded
-from restate_node.types.snapshots import SnapshotFile
 from restate_node.wire.backups import encode_runs
 
 READ_BYTES_MAX: Final = 256 * 1024

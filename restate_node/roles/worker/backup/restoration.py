@@ -19,7 +19,7 @@ from restate_node.protocol.backup.outlook import add_outlook
 from restate_node.protocol.backup.ranges import Base, Catalog, advice_to_stop_at
 from restate_node.protocol.backup.split import children_of
 from restate_node.protocol.backup.window import Window, versions_from
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.backup.archive import Archive, History, number_in
 from restate_node.roles.worker.backup.catalog import future_warnings
 from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
@@ -27,14 +27,19 @@ from restate_node.roles.worker.backup.reconstruction import Reconstruction
 from restate_node.roles.worker.backup.splitting import deliver_outboxes, divide
 from restate_node.roles.worker.backup.workshop import Workshop
 from restate_node.runtime.steps import run_steps
-from restate_node.types.backups import BackupError, DamagedBackup, MetadataVersion, history_name
+from restate_node.types.archives.backups import (
+    BackupError,
+    DamagedBackup,
+    MetadataVersion,
+    history_name,
+)
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.backups import Outlook, RestoreOrder
 from restate_node.types.messages.comparisons import RowHashes
-from restate_node.types.moments import moment_text
 from restate_node.types.partitions import PARTITIONS_MAX, Partition
+from restate_node.types.texts.moments import moment_text
 from restate_node.wire.schema import KnownServices, decode_schema_in_steps
 from restate_node.wire.storage_codec import CodecError
 

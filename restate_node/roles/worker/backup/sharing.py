@@ -31,11 +31,11 @@ from restate_node.roles.worker.backup.ownership import check_destination
 from restate_node.roles.worker.backup.record_files import RecordFiles
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import ObjectStoreError
-from restate_node.types.backups import BackupError, DamagedBackup
+from restate_node.types.archives.backups import BackupError, DamagedBackup
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.messages.backups import ShareUploaded, UploadShare
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.snapshots import SnapshotFile
 
 logger = structlog.get_logger(__name__)
 

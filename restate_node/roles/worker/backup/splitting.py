@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from restate_node.protocol.backup.split import Split
-from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from
-from restate_node.protocol.partition.value_table import large_value_in, pieces_of
+from restate_node.protocol.partition.rows.outbox_table import OutboxMessage, messages_from
+from restate_node.protocol.partition.rows.value_table import large_value_in, pieces_of
 from restate_node.roles.worker.backup.offline_store import STEPS_PER_TURN_MAX, OfflineStore
 from restate_node.types.data_format import HIGHEST_FORMAT, Feature, Format
 from restate_node.types.execution.large_values import Piece

@@ -23,11 +23,17 @@ from restate_node.roles.worker.backup.archive import History
 from restate_node.roles.worker.replica.partition_store import BUSY_PAUSE_S
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import Disk, StoreBusy, StoreOptions
-from restate_node.types.backups import ArchivedRun, BackupError, DamagedBackup, Increment, Progress
+from restate_node.types.archives.backups import (
+    ArchivedRun,
+    BackupError,
+    DamagedBackup,
+    Increment,
+    Progress,
+)
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import PartitionId
 from restate_node.types.log import records
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.snapshots import SnapshotFile
 from restate_node.types.wal import Envelope
 from restate_node.wire.backups import decode_runs
 from restate_node.wire.wal import decode_record, format_of_record

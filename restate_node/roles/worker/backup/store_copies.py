@@ -21,7 +21,7 @@ from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES
 from restate_node.roles.worker.store_jobs import Cause, JobFailure, StoreJobs
 from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.backups import StoreCopy
+from restate_node.types.archives.backups import StoreCopy
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN
 from restate_node.types.messages.backups import CopyStore, HashStore, StoreCopied, StoreHashed

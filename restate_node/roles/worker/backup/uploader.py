@@ -32,7 +32,7 @@ from restate_node.roles.worker.backup.versions import Versions
 from restate_node.runtime.ports import PreconditionFailed
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types.backups import BackupError, Increment
+from restate_node.types.archives.backups import BackupError, Increment
 from restate_node.types.messages.backups import BackupStatus
 
 logger = structlog.get_logger(__name__)

@@ -22,9 +22,14 @@ from restate_node.roles.worker.backup.reconstruction import (
 )
 from restate_node.roles.worker.backup.workshop import Workshop
 from restate_node.roles.worker.snapshots.transfer import Nowhere, side_by_side
-from restate_node.types.backups import BackupError, DamagedBackup, RestoreRefused, StoreCopy
+from restate_node.types.archives.backups import (
+    BackupError,
+    DamagedBackup,
+    RestoreRefused,
+    StoreCopy,
+)
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.messages.backups import Verification
-from restate_node.types.snapshots import SnapshotFile
 
 PROBLEMS_MAX: Final = 100
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from restate_node.roles.worker.backup.archive import described, number_text
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.runtime.watch import Watch
-from restate_node.types.backups import MetadataVersion
+from restate_node.types.archives.backups import MetadataVersion
 from restate_node.types.execution.rules import RuleBook
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import Version

@@ -9,11 +9,11 @@ from typing import Final
 import msgspec
 
 from restate_node.protocol.disk_space import reserve_bytes, room_needed
-from restate_node.protocol.partition.tables import CorruptTable
+from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.ports import Disk, StoreError
-from restate_node.types.backups import Progress, RestoreRefused
+from restate_node.types.archives.backups import Progress, RestoreRefused
 from restate_node.types.data_format import NewerFormat
 
 FAILURES: Final = (*ARCHIVE_FAILURES, StoreError, CorruptTable, NewerFormat)

@@ -31,7 +31,7 @@ from restate_node.protocol.comparison.verdict import (
     is_due,
     judge,
 )
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.comparison.copies import ANSWER_S_MAX, REACH_S_MAX, RowCopies
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.election import LeaderDuty
@@ -46,7 +46,7 @@ from restate_node.types.messages.fabric import RpcCode, RpcFailure
 
 logger = structlog.get_logger(__name__)
 
-LOOK_INTERVAL_S: Final = 60.0
+POLL_INTERVAL_S: Final = 60.0
 POLL_S: Final = 0.02
 REQUEST_TIMEOUT_S: Final = REACH_S_MAX + 5.0
 HASHING_S_MAX: Final = 6 * 60 * 60.0
@@ -82,7 +82,7 @@ class Comparer:
         context, interval_ms = self._context, self._context.options.verify_interval_ms
         tried_ms = context.clock.unix_ms()
         while interval_ms:
-            await asyncio.sleep(jittered(min(interval_ms / 1000, LOOK_INTERVAL_S), context.rng))
+            await asyncio.sleep(jittered(min(interval_ms / 1000, POLL_INTERVAL_S), context.rng))
             last = tables.read_comparison(self._store, self._partition)
             has_use = len(self._replicas()) > 1 or (last is not None and not last.is_equal)
             is_time = is_due(last, tried_ms, context.clock.unix_ms(), interval_ms)

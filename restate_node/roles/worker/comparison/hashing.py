@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from restate_node.protocol.comparison.row_hashes import hash_rows
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.replica.buffered_rows import BufferedRows
 from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS
 from restate_node.roles.worker.store_jobs import Report

@@ -29,7 +29,7 @@ from restate_node.protocol.invocation.interruptions import Interrupted, obeys_re
 from restate_node.protocol.invocation.session import Session
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import Stored
-from restate_node.protocol.partition.value_table import ValueDeleted
+from restate_node.protocol.partition.rows.value_table import ValueDeleted
 from restate_node.protocol.sticky_keys import FanOutKeys
 from restate_node.roles.worker.invoker.commands import (
     WITH_TARGET,
@@ -221,7 +221,7 @@ class Attempt:
                 self._nudges.close()
             if self._giving_way is not None:
                 self._giving_way.close()
-            self._context.timeouts.cancel(self._look)
+            self._context.timeouts.cancel(self._poll)
             if self._held:
                 self._take_held()
             if self._exchange is not None and not self._is_over:
@@ -262,7 +262,7 @@ class Attempt:
         self._session = session = Session(beginning, self._context.services.frames, options)
         del beginning
         self._last_activity = self._loop.time()
-        self._context.timeouts.set(self._timeout_s(), self._look)
+        self._context.timeouts.set(self._timeout_s(), self._poll)
         await sender.open(session.opening())
         return session
 
@@ -444,7 +444,7 @@ class Attempt:
             return handler.abort_timeout_ms / 1000
         return handler.inactivity_timeout_ms / 1000
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Check the timeouts. The one timer is set again only when it fires, to save work."""
         exchange, sender = self._exchange, self._sender
         if self._session is None or exchange is None or sender is None:
@@ -457,7 +457,7 @@ class Attempt:
                 return
             self._suspend()
         else:
-            self._context.timeouts.set(max(left_s, 0.001), self._look)
+            self._context.timeouts.set(max(left_s, 0.001), self._poll)
 
     def _suspend(self) -> None:
         """Ask the SDK to suspend, by the end of its request. Idempotent."""
@@ -467,8 +467,8 @@ class Attempt:
         self._last_activity = self._loop.time()
         self._session.finish()
         self._sender.finish()
-        self._context.timeouts.cancel(self._look)
-        self._context.timeouts.set(self._timeout_s(), self._look)
+        self._context.timeouts.cancel(self._poll)
+        self._context.timeouts.set(self._timeout_s(), self._poll)
 
     def _has_waited(self, seconds: float) -> bool:
         """Whether the handler has done nothing for so long, and runs no step."""

@@ -17,10 +17,10 @@ from restate_node.protocol.invocation.failure_tally import FailureTally
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.sticky_keys import Distance
-from restate_node.roles.worker.backlog_pace import Portions
 from restate_node.roles.worker.invoker.incident_log import IncidentLog
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.surge_pace import Portions
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock

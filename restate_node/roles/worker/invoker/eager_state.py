@@ -17,15 +17,15 @@ import asyncio
 from typing import Final
 
 from restate_node.protocol.invocation.preload import ENTRY_BYTES_MIN
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.tables import (
     STATE,
     StateOwner,
     TableReader,
     owner_prefix,
     successor,
 )
-from restate_node.protocol.partition.transaction import Transaction
-from restate_node.protocol.partition.value_table import size_of
+from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.protocol.partition.rows.value_table import size_of
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.memory_budget import Share
 

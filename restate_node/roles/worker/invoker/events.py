@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from restate_node.protocol.partition.journal_events import (
+from restate_node.protocol.partition.invocations.journal_events import (
     KIND,
     LAST_FAILURE,
     PAUSED,

@@ -14,8 +14,11 @@ from collections.abc import Sequence
 from restate_node.protocol.invocation.headway import Course, Headway
 from restate_node.protocol.invocation.retry import counted, is_limited, recovered
 from restate_node.protocol.partition.flow.tree import read_ticket
-from restate_node.protocol.partition.invocation_table import InvocationRecord
-from restate_node.protocol.partition.journal_events import failure_counts, last_transient_error
+from restate_node.protocol.partition.invocations.journal_events import (
+    failure_counts,
+    last_transient_error,
+)
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.events import (
     TEXT_MAX,

@@ -13,9 +13,9 @@ from collections.abc import Callable
 
 from restate_node.protocol.invocation.session import EntriesProposed
 from restate_node.protocol.sticky_keys import FanOutKeys
-from restate_node.roles.worker.backlog_pace import CALL_UNITS, Pace
 from restate_node.roles.worker.invoker.commands import WITH_TARGET
 from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.surge_pace import CALL_UNITS, Pace
 
 
 class FanOut:

@@ -1,5 +1,5 @@
 """Adds the hook to the last report of a run. Replicas may know different schemas, so the leader
-looks it up. They decide whether it gets an event (`protocol.partition.incidents`).
+looks it up. They decide whether it gets an event (`protocol.partition.invocations.incidents`).
 
 Drives `protocol.invocation.hooks`.
 """

@@ -22,13 +22,13 @@ from typing import Final
 from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
 from restate_node.protocol.invocation.slot_shares import Holder
 from restate_node.protocol.partition.effects import RunInvocation, Stored
-from restate_node.protocol.partition.invocation_table import read_invocation, running
+from restate_node.protocol.partition.rows.invocation_table import read_invocation, running
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types import metrics
 from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.monitoring import metrics
 
 NEAR_RUNS_MAX: Final = 256
 """A partition that runs more sends new callees to all partitions."""

@@ -38,9 +38,9 @@ from restate_node.protocol.invocation.retry import (
     next_step,
 )
 from restate_node.protocol.invocation.stream_writers import StreamWriters
-from restate_node.protocol.partition import stream_table
 from restate_node.protocol.partition.effects import Stored
-from restate_node.protocol.partition.invocation_table import InvocationRecord, MarkedRecord
+from restate_node.protocol.partition.rows import stream_table
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, MarkedRecord
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
@@ -63,9 +63,9 @@ from restate_node.types.execution.attempts import (
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.stream_rows import StreamWrite
+from restate_node.types.execution.streams import STREAM_HEADER
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.streams import WriteStatus
-from restate_node.types.streams import STREAM_HEADER
 from restate_node.types.wal import (
     AttemptProgress,
     AttemptProgressWithHook,

@@ -14,11 +14,11 @@ from typing import Final
 
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation.preload import Preload, preload_for
-from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.journal_table import peek_entry, read_journal
-from restate_node.protocol.partition.lifecycle import owner_of
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import StateOwner
+from restate_node.protocol.partition.invocations.lifecycle import owner_of
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.journal_table import peek_entry, read_journal
+from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.eager_state import EagerState, is_large
 from restate_node.roles.worker.invoker.spans import (

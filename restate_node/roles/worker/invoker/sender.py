@@ -11,14 +11,18 @@ from collections.abc import Awaitable, Iterable
 from functools import partial
 from typing import Final
 
-from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
+from restate_node.protocol.partition.rows.value_table import (
+    ValueDeleted,
+    large_value_in,
+    read_piece,
+)
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.services import Exchange
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.execution.large_values import MARK, PIECE_BYTES
 from restate_node.wire.service_pieces import frames_with_values
 
-BACKLOG_BYTES_MAX: Final = 1024 * 1024
+UNSENT_BYTES_MAX: Final = 1024 * 1024
 """Above it, the sender waits until the service has read most of this."""
 SENT_BYTES_PER_TURN_MAX: Final = 32 * 1024
 """After a larger chunk of a journal, the loop gets a turn."""
@@ -103,6 +107,6 @@ class Sender:
     async def _write(self, data: bytes) -> None:
         if data:
             self._exchange.send(data)
-        if self._exchange.backlog_bytes > BACKLOG_BYTES_MAX:
+        if self._exchange.unsent_bytes > UNSENT_BYTES_MAX:
             await self._exchange.drained()
         self.sent_at = self._context.loop.time()

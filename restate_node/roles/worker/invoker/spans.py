@@ -15,9 +15,9 @@ from typing import Final
 
 from xxhash import xxh3_128_intdigest
 
-from restate_node.protocol.partition.invocation_table import InvocationRecord
-from restate_node.protocol.partition.journal_table import peek_entry
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.journal_table import peek_entry
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.runtime.ports import Clock

@@ -24,12 +24,12 @@ import structlog
 from restate_node.bifrost.errors import LogError
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.leadership import ElectionOutcome, Leadership, PartitionLeader
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import (
     Effect,
     LeaderAnnounced,
     PatchRejected,
 )
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.leader.work import LeaderWork

@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from restate_node.protocol.partition.backlog_table import next_producer, pop, read_backlog
+from restate_node.protocol.partition.rows.backlog_table import next_producer, pop, read_backlog
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.term import Term

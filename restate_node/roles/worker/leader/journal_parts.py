@@ -10,18 +10,18 @@ from restate_node.protocol.invocation.awaiting import (
     notifications,
     still_awaited,
 )
-from restate_node.protocol.partition.invocation_table import InvocationRecord, find_invocation
-from restate_node.protocol.partition.journal_events import (
+from restate_node.protocol.partition.invocations.journal_events import (
     failure_of_pause,
     last_transient_error,
     present_failure,
 )
-from restate_node.protocol.partition.journal_table import read_entry, read_notification
-from restate_node.protocol.partition.lifecycle import arrivals
-from restate_node.protocol.partition.operations import paused_by
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import TableReader
-from restate_node.protocol.partition.value_table import large_value_in
+from restate_node.protocol.partition.invocations.lifecycle import arrivals
+from restate_node.protocol.partition.invocations.operations import paused_by
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
+from restate_node.protocol.partition.rows.journal_table import read_entry, read_notification
+from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.protocol.partition.rows.value_table import large_value_in
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.types.execution.invocations import Failure, RawInvocationId

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from restate_node.protocol.partition.effects import Ended
-from restate_node.protocol.partition.tables import TableReader
+from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.spans import InvocationSpans
-from restate_node.types import metrics
 from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import Failure
 from restate_node.types.ids import PartitionId
+from restate_node.types.monitoring import metrics
 from restate_node.types.wal import RunEnd, Suspended
 
 

@@ -17,9 +17,13 @@ from typing import Final
 import structlog
 
 from restate_node.bifrost.errors import AppendFailed, LogError
-from restate_node.protocol.partition.outbox_table import OutboxMessage, messages_from, read_message
-from restate_node.protocol.partition.tables import read_outbox_number
-from restate_node.protocol.partition.value_table import large_value_in, pieces_of
+from restate_node.protocol.partition.rows.outbox_table import (
+    OutboxMessage,
+    messages_from,
+    read_message,
+)
+from restate_node.protocol.partition.rows.tables import read_outbox_number
+from restate_node.protocol.partition.rows.value_table import large_value_in, pieces_of
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.log import Log, LogAppender
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -63,7 +67,7 @@ class Outbox:
         self._table = table
         self._window = window
         self._appenders: dict[LogId, LogAppender] = {}
-        self._look = asyncio.Event()
+        self._wake = asyncio.Event()
         self._next = 1
         """Number of the first message that was not sent in this term."""
         self._under_way: dict[int, bool] = {}
@@ -71,11 +75,11 @@ class Outbox:
         self._truncated = self._arrived = 0
         """The last message that this term has proposed to remove, and the last that it could."""
         self._truncation: asyncio.TimerHandle | None = None
-        self._look.set()
+        self._wake.set()
 
     def sent(self) -> None:
         """The outbox has a new message."""
-        self._look.set()
+        self._wake.set()
 
     def oldest_ms(self) -> int | None:
         """When the first message was made that has not arrived. Raises StoreError."""
@@ -91,8 +95,8 @@ class Outbox:
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    await self._look.wait()
-                    self._look.clear()
+                    await self._wake.wait()
+                    self._wake.clear()
                     await self._send(group)
         except* AppendFailed:
             self._term.over.set()
@@ -121,7 +125,7 @@ class Outbox:
             self._next = number + 1
             appender.submit(batch, lambda result, number=number: self._committed(number, result))
         if self._next < self._end:
-            self._look.set()
+            self._wake.set()
             await asyncio.sleep(0)
 
     async def _send_pieces(
@@ -172,7 +176,7 @@ class Outbox:
             self._arrived += 1
             del self._under_way[self._arrived]
         if was_full:
-            self._look.set()
+            self._wake.set()
         if self._arrived - self._truncated >= TRUNCATED_MAX:
             self._truncate()
         elif self._arrived > self._truncated and self._truncation is None:

@@ -20,23 +20,27 @@ import msgspec
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.fabric.router import Reply
 from restate_node.protocol.log.record_limit import RecordTooLarge
-from restate_node.protocol.partition.bookmark_table import read_last_record
 from restate_node.protocol.partition.effects import (
     Accepted,
     ArgumentMissing,
     Ended,
     Operated,
 )
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.kept_journal import preview
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.bookmark_table import read_last_record
+from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     find_invocation,
     read_invocation,
 )
-from restate_node.protocol.partition.kept_journal import preview
-from restate_node.protocol.partition.queue_table import read_lock
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import StateOwner
-from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, read_piece
+from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.tables import StateOwner
+from restate_node.protocol.partition.rows.value_table import (
+    ValueDeleted,
+    large_value_in,
+    read_piece,
+)
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.hooks import hook_of
 from restate_node.roles.worker.invoker.invoker import Invoker

@@ -16,8 +16,8 @@ import structlog
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.fabric.router import Reply
 from restate_node.protocol.log.record_limit import RecordTooLarge
-from restate_node.protocol.partition.schedule_table import schedule_at, schedules_from
-from restate_node.protocol.partition.timer_table import Timer
+from restate_node.protocol.partition.rows.schedule_table import schedule_at, schedules_from
+from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.leader.term import Term

@@ -16,11 +16,11 @@ from typing import Final
 
 from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation.stream_reading import MARK_BITS
-from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.journal_table import POINT_READS_MAX
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.stream_table import decode_row, read_head, row_key
-from restate_node.protocol.partition.value_table import large_value_in
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.journal_table import POINT_READS_MAX
+from restate_node.protocol.partition.rows.stream_table import decode_row, read_head, row_key
+from restate_node.protocol.partition.rows.value_table import large_value_in
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.types.execution.invocations import Outcome, RawInvocationId, Success

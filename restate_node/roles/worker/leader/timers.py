@@ -6,7 +6,7 @@
 All timers are in the table. In memory are only the timers that were proposed and are not applied
 yet, so that none is proposed twice. A timer never fires early by the clock of the cluster.
 
-If all of the first rows are due, they are a backlog, and fire in the portions of a `Pace`.
+If all of the first rows are due, they are a surge, and fire in the portions of a `Pace`.
 
 While the cluster is on hold, no timer fires. So schedules and rate limits continue afterwards as
 they do after an outage.
@@ -20,11 +20,11 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.protocol.partition.timer_table import Timer, first_timers, read_timer
-from restate_node.roles.worker.backlog_pace import CALL_UNITS, Pace
+from restate_node.protocol.partition.rows.timer_table import Timer, first_timers, read_timer
 from restate_node.roles.worker.leader.schedules import Schedules
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.surge_pace import CALL_UNITS, Pace
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import partition_key_of_id
@@ -66,7 +66,7 @@ class Timers:
         self._proposed: set[bytes] = set()
         self._portion_end: bytes | None = None
         """The last timer of the portion that is on its way."""
-        self._look = asyncio.Event()
+        self._wake = asyncio.Event()
         self._next_ms: int | None = None
         self._is_late = False
 
@@ -87,12 +87,12 @@ class Timers:
         if kind is not TimerKind.SCHEDULE:
             self._pace.add(_UNITS.get(kind, CALL_UNITS))
         if self._next_ms is None or at_ms < self._next_ms:
-            self._look.set()
+            self._wake.set()
 
     def applied(self) -> None:
         """Records were applied; timers among them are gone."""
         if self._proposed:
-            self._look.set()
+            self._wake.set()
         if self._portion_end and read_timer(self._store, self._portion_end) is None:
             self._portion_end = None
             self._pace.applied(self._store.partition)
@@ -102,11 +102,11 @@ class Timers:
         while True:
             if self._is_held.value:
                 await self._is_held.until(lambda is_held: not is_held)
-            self._look.clear()
+            self._wake.clear()
             pause_s = await self._propose_due()
             try:
                 async with asyncio.timeout(pause_s):
-                    await self._look.wait()
+                    await self._wake.wait()
             except TimeoutError:
                 pass
 
@@ -117,7 +117,7 @@ class Timers:
             return FULL_PAUSE_S
         if len(due) >= FIRST_ROWS:
             await self._propose_portion()
-            self._look.set()
+            self._wake.set()
             return None
         for timer in due:
             self._propose(timer)

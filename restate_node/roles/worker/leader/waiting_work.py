@@ -15,16 +15,16 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from restate_node.protocol.invocation.failure_tally import blame_of, shortened
-from restate_node.protocol.partition.backlog_table import waiting_calls
 from restate_node.protocol.partition.flow.tree import Queue, Tree, read_ticket
 from restate_node.protocol.partition.invocation_groups import Group, Order, in_order
-from restate_node.protocol.partition.invocation_table import InvocationRecord, read_invocation
-from restate_node.protocol.partition.journal_events import failure_of_pause
-from restate_node.protocol.partition.lifecycle import owner_of
-from restate_node.protocol.partition.operations import paused_by
-from restate_node.protocol.partition.queue_table import first_waiting, read_lock
-from restate_node.protocol.partition.schedule_table import read_schedule, schedules_from
-from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.protocol.partition.invocations.journal_events import failure_of_pause
+from restate_node.protocol.partition.invocations.lifecycle import owner_of
+from restate_node.protocol.partition.invocations.operations import paused_by
+from restate_node.protocol.partition.invocations.stages import STAGES, Stage
+from restate_node.protocol.partition.rows.backlog_table import waiting_calls
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.queue_table import first_waiting, read_lock
+from restate_node.protocol.partition.rows.schedule_table import read_schedule, schedules_from
 from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.partition_store import PartitionStore

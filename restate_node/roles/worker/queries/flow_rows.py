@@ -27,16 +27,16 @@ from restate_node.protocol.partition.flow.tree import (
     first_due,
     read_ticket,
 )
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.lifecycle import owner_of
+from restate_node.protocol.partition.invocations.stages import STAGES, Phase, Stage
+from restate_node.protocol.partition.invocations.stops import stop_of
+from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     decode_invocation,
     read_invocation,
 )
-from restate_node.protocol.partition.lifecycle import owner_of
-from restate_node.protocol.partition.queue_table import INBOX, read_lock
-from restate_node.protocol.partition.stages import STAGES, Phase, Stage
-from restate_node.protocol.partition.stops import stop_of
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.queue_table import INBOX, read_lock
+from restate_node.protocol.partition.rows.tables import (
     KIND_BYTES,
     StateOwner,
     owner_in,
@@ -60,7 +60,7 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.execution.rules import queue_id_text
-from restate_node.types.introspection import SYS_VQUEUE_ENTRY_STATUS, SYS_VQUEUES
+from restate_node.types.sql.introspection import SYS_VQUEUE_ENTRY_STATUS, SYS_VQUEUES
 
 INBOX_SEARCHED_MAX: Final = 32
 """How many entries of an object's inbox are searched for the first invocation of a queue."""

@@ -19,8 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.flow.tree import COUNTER, QUEUE
-from restate_node.protocol.partition.invocation_table import INVOCATION, RUNNING, read_invocation
-from restate_node.protocol.partition.journal_table import (
+from restate_node.protocol.partition.rows.invocation_table import (
+    INVOCATION,
+    RUNNING,
+    read_invocation,
+)
+from restate_node.protocol.partition.rows.journal_table import (
     ENTRY,
     EVENT,
     decode_entry,
@@ -30,10 +34,10 @@ from restate_node.protocol.partition.journal_table import (
     split_entry_key,
     time_and_size,
 )
-from restate_node.protocol.partition.promise_table import PROMISE, decode_promise
-from restate_node.protocol.partition.queue_table import INBOX, LOCK, decode_waiting, read_patch
-from restate_node.protocol.partition.scoped_keys import SCOPED_KEY, key_hash
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.promise_table import PROMISE, decode_promise
+from restate_node.protocol.partition.rows.queue_table import INBOX, LOCK, decode_waiting, read_patch
+from restate_node.protocol.partition.rows.scoped_keys import SCOPED_KEY, key_hash
+from restate_node.protocol.partition.rows.tables import (
     KIND_BYTES,
     STATE,
     StateOwner,
@@ -42,7 +46,7 @@ from restate_node.protocol.partition.tables import (
     service_prefix,
     successor,
 )
-from restate_node.protocol.partition.value_table import large_value_in, read_piece, size_of
+from restate_node.protocol.partition.rows.value_table import large_value_in, read_piece, size_of
 from restate_node.roles.worker.queries import flow_rows
 from restate_node.roles.worker.queries.invocation_lists import read_listed
 from restate_node.roles.worker.queries.invocation_rows import (
@@ -55,7 +59,6 @@ from restate_node.roles.worker.queries.invocation_rows import (
 )
 from restate_node.roles.worker.queries.large_cells import LargeCell, cell_of
 from restate_node.runtime.steps import run_steps
-from restate_node.types import introspection as sql
 from restate_node.types.execution.failure_texts import failure_text
 from restate_node.types.execution.invocations import (
     RAW_ID_BYTES,
@@ -69,8 +72,9 @@ from restate_node.types.execution.journal import CompletionId, Entry
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
-from restate_node.types.sql_table import SqlTable
-from restate_node.types.textual_ids import state_patch_id
+from restate_node.types.sql import introspection as sql
+from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.texts.textual_ids import state_patch_id
 from restate_node.wire import journal_codec
 from restate_node.wire.journal_texts import Called, LargeText, call_of, describe
 from restate_node.wire.service_pieces import with_values

@@ -26,8 +26,8 @@ from restate_node.protocol.partition.invocation_groups import (
     one_of_each_key,
 )
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import INVOCATION
-from restate_node.protocol.partition.stages import STAGES, Stage
+from restate_node.protocol.partition.invocations.stages import STAGES, Stage
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION
 from restate_node.roles.worker.queries.invocation_rows import (
     View,
     Wanted,
@@ -36,14 +36,14 @@ from restate_node.roles.worker.queries.invocation_rows import (
     status_values,
 )
 from restate_node.types.execution.invocations import RawInvocationId, id_text
-from restate_node.types.introspection import (
+from restate_node.types.messages.invocations import Reading, ReadRows, Rows
+from restate_node.types.sql.introspection import (
     COUNTED_COLUMNS,
     LISTED_TABLES,
     PARTITION_TABLES,
     SYS_INVOCATION,
 )
-from restate_node.types.messages.invocations import Reading, ReadRows, Rows
-from restate_node.types.sql_table import SqlTable
+from restate_node.types.sql.sql_table import SqlTable
 
 INVOCATIONS_AT_ONCE: Final = 16
 """The invocations read between two checks of the time. Most lists need fewer per partition."""
@@ -179,16 +179,14 @@ def _by_time(
         _indexed(request.after),
         lambda group: _created(group, request) if order.by_creation else ALWAYS,
     )
-    for looked_at, indexed in enumerate(found, 1):
+    for examined, indexed in enumerate(found, 1):
         key = INVOCATION + indexed.invocation
         raw = view.store.get(key)
         assert raw is not None, f"the index has {id_text(indexed.invocation)}, the table has not"
         row = values(view, key, raw, wanted)
         if row is not None and (request.statuses is None or row["status"] in request.statuses):
             rows.append(table.row(row, request.columns))
-        is_due = looked_at % INVOCATIONS_AT_ONCE == 0 and (
-            looked_at >= INVOCATIONS_MAX or is_late()
-        )
+        is_due = examined % INVOCATIONS_AT_ONCE == 0 and (examined >= INVOCATIONS_MAX or is_late())
         is_through = request.through_ms is None or order.is_beyond(
             indexed.at_ms, request.through_ms
         )

@@ -22,23 +22,29 @@ from restate_node.protocol.partition.flow.scheduler import queue_of
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocation_groups import IndexReader
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import InvocationRecord, decode_invocation
-from restate_node.protocol.partition.journal_events import (
+from restate_node.protocol.partition.invocations.journal_events import (
     counts_before_pause,
     failure_counts,
     failure_of_pause,
     present_failure,
 )
-from restate_node.protocol.partition.lifecycle import arrivals
-from restate_node.protocol.partition.operations import NOTED, operations_of, restarted_as
-from restate_node.protocol.partition.stages import STAGES, Stage
-from restate_node.protocol.partition.stops import stop_of
-from restate_node.protocol.partition.tables import KIND_BYTES
+from restate_node.protocol.partition.invocations.lifecycle import arrivals
+from restate_node.protocol.partition.invocations.operations import (
+    NOTED,
+    operations_of,
+    restarted_as,
+)
+from restate_node.protocol.partition.invocations.stages import STAGES, Stage
+from restate_node.protocol.partition.invocations.stops import stop_of
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    decode_invocation,
+)
+from restate_node.protocol.partition.rows.tables import KIND_BYTES
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.queries.failure_columns import columns_of, columns_of_description
-from restate_node.types import introspection as sql
 from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import (
     Caller,
@@ -50,6 +56,7 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.rules import queue_id_text
+from restate_node.types.sql import introspection as sql
 
 Values = Mapping[str, Any]
 Wanted = frozenset[str]

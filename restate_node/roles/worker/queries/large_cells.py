@@ -9,8 +9,8 @@ from io import BytesIO
 
 import msgspec
 
-from restate_node.protocol.partition.tables import TableReader
-from restate_node.protocol.partition.value_table import ValueDeleted, large_value_in, pieces_of
+from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.protocol.partition.rows.value_table import ValueDeleted, large_value_in, pieces_of
 from restate_node.runtime.ports import StoreError
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.steps import Steps

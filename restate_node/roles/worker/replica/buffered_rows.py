@@ -21,9 +21,9 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from restate_node.protocol.partition.invocation_table import INVOCATION, RUNNING
-from restate_node.protocol.partition.overlay import Overlay
-from restate_node.protocol.partition.tables import KIND_BYTES, MACHINE, rows_of
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
+from restate_node.protocol.partition.rows.overlay import Overlay
+from restate_node.protocol.partition.rows.tables import KIND_BYTES, MACHINE, rows_of
 from restate_node.runtime.ports import KeyValueStore, StoreDamaged
 from restate_node.runtime.watch import Watch
 

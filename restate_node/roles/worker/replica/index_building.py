@@ -8,7 +8,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.protocol.partition.tables import CorruptTable
+from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import StoreBusy

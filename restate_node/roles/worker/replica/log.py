@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from restate_node.bifrost.errors import AppendFailed
-from restate_node.protocol.log.read_cursor import Gap, RecordRun
+from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import LogTail, Lsn
 from restate_node.types.log.records import RecordBatch
@@ -31,7 +31,7 @@ class LogReader(Protocol):
         """The committed tail as far as it is known without asking."""
         ...
 
-    async def next(self, bytes_max: int) -> Sequence[RecordRun | Gap]:
+    async def next(self, bytes_max: int) -> Sequence[RecordRun | TrimGap]:
         """At least one delivery; contiguous, each LSN once. Cancellation-safe."""
         ...
 

@@ -18,10 +18,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.invocation_index import Change, InvocationIndex
-from restate_node.protocol.partition.invocation_table import INVOCATION
-from restate_node.protocol.partition.large_results import (
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION
+from restate_node.protocol.partition.rows.large_results import (
     INLINE_BYTES_MAX,
     is_split,
     joined,
@@ -29,9 +29,9 @@ from restate_node.protocol.partition.large_results import (
     split,
     without_result,
 )
-from restate_node.protocol.partition.queue_table import INBOX
-from restate_node.protocol.partition.tables import KIND_BYTES, Mutation
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows.queue_table import INBOX
+from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
 from restate_node.roles.worker.replica.small_ranges import SmallRange, SmallRanges
 from restate_node.runtime.ports import Clock, Disk, KeyValueStore, StoreBusy, StoreOptions

@@ -24,8 +24,8 @@ import structlog
 from restate_node.protocol.comparison.verdict import Verdict
 from restate_node.protocol.leadership import RunState
 from restate_node.protocol.log.durability import TrimQueue
-from restate_node.protocol.partition import tables
 from restate_node.protocol.partition.effects import DurabilityAdvanced, Effect
+from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.store_sources import is_sound
 from restate_node.roles.worker.comparison.comparer import Comparer
 from restate_node.roles.worker.comparison.copies import RowCopies
@@ -53,7 +53,6 @@ from restate_node.runtime.ports import StoreDamaged, StoreError, StoreFull
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types import metrics
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.diagnosis.facts import Obstacle
@@ -68,11 +67,12 @@ from restate_node.types.messages.processors import (
     RunMode,
     SnapshotCreated,
 )
+from restate_node.types.monitoring import metrics
 from restate_node.types.partitions import Partition
 
 logger = structlog.get_logger(__name__)
 
-OPENING_GAP_S: Final = 0.004
+OPENING_PAUSE_S: Final = 0.004
 CLOSE_TIMEOUT_S: Final = 5.0
 RESTART_PAUSE_S: Final = 0.25
 PARKED_PAUSE_S: Final = 2.0
@@ -343,7 +343,7 @@ class PartitionProcessor:
             await context.before_opening(self._partition.id)
         await self._prepare()
         async with context.opening:
-            await asyncio.sleep(OPENING_GAP_S)
+            await asyncio.sleep(OPENING_PAUSE_S)
             partitions = len(context.services.partition_table.value.partitions)
             cache_bytes = context.state_cache_bytes // max(1, partitions)
             store = await PartitionStore.open(context.disk, self._partition.id, None, cache_bytes)

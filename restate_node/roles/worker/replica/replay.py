@@ -24,7 +24,7 @@ from restate_node.bifrost.reader import Delivery
 from restate_node.protocol.log.read_cursor import RecordRun
 from restate_node.protocol.partition.apply import apply, raise_format
 from restate_node.protocol.partition.effects import ComparisonReached, Effect
-from restate_node.protocol.partition.transaction import Transaction
+from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.errors import (
     RecordNotApplied,
@@ -36,12 +36,12 @@ from restate_node.roles.worker.replica.partition_store import BUSY_PAUSE_S, Part
 from restate_node.runtime.ports import StoreBusy, StoreError
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types import metrics
 from restate_node.types.backoff import jittered
 from restate_node.types.data_format import Format, NewerFormat
 from restate_node.types.log import records
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import ReplayStatus
+from restate_node.types.monitoring import metrics
 from restate_node.types.partitions import Partition
 from restate_node.types.wal import Envelope, Unreadable
 from restate_node.wire import journal_codec

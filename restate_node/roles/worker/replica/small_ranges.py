@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import Final
 
-from restate_node.protocol.partition.tables import successor
+from restate_node.protocol.partition.rows.tables import successor
 from restate_node.roles.worker.replica.buffered_rows import BufferedRows
 
 ROW_BYTES: Final = 160

@@ -25,9 +25,9 @@ from restate_node.roles.worker.snapshots.repository import ListedSnapshot, Snaps
 from restate_node.roles.worker.snapshots.transfer import Nowhere
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.archives.snapshots import SnapshotId
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
-from restate_node.types.snapshots import SnapshotId
 from restate_node.wire.pb import operator_pb2 as messages
 
 NO_REPOSITORY: Final = "no snapshot repository is configured: set worker.snapshots.destination"

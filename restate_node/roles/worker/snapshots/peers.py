@@ -23,6 +23,7 @@ from restate_node.protocol.store_sources import sources
 from restate_node.roles.worker.snapshots.exports import IDLE_S_MAX, DiskDirectory
 from restate_node.roles.worker.snapshots.transfer import ContentDigest
 from restate_node.runtime.ports import Disk, Write
+from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import PartitionId, PlainNodeId, plain_text
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.checkpoints import (
@@ -39,7 +40,6 @@ from restate_node.types.messages.processors import (
     ProcessorStatus,
     Transfer,
 )
-from restate_node.types.snapshots import SnapshotFile
 
 logger = structlog.get_logger(__name__)
 

@@ -66,11 +66,7 @@ from restate_node.runtime.ports import (
     Unconditional,
 )
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.data_format import Format, NewerFormat, objection
-from restate_node.types.ids import LogId, PartitionId
-from restate_node.types.log.offsets import INVALID_LSN, Lsn
-from restate_node.types.partitions import KeyRange
-from restate_node.types.snapshots import (
+from restate_node.types.archives.snapshots import (
     LATEST_FILE,
     METADATA_FILE,
     RETAINED_SNAPSHOTS_MAX,
@@ -82,7 +78,11 @@ from restate_node.types.snapshots import (
     SnapshotOwner,
     parse_snapshot_path,
 )
-from restate_node.types.textual_ids import fingerprint_text
+from restate_node.types.data_format import Format, NewerFormat, objection
+from restate_node.types.ids import LogId, PartitionId
+from restate_node.types.log.offsets import INVALID_LSN, Lsn
+from restate_node.types.partitions import KeyRange
+from restate_node.types.texts.textual_ids import fingerprint_text
 from restate_node.wire.snapshots import (
     decode_latest,
     decode_metadata,

@@ -30,10 +30,10 @@ from restate_node.roles.worker.snapshots.errors import SnapshotError
 from restate_node.roles.worker.snapshots.exports import EXPORTS, exported
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.runtime.ports import Disk, ObjectStoreError, StoreError
+from restate_node.types.archives.snapshots import LatestSnapshot, RetainedSnapshot, SnapshotId
 from restate_node.types.backoff import jittered
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
-from restate_node.types.snapshots import LatestSnapshot, RetainedSnapshot, SnapshotId
 
 logger = structlog.get_logger(__name__)
 

@@ -32,7 +32,7 @@ from restate_node.runtime.ports import (
     Write,
 )
 from restate_node.runtime.tasks import task_group
-from restate_node.types.snapshots import METADATA_FILE, SnapshotFile
+from restate_node.types.archives.snapshots import METADATA_FILE, SnapshotFile
 
 TRANSFERS_MAX: Final = 8
 READ_ATTEMPTS_MAX: Final = 3

@@ -26,7 +26,7 @@ M_TRIM_THRESHOLD: Final = -1
 M_MMAP_MAX: Final = -4
 M_ARENA_MAX: Final = -8
 HEAPS_MAX: Final = 2
-LOOK_S: Final = 5.0
+POLL_S: Final = 5.0
 
 
 def share_heaps() -> None:
@@ -48,7 +48,7 @@ async def return_unused(resident_bytes_max: int) -> None:
     memory.
     """
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         if resident_bytes() > resident_bytes_max:
             await finish_in_thread(_trim)
 

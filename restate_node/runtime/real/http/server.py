@@ -44,7 +44,7 @@ QUIET_S: Final = 0.25
 """A stopping server keeps idle connections until the port has been quiet for this long. A client
 that sends a request while its connection closes cannot tell whether it may repeat the request.
 """
-LOOK_S: Final = 0.01
+POLL_S: Final = 0.01
 HTTP2_PREFACE = b"PRI "
 """HTTP/2 begins with `PRI * HTTP/2.0`; no method of HTTP/1.1 does."""
 _PLAINTEXT_REASON = b"this port requires TLS: use https:// instead of http://\n"
@@ -77,7 +77,7 @@ class HttpServerOptions:
     """The connections that have not sent anything yet."""
     identify_timeout_ms: int = 60_000
     """Browsers and load balancers open some connections in advance."""
-    backlog_max: int = 1024
+    accept_queue_max: int = 1024
     drain_s: float = 0.5
     """The time that requests in progress have to end when the server stops."""
     stop_grace_s: float = 0.25
@@ -179,7 +179,7 @@ class HttpServer:
             FrontOptions(
                 unidentified_max=options.silent_connections_max,
                 identify_timeout_ms=options.identify_timeout_ms,
-                backlog_max=options.backlog_max,
+                accept_queue_max=options.accept_queue_max,
             ),
             magic=HTTP2_PREFACE,
             socket_path=socket_path,
@@ -248,7 +248,7 @@ class HttpServer:
     async def _drained(self) -> None:
         """Wait until no client needs the server. It polls, so that requests pay nothing for it."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             if not self.connection_count and not self._front.newcomer_count:
                 return
             quiet_s = monotonic() - max(self._bounded.answered_s, self._front.accepted_s)

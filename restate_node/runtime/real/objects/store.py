@@ -11,8 +11,12 @@ from restate_node.runtime.ports import ObjectStore
 from restate_node.runtime.real.objects.checked import CheckedObjects
 from restate_node.runtime.real.objects.file import FileObjects
 from restate_node.runtime.real.objects.s3 import S3Objects
+from restate_node.types.archives.snapshots import (
+    BucketDestination,
+    DirectoryDestination,
+    parse_destination,
+)
 from restate_node.types.options.object_store import ObjectStoreOptions
-from restate_node.types.snapshots import BucketDestination, DirectoryDestination, parse_destination
 
 
 def open_objects(options: ObjectStoreOptions, rng: Random) -> tuple[ObjectStore, str] | None:

@@ -81,7 +81,7 @@ class BlobCollector:
     def is_running(self) -> bool:
         return self._thread is not None and self._thread.is_alive()
 
-    def look(self, columns: Iterable[Rdict]) -> None:
+    def poll(self, columns: Iterable[Rdict]) -> None:
         """Begin a collection if one pays."""
         for rows in columns:
             if not self.is_running and BlobUse.of(rows).waste_share > 1:

@@ -18,8 +18,8 @@ from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.rocksdb.store import RocksStore
 from restate_node.runtime.real.turns import in_turns
 from restate_node.runtime.summary import Distribution
-from restate_node.types import metrics
-from restate_node.types.metric import Series
+from restate_node.types.monitoring import metrics
+from restate_node.types.monitoring.metric import Series
 
 _LABELS: Final = {"log-store": "log-server"}
 """Labels for the directories whose databases have another name in Restate."""

@@ -349,7 +349,7 @@ class RocksStore:
     async def flush(self) -> None:
         """Write the memtables of all families to sorted files. Cancellation leaves it running."""
         await self._in_thread(self._flush_families)
-        self._look_at_blobs()
+        self._poll_blobs()
 
     async def drop_cache(self) -> None:
         """Make the operating system read the files from the disk again."""
@@ -358,7 +358,7 @@ class RocksStore:
     async def compact(self) -> None:
         """Merge all files of all families. Cancellation leaves it running."""
         await self._in_thread(self._compact_families)
-        self._look_at_blobs()
+        self._poll_blobs()
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         """Merge the files that overlap the range. Cancellation leaves it running."""
@@ -371,11 +371,11 @@ class RocksStore:
                 raise self._error(error, "compact") from error
 
         await self._in_thread(work)
-        self._look_at_blobs()
+        self._poll_blobs()
 
-    def _look_at_blobs(self) -> None:
+    def _poll_blobs(self) -> None:
         if self._options.blob_files and self.is_open:
-            self._blobs.look(home.rows for home in self._columns())
+            self._blobs.poll(home.rows for home in self._columns())
 
     async def checkpoint(self, path: str) -> None:
         """Copy the store, by links, into a directory that does not exist. If cancelled, it first

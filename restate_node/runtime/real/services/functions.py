@@ -197,7 +197,7 @@ class FunctionCall:
             self._fail(_too_large(address, f"is more than {BODY_BYTES_MAX} bytes", EVENT_BYTES_MAX))
 
     @property
-    def backlog_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """There is no backlog: nothing is sent before the end, and `send` bounds the buffer."""
         return 0
 

@@ -60,8 +60,8 @@ class Http1Stream(ServiceStream):
         self.finished = False
 
     @property
-    def backlog_bytes(self) -> int:
-        return self.out.size_bytes + self._connection.socket_backlog_bytes(self)
+    def unsent_bytes(self) -> int:
+        return self.out.size_bytes + self._connection.socket_unsent_bytes(self)
 
     def send(self, data: bytes) -> None:
         assert not self.finished
@@ -81,7 +81,7 @@ class Http1Stream(ServiceStream):
         self._connection.cancel(self)
 
     def _must_wait(self) -> bool:
-        return self.out.size_bytes > self._connection.options.backlog_high_bytes
+        return self.out.size_bytes > self._connection.options.unsent_high_bytes
 
     def _taken(self, flow_bytes: int) -> None:
         self._connection.taken(self)
@@ -153,7 +153,7 @@ class Http1Connection(asyncio.Protocol):
     def is_open(self, stream: Http1Stream) -> bool:
         return self._stream is stream
 
-    def socket_backlog_bytes(self, stream: Http1Stream) -> int:
+    def socket_unsent_bytes(self, stream: Http1Stream) -> int:
         if self._transport is None or self._stream is not stream:
             return 0
         return self._transport.get_write_buffer_size()
@@ -198,7 +198,7 @@ class Http1Connection(asyncio.Protocol):
                 parts.append(LAST_CHUNK)
         if parts:
             self._transport.write(b"".join(parts))
-        if stream.out.size_bytes <= self.options.backlog_low_bytes:
+        if stream.out.size_bytes <= self.options.unsent_low_bytes:
             stream.wake()
         if self._request_sent:
             self._through_perhaps()

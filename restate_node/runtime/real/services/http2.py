@@ -97,7 +97,7 @@ class Http2Stream(ServiceStream):
         self.window = ReceiveWindow(options.stream_window_bytes, options.memory, monotonic())
 
     @property
-    def backlog_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         return self.out.size_bytes
 
     def send(self, data: bytes) -> None:
@@ -131,7 +131,7 @@ class Http2Stream(ServiceStream):
 
     def _must_wait(self) -> bool:
         # Above the high-water mark, the connection checks the low-water mark when it sends.
-        return self.out.size_bytes > self._connection.options.backlog_high_bytes
+        return self.out.size_bytes > self._connection.options.unsent_high_bytes
 
     def _taken(self, flow_bytes: int) -> None:
         if self.window.take(flow_bytes):
@@ -273,12 +273,12 @@ class Http2Connection(asyncio.Protocol):
         if size_max <= 0 < out.size_bytes:
             self._blocked[stream] = None
             return 0
-        backlog_bytes = out.size_bytes
+        unsent_bytes = out.size_bytes
         data = out.take(size_max)
         last = stream.finished and not out.size_bytes
         if data or last:
             client.send_data(number, data, last)
-        if backlog_bytes > self.options.backlog_low_bytes >= out.size_bytes:
+        if unsent_bytes > self.options.unsent_low_bytes >= out.size_bytes:
             stream.wake()
         if out.size_bytes:
             stream.is_queued = True

@@ -42,7 +42,7 @@ from restate_node.runtime.services import (
     RequestHead,
     ServiceUnreachable,
 )
-from restate_node.types import metrics
+from restate_node.types.monitoring import metrics
 
 SLOTS_OPENING_MAX: Final = 256
 """The slots for exchanges on all connections that are being opened."""
@@ -133,10 +133,10 @@ class ServicePool:
     def _another_is_needed(self) -> bool:
         count = len(self._connections) + self._opening_count
         # A caller that opens a connection takes a slot on it, too.
-        looking = len(self._line) + self._opening_count
+        seeking = len(self._line) + self._opening_count
         enough = self._opening_count * self._capacity
         has_room = count < self._options.connections_max and enough < SLOTS_OPENING_MAX
-        return has_room and looking >= enough
+        return has_room and seeking >= enough
 
     async def _open_connection(self) -> None:
         self._opening_count += 1

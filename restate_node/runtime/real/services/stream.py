@@ -60,9 +60,9 @@ class ServiceTransportOptions:
     memory: MemoryBudget | None = None
     """Lends to the windows of HTTP/2. Without it, they do not grow."""
     connection_window_bytes: int = 5 * MEBIBYTE
-    backlog_high_bytes: int = MEBIBYTE
+    unsent_high_bytes: int = MEBIBYTE
     """Above it `drained` waits..."""
-    backlog_low_bytes: int = MEBIBYTE // 4
+    unsent_low_bytes: int = MEBIBYTE // 4
     """...until the backlog is below this."""
     write_bytes_max: int = MEBIBYTE // 4
     """Handed to the socket in one turn of the loop."""
@@ -82,7 +82,7 @@ class ServiceTransportOptions:
 
     def validate(self) -> None:
         """Check how the limits relate."""
-        assert 0 < self.backlog_low_bytes <= self.backlog_high_bytes
+        assert 0 < self.unsent_low_bytes <= self.unsent_high_bytes
         assert self.streams_max > 0
         assert self.exchanges_per_connection_max > 0
         assert 65_535 <= self.stream_window_bytes < 2**31
@@ -202,7 +202,7 @@ class ServiceStream(ABC):
 
     @property
     @abstractmethod
-    def backlog_bytes(self) -> int: ...
+    def unsent_bytes(self) -> int: ...
 
     @abstractmethod
     def send(self, data: bytes) -> None: ...

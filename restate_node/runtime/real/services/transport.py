@@ -52,10 +52,10 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.runtime.summary import Summary
-from restate_node.types import metrics
-from restate_node.types.embedding import APPLICATION_URI
 from restate_node.types.execution.function_arns import is_arn
+from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
+from restate_node.types.workers.embedding import APPLICATION_URI
 
 logger = structlog.get_logger(__name__)
 
@@ -320,8 +320,8 @@ class _RepeatedOnce:
         self._stream.send(data)
 
     @property
-    def backlog_bytes(self) -> int:
-        return self._stream.backlog_bytes
+    def unsent_bytes(self) -> int:
+        return self._stream.unsent_bytes
 
     async def drained(self) -> None:
         await self._stream.drained()

@@ -1,4 +1,5 @@
-"""The HTTP/2 connection of a worker that has dialed this node. `types.tunnel` has the handshake.
+"""The HTTP/2 connection of a worker that has dialed this node. `types.workers.tunnel` has the
+handshake.
 
 Unlike a connection to a service, it has no pool that could open another one. So a request that
 finds no free stream waits here, and its owner decides when the worker has been silent too long.
@@ -31,8 +32,8 @@ from restate_node.runtime.services import (
     ServiceError,
     ServiceUnreachable,
 )
-from restate_node.types.link import PING_S
-from restate_node.types.tunnel import DRAIN, DRAINING_HEADER, PREFIX, START
+from restate_node.types.workers.link import PING_S
+from restate_node.types.workers.tunnel import DRAIN, DRAINING_HEADER, PREFIX, START
 
 STRANGER_BYTES_MAX: Final = 64 * 1024
 EXCHANGES_MAX: Final = 2**30 - 1
@@ -217,8 +218,8 @@ class _TunnelExchange:
         self.drained, self.finish, self.abort = stream.drained, stream.finish, stream.abort
 
     @property
-    def backlog_bytes(self) -> int:
-        return self._stream.backlog_bytes
+    def unsent_bytes(self) -> int:
+        return self._stream.unsent_bytes
 
     def send(self, data: bytes) -> None:
         if not self._stream.finished:  # The pool aborts exchanges whose owners still send.

@@ -22,8 +22,8 @@ import structlog
 
 from restate_node.runtime.real.sockets.trust import with_usual_trust
 from restate_node.types.diagnosis.facts import CertificateFacts
-from restate_node.types.durations import duration_text
 from restate_node.types.options.tls import TlsOptions
+from restate_node.types.texts.durations import duration_text
 
 if TYPE_CHECKING:
     from restate_node.runtime.real.sockets.validity import Validity

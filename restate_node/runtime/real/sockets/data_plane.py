@@ -72,17 +72,17 @@ class DataPlaneOptions:
     """How long a probe may stay without an answer."""
     close_timeout_ms: int = 3_000
     """The time in which a closed connection may send its queue."""
-    backlog_high_bytes: int = 4 * 1024 * 1024
+    unsent_high_bytes: int = 4 * 1024 * 1024
     """Above this backlog `drained` waits..."""
-    backlog_low_bytes: int = 1024 * 1024
+    unsent_low_bytes: int = 1024 * 1024
     """...until the backlog is below this one."""
     joined_bytes_max: int = 64 * 1024
     """Frames are joined up to this size. A longer queue is sent at once."""
 
     def validate(self) -> None:
         """Check that the limits fit together."""
-        assert 0 < self.backlog_low_bytes < self.backlog_high_bytes
-        assert 0 < self.joined_bytes_max <= self.backlog_high_bytes
+        assert 0 < self.unsent_low_bytes < self.unsent_high_bytes
+        assert 0 < self.joined_bytes_max <= self.unsent_high_bytes
         assert 0 < self.frames.first_frame_bytes_max <= self.frames.frame_bytes_max < 2**32
 
 
@@ -157,7 +157,7 @@ class _Connection(asyncio.Protocol):
         return self._peer
 
     @property
-    def backlog_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         if self._transport is None:
             return 0
         return self._queue_bytes + self._transport.get_write_buffer_size()
@@ -198,7 +198,7 @@ class _Connection(asyncio.Protocol):
         # uvloop's transports have the methods but not the base class.
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(
-            self._options.backlog_high_bytes, self._options.backlog_low_bytes
+            self._options.unsent_high_bytes, self._options.unsent_low_bytes
         )
         connected = transport.get_extra_info("socket")
         if connected is not None and connected.family != socket.AF_UNIX:

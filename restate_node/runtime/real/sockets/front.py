@@ -50,11 +50,11 @@ class FrontOptions:
 
     unidentified_max: int = 256
     identify_timeout_ms: int = 3_000
-    backlog_max: int = 512
+    accept_queue_max: int = 512
     """The connections that the kernel holds until the node accepts them."""
 
     def validate(self) -> None:
-        for name in ("unidentified_max", "identify_timeout_ms", "backlog_max"):
+        for name in ("unidentified_max", "identify_timeout_ms", "accept_queue_max"):
             if getattr(self, name) < 1:
                 raise ValueError(f"{name} must be at least 1")
 
@@ -129,16 +129,18 @@ class Front:
         """Accept connections within the block. Raises AddressUnusable. Connections that were passed
         on stay open.
         """
-        sockets = listen(self._address, self.options.backlog_max) if self._address else []
+        sockets = listen(self._address, self.options.accept_queue_max) if self._address else []
         if self._socket_path is not None:
             try:
-                sockets.append(await listen_on_path(self._socket_path, self.options.backlog_max))
+                sockets.append(
+                    await listen_on_path(self._socket_path, self.options.accept_queue_max)
+                )
             except AddressUnusable:
                 for listening in sockets:
                     listening.close()
                 raise
         openings = Openings(
-            self.options.unidentified_max + self.options.backlog_max,
+            self.options.unidentified_max + self.options.accept_queue_max,
             self.options.identify_timeout_ms / 1000,
         )
         listener = Listener(sockets, partial(Greeting, self), self._tls, openings, self._pass_on)

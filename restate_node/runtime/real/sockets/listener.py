@@ -202,7 +202,7 @@ class Listener:
         self._pause = self._loop.call_later(PAUSE_S, self._resume)
 
 
-def listen(address: ListenAddress, backlog_max: int) -> list[socket.socket]:
+def listen(address: ListenAddress, accept_queue_max: int) -> list[socket.socket]:
     """A socket for each address of the host. Raises AddressUnusable."""
     sockets: list[socket.socket] = []
     try:
@@ -210,7 +210,7 @@ def listen(address: ListenAddress, backlog_max: int) -> list[socket.socket]:
         for listening in sockets:
             listening.setblocking(False)
             keep_alive(listening, KEEP_ALIVE_INTERVAL_MS, KEEP_ALIVE_TIMEOUT_MS)
-            listening.listen(backlog_max)
+            listening.listen(accept_queue_max)
     except (OSError, AddressUnusable) as error:
         for listening in sockets:
             listening.close()

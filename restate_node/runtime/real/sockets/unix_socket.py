@@ -14,13 +14,13 @@ SOCKET_PATH_BYTES_MAX = 107
 """What the kernel's sockaddr_un holds besides its final zero."""
 
 
-async def listen_on_path(path: Path, backlog_max: int = 100) -> socket.socket:
+async def listen_on_path(path: Path, accept_queue_max: int = 100) -> socket.socket:
     """A socket that listens there; raises AddressUnusable."""
     await make_way(path)
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         listening.bind(str(path))
-        listening.listen(backlog_max)
+        listening.listen(accept_queue_max)
     except OSError as error:
         listening.close()
         raise AddressUnusable(

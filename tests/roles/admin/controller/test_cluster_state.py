@@ -17,6 +17,7 @@ from restate_node.roles.admin.controller.cluster_state import (
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import Peer
@@ -30,7 +31,6 @@ from restate_node.types.messages.processors import (
     ReplayStatus,
     RunMode,
 )
-from restate_node.types.metadata import MetadataVersions
 from tests.roles.admin.admin_world import HandLiveness, Host, World, life
 from tests.waiting import until
 from tests.worlds import simulated
@@ -61,7 +61,7 @@ def collector(world: World, host: Host, liveness: HandLiveness) -> ClusterStateC
 def test_every_member_is_alive_or_dead_after_the_first_round() -> None:
     """Goal: status right after the start is complete, and a silent node is listed as dead.
 
-    Method: one node answers with a processor, one joined and is silent, one is given up by the
+    How: one node answers with a processor, one joined and is silent, one is given up by the
     failure detector.
     """
 
@@ -90,7 +90,7 @@ def test_every_member_is_alive_or_dead_after_the_first_round() -> None:
 
 @simulated(2)
 async def test_news_do_not_wait_for_the_heartbeat(loop: SimLoop) -> None:
-    """Goal: a death and a moved leader show at once. Method: virtual time until they show."""
+    """Goal: a death and a moved leader show at once. How: virtual time until they show."""
     world = World(loop)
     first, second = world.start(1), world.start(2)
     answering(first)
@@ -113,7 +113,7 @@ async def test_news_do_not_wait_for_the_heartbeat(loop: SimLoop) -> None:
 
 @simulated(2)
 async def test_what_a_former_life_said_is_not_the_present(loop: SimLoop) -> None:
-    """Goal: right after a node was stopped, the state does not contain its processors. Method: read
+    """Goal: right after a node was stopped, the state does not contain its processors. How: read
     it before the next round, while the node is leaving.
     """
     world = World(loop)
@@ -129,7 +129,7 @@ async def test_what_a_former_life_said_is_not_the_present(loop: SimLoop) -> None
 
 @simulated(2)
 async def test_a_paused_node_does_not_report_the_past(loop: SimLoop) -> None:
-    """Goal: the status is recent. Method: a node dies while the admin node is paused; read the
+    """Goal: the status is recent. How: a node dies while the admin node is paused; read the
     state before the collector runs again.
     """
     world = World(loop)
@@ -152,7 +152,7 @@ async def test_a_paused_node_does_not_report_the_past(loop: SimLoop) -> None:
 
 @simulated(3)
 async def test_silent_node_does_not_hold_back_the_others(loop: SimLoop) -> None:
-    """Goal: answers are published as they come. Method: one node never answers; the other's
+    """Goal: answers are published as they come. How: one node never answers; the other's
     processor shows long before the timeout.
     """
     world = World(loop)
@@ -221,7 +221,7 @@ FULL = ProcessorStatus(
 def test_what_is_not_known_is_left_out(
     status: ProcessorStatus, present: list[str], absent: list[str]
 ) -> None:
-    """Goal: `-` and `0` differ for the reader. Method: which wrappers exist in the message."""
+    """Goal: `-` and `0` differ for the reader. How: which wrappers exist in the message."""
     node = AliveNode(life(1), 5, 1, {status.partition: status})
     message: Message = (
         cluster_state_message(ClusterState(1.0, MetadataVersions(), {PlainNodeId(1): node}), 1.0)
@@ -233,7 +233,7 @@ def test_what_is_not_known_is_left_out(
 
 
 def test_message_has_the_numbers_of_the_state() -> None:
-    """Goal: modes, versions, ages and times arrive as they are. Method: one of each."""
+    """Goal: modes, versions, ages and times arrive as they are. How: one of each."""
     node = AliveNode(life(1, 4), 1_700_000_000_123, 57, {FULL.partition: FULL})
     dead = DeadNode(1_600_000_000_500)
     versions = MetadataVersions(nodes_configuration=12, logs=6, schema=1, partition_table=2)

@@ -10,6 +10,7 @@ from restate_node.fabric.router import Reply
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.driver import REREAD_S, Controller, NotController
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.gossip import NodeLiveness as Believed
@@ -23,7 +24,6 @@ from restate_node.types.messages.processors import (
     ReplayStatus,
     RunMode,
 )
-from restate_node.types.metadata_kv import VersionedValue
 from restate_node.types.partitions import LeadershipPolicy, NodeAffinity
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
@@ -170,7 +170,7 @@ def started(loop: SimLoop, nodes: int, partitions: int, copies: int) -> Cluster:
 
 def test_fresh_cluster_is_placed_and_led_within_a_second() -> None:
     """Goal: every partition has its copies and one leader, leaders are spread, and only the first
-    admin node acts. Method: three nodes come alive together.
+    admin node acts. How: three nodes come alive together.
     """
 
     async def scenario(loop: SimLoop) -> Cluster:
@@ -193,7 +193,7 @@ def test_fresh_cluster_is_placed_and_led_within_a_second() -> None:
 
 def test_the_first_placement_waits_for_those_on_their_way() -> None:
     """Goal: a cluster that is founded by three is not placed on two and then moved, and one that
-    is founded by two of three begins all the same. Method: the third node comes alive a second
+    is founded by two of three begins all the same. How: the third node comes alive a second
     after the others, or never.
     """
 
@@ -221,7 +221,7 @@ def test_the_first_placement_waits_for_those_on_their_way() -> None:
 
 @simulated()
 async def test_nothing_is_said_or_written_when_nothing_changes(loop: SimLoop) -> None:
-    """Goal: a calm cluster stays calm. Method: thirty virtual seconds after it has settled."""
+    """Goal: a calm cluster stays calm. How: thirty virtual seconds after it has settled."""
     cluster = started(loop, 3, 6, 2)
     await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
     await until(lambda: loop.time() > 15, 20)
@@ -239,7 +239,7 @@ async def test_nothing_is_said_or_written_when_nothing_changes(loop: SimLoop) ->
 async def test_leaders_of_a_dead_node_move_at_once_and_its_replicas_later(loop: SimLoop) -> None:
     """Goal: failover within half a second of the verdict; replicas wait for the node's return.
 
-    Method: kill node 3, look at leaders, then at replica sets after the time it is expected back.
+    How: kill node 3, look at leaders, then at replica sets after the time it is expected back.
     """
     cluster = started(loop, 3, 6, 2)
     await until(lambda: cluster.is_led(6, {1, 2, 3}), 1.0)
@@ -254,7 +254,7 @@ async def test_leaders_of_a_dead_node_move_at_once_and_its_replicas_later(loop: 
 
 @simulated(2)
 async def test_leaders_move_while_all_epochs_are_read(loop: SimLoop) -> None:
-    """Goal: a slow store delays no failover. Method: kill a node during a regular round of reads,
+    """Goal: a slow store delays no failover. How: kill a node during a regular round of reads,
     each of which waits for a timeout.
     """
     cluster = started(loop, 3, 240, 2)
@@ -268,7 +268,7 @@ async def test_leaders_move_while_all_epochs_are_read(loop: SimLoop) -> None:
 
 @simulated(3)
 async def test_node_that_returns_soon_finds_its_replicas(loop: SimLoop) -> None:
-    """Goal: a restart copies nothing, and the new process gets its partitions. Method: restart node
+    """Goal: a restart copies nothing, and the new process gets its partitions. How: restart node
     3 within a second, as its next generation.
     """
     cluster = started(loop, 3, 6, 2)
@@ -286,7 +286,7 @@ async def test_node_that_returns_soon_finds_its_replicas(loop: SimLoop) -> None:
 
 @simulated(7)
 async def test_new_life_that_leads_already_is_wanted_to_lead(loop: SimLoop) -> None:
-    """Goal: the target leader is a node generation, not just a node. Method: node 2 restarts and
+    """Goal: the target leader is a node generation, not just a node. How: node 2 restarts and
     appoints itself while it knows no other controller.
     """
     cluster = started(loop, 2, 2, 1)
@@ -308,7 +308,7 @@ async def test_new_life_that_leads_already_is_wanted_to_lead(loop: SimLoop) -> N
 
 @simulated(4)
 async def test_next_admin_takes_over_without_moving_leaders(loop: SimLoop) -> None:
-    """Goal: the second controller adopts what it finds. Method: kill node 1, the controller; the
+    """Goal: the second controller adopts what it finds. How: kill node 1, the controller; the
     leaders on the others stay, those of node 1 move; node 1's return moves none.
     """
     cluster = started(loop, 3, 6, 2)
@@ -331,7 +331,7 @@ async def test_next_admin_takes_over_without_moving_leaders(loop: SimLoop) -> No
 
 @simulated(5)
 async def test_missing_metadata_store_delays_placement_and_ends_nothing(loop: SimLoop) -> None:
-    """Goal: the controller waits and goes on. Method: the store is away while the nodes start."""
+    """Goal: the controller waits and goes on. How: the store is away while the nodes start."""
     cluster = Cluster(World(loop))
     cluster.store.available = False
     for node in (1, 2):
@@ -348,7 +348,7 @@ async def test_missing_metadata_store_delays_placement_and_ends_nothing(loop: Si
 
 @simulated(6)
 async def test_worker_that_forgot_is_instructed_again(loop: SimLoop) -> None:
-    """Goal: instructions are repeated until the reports match. Method: a worker accepts and does
+    """Goal: instructions are repeated until the reports match. How: a worker accepts and does
     nothing at first.
     """
     cluster = Cluster(World(loop))
@@ -366,7 +366,7 @@ async def test_worker_that_forgot_is_instructed_again(loop: SimLoop) -> None:
 async def test_pinned_leader_moves_after_resync(loop: SimLoop) -> None:
     """Goal: an operator's change takes effect at a resync, before the next full read.
 
-    Method: pin partition 0 to the node that follows, resync; the other controller refuses.
+    How: pin partition 0 to the node that follows, resync; the other controller refuses.
     """
     cluster = started(loop, 2, 1, 2)
     await until(lambda: cluster.is_led(1, {1, 2}), 1.0)
@@ -399,7 +399,7 @@ async def test_pinned_leader_moves_without_resync(loop: SimLoop) -> None:
 
 @simulated(8)
 async def test_missed_poll_is_no_death(loop: SimLoop) -> None:
-    """Goal: a living node that does not answer in time keeps its leaders. Method: node 2 stops
+    """Goal: a living node that does not answer in time keeps its leaders. How: node 2 stops
     answering polls while the failure detector hears it.
     """
     cluster = started(loop, 2, 2, 2)
@@ -417,7 +417,7 @@ async def test_missed_poll_is_no_death(loop: SimLoop) -> None:
 
 @simulated(9)
 async def test_malformed_epoch_metadata_is_left_alone(loop: SimLoop) -> None:
-    """Goal: unreadable metadata is not overwritten. Method: garbage under one key."""
+    """Goal: unreadable metadata is not overwritten. How: garbage under one key."""
     cluster = Cluster(World(loop))
     key = epoch_metadata_key(PartitionId(0))
     garbage = VersionedValue(Version(5), b"\x05{")
@@ -434,7 +434,7 @@ async def test_malformed_epoch_metadata_is_left_alone(loop: SimLoop) -> None:
 
 @simulated(10)
 async def test_new_controller_hears_everybody_before_it_decides(loop: SimLoop) -> None:
-    """Goal: a leader whose first report is late is not deposed by a new controller. Method: node 2
+    """Goal: a leader whose first report is late is not deposed by a new controller. How: node 2
     misses the first polls after node 1, the controller, died.
     """
     cluster = started(loop, 3, 3, 3)

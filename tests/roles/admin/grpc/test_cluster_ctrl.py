@@ -20,13 +20,13 @@ from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.backoff import Backoff
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.types.ids import LogId, PartitionId, Version
 from restate_node.types.log.chains import Logs, ProviderConfiguration, ProviderKind
 from restate_node.types.log.records import pack
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import VersionedValue
 from restate_node.types.partitions import PartitionTable
 from restate_node.wire.logs import decode_chain, decode_logs, encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, PARTITION_TABLE_KEY
@@ -134,7 +134,7 @@ def test_log_is_described_found_and_trimmed() -> None:
 
 
 def test_unknown_logs_and_partitions_are_refused_in_the_expected_words() -> None:
-    """Goal: codes and texts that operators' tools print. Method: each method with id 99."""
+    """Goal: codes and texts that operators' tools print. How: each method with id 99."""
 
     async def scenario(bench: Bench) -> None:
         service = bench.service
@@ -284,7 +284,7 @@ def test_configuration_is_read_and_changed() -> None:
 def test_impossible_configurations_are_refused(
     changes: dict[str, Any], code: StatusCode, words: str
 ) -> None:
-    """Goal: a change that would stop the cluster is refused, with the reason. Method: table."""
+    """Goal: a change that would stop the cluster is refused, with the reason. How: table."""
 
     async def scenario(bench: Bench) -> None:
         found, message = await refusal(set_configuration(bench, **changes))
@@ -323,7 +323,7 @@ def test_change_without_metadata_majority_is_refused_honestly() -> None:
 
 @pytest.mark.parametrize("turn", [True, False])
 def test_only_the_controller_syncs(turn: bool) -> None:
-    """Goal: `restatectl` finds the controller by asking around. Method: with and without a turn."""
+    """Goal: `restatectl` finds the controller by asking around. How: with and without a turn."""
 
     async def scenario(bench: Bench) -> None:
         request = messages.SyncEpochMetadataRequest(partition_ids=[0, 5000])
@@ -340,7 +340,7 @@ def test_only_the_controller_syncs(turn: bool) -> None:
 
 
 def test_cluster_state_waits_for_the_first_round() -> None:
-    """Goal: the first `status` is complete. Method: ask in the first instant."""
+    """Goal: the first `status` is complete. How: ask in the first instant."""
 
     async def scenario(bench: Bench) -> None:
         request = messages.ClusterStateRequest()

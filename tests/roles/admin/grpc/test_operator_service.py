@@ -17,7 +17,9 @@ from restate_node.protocol.controller.cluster_view import (
 from restate_node.protocol.log.reasons import log_alternatives, log_inputs
 from restate_node.roles.admin.controller.why import partition_alternatives, partition_inputs
 from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
-from restate_node.types.decision_events import DecisionEvent
+from restate_node.types.cluster.decision_events import DecisionEvent
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.types.ids import LogId, PartitionId, PlainNodeId, SegmentIndex, Version, loglet_id
 from restate_node.types.log.chains import (
     Chain,
@@ -30,8 +32,6 @@ from restate_node.types.log.chains import (
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
-from restate_node.types.metadata import MetadataKind
-from restate_node.types.metadata_kv import VersionedValue
 from restate_node.types.nodes import StorageState, WorkerState
 from restate_node.types.partitions import EpochMetadata, PartitionTable, PlacementPolicy
 from restate_node.wire.logs import decode_logs, encode_logs

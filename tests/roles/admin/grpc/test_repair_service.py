@@ -13,10 +13,10 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.server_repair import CopyStep
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId, LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
-from restate_node.types.metadata import MetadataKind
 from restate_node.types.nodes import StorageState
 from restate_node.wire.pb.operator_pb2 import GetRepairRequest, StartRepairRequest
 from tests.roles.admin.admin_world import life, member, members

@@ -65,7 +65,7 @@ class StoppedClock:
 class Answering:
     """An exchange whose response is there at once."""
 
-    backlog_bytes = 0
+    unsent_bytes = 0
 
     def __init__(self, head: ResponseHead, body: bytes, sent: list[bytes] | None = None) -> None:
         self._head = head

@@ -10,7 +10,7 @@ import pytest
 
 from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
 from restate_node.roles.admin.rest.exchange import BODY_BYTES_MAX
-from restate_node.types.metadata import MetadataKind
+from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState
 from tests.roles.admin.admin_world import member, members
 from tests.roles.admin.rest.rest_world import Bench, service
@@ -162,14 +162,14 @@ async def test_state_of_nobody_can_be_cleared(bench: Bench) -> None:
 async def test_bad_bodies_are_refused_with_a_message(
     bench: Bench, body: bytes, status: int
 ) -> None:
-    """Goal: 400 or 422, the reason, and nothing patched. Method: table."""
+    """Goal: 400 or 422, the reason, and nothing patched. How: table."""
     await bench.register("http://a/", BOX)
     (await bench.call("POST", STATE, body)).refused(status)
     assert bench.patches.patches == []
 
 
 async def test_body_is_bounded(bench: Bench) -> None:
-    """Goal: reading stops at the limit. Method: a body of three pieces, over it with the second."""
+    """Goal: reading stops at the limit. How: a body of three pieces, over it with the second."""
     half = b" " * (BODY_BYTES_MAX // 2 + 1)
     assert "larger" in (await bench.call("POST", STATE, half, half, half)).refused(413)
 
@@ -183,7 +183,7 @@ async def test_body_must_be_declared_as_json(bench: Bench) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
 async def test_json_in_other_encodings(bench: Bench, encoding: str) -> None:
-    """Goal: what Windows' editors and shells write is read. Method: 422 means that it was read."""
+    """Goal: what Windows' editors and shells write is read. How: 422 means that it was read."""
     reply = await bench.call("POST", "/deployments", '["ä"]'.encode(encoding))
     assert "not what is expected" in reply.refused(422)
     latin = await bench.call("POST", "/deployments", b'{"uri": "\xe4"}')

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from restate_node.roles.admin.discovery import MANIFEST_BYTES_MAX
 from restate_node.runtime.services import FailureCause, HttpVersion
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.types.metadata_kv import VALUE_BYTES_MAX, VersionedValue
+from restate_node.types.cluster.metadata_kv import VALUE_BYTES_MAX, VersionedValue
 from restate_node.wire.endpoint_manifest import ACCEPT
 from restate_node.wire.schema import decode_schema
 from tests.roles.admin.rest.rest_world import Bench, manifest, service
@@ -134,7 +134,7 @@ async def test_views_are_those_of_the_reference(bench: Bench) -> None:
 
 async def test_an_sdk_says_whether_it_is_bidirectional(bench: Bench) -> None:
     """Goal: the SDK's declared mode counts, also over HTTP/1.1, and the API shows its effects.
-    Method: an SDK that serves both directions at once, then one that does not.
+    How: an SDK that serves both directions at once, then one that does not.
     """
     tuned = service("Greeter", "SERVICE", {"name": "greet"}, inactivityTimeout=61_000)
     await bench.register("http://both/", tuned, use_http_11=True)
@@ -181,7 +181,7 @@ async def test_functions_on_aws_lambda(bench: Bench) -> None:
 
 async def test_update_of_a_function(bench: Bench) -> None:
     """Goal: as on Restate 1.7.12: a role stays until there is another, or another ARN; functions
-    become addresses and back. Method: a row of changes.
+    become addresses and back. How: a row of changes.
     """
     other = ARN.removesuffix("1") + "2"
     for address in (ARN, other, URI):
@@ -229,7 +229,7 @@ async def test_deployment_that_cannot_be_reached(
 
 @simulated()
 async def test_deployment_that_is_about_to_start(loop: SimLoop) -> None:
-    """Goal: discovery retries for two seconds. Method: connections are refused and closed at first;
+    """Goal: discovery retries for two seconds. How: connections are refused and closed at first;
     then always, on a virtual clock.
     """
     bench = Bench()
@@ -255,7 +255,7 @@ async def test_proxies_and_functions_that_are_not_ready(
     wanted: dict[str, Any], losses: list[FailureCause | int]
 ) -> None:
     """Goal: a deployment right after its rollout can be registered, and functions get longer.
-    Method: answers that pass by themselves, on a virtual clock; then one that does not pass.
+    How: answers that pass by themselves, on a virtual clock; then one that does not pass.
     """
     bench = Bench()
     (place,) = wanted.values()
@@ -301,7 +301,7 @@ async def test_registering_again_is_logged(bench: Bench) -> None:
 
 
 async def test_full_registry(bench: Bench) -> None:
-    """Goal: a limit that waiting does not change is named, with the way out. Method: four services
+    """Goal: a limit that waiting does not change is named, with the way out. How: four services
     with descriptions of a quarter of the room; the last fits in the place of the first.
     """
     uris = [f"http://service-{number}/" for number in range(4)]
@@ -316,7 +316,7 @@ async def test_full_registry(bench: Bench) -> None:
 
 
 async def test_manifest_that_is_too_large(bench: Bench) -> None:
-    """Goal: the refusal names the limit and the remedy. Method: one long description."""
+    """Goal: the refusal names the limit and the remedy. How: one long description."""
     bench.endpoints.manifests[URI] = manifest(service("S", documentation="x" * MANIFEST_BYTES_MAX))
     reply = await bench.post("/deployments", uri=URI)
     assert re.search(
@@ -371,7 +371,7 @@ async def test_refusals_of_the_registry(bench: Bench) -> None:
 async def test_registrations_that_make_no_sense(
     bench: Bench, content: dict[str, Any], status: int
 ) -> None:
-    """Goal: refused with a reason before anything is asked. Method: table."""
+    """Goal: refused with a reason before anything is asked. How: table."""
     assert (await bench.post("/deployments", **content)).refused(status)
     assert bench.endpoints.asked == []
 
@@ -386,7 +386,7 @@ async def test_registrations_that_make_no_sense(
     ],
 )
 async def test_addresses_that_are_taken(bench: Bench, uri: str, kept: str) -> None:
-    """Goal: an address may hold keys. Method: table; check the URI that discovery requests."""
+    """Goal: an address may hold keys. How: table; check the URI that discovery requests."""
     bench.endpoints.manifests[kept] = manifest(GREETER)
     assert (await bench.post("/deployments", uri=uri)).status == 201
     assert [address.uri for address, _ in bench.endpoints.asked] == [kept]
@@ -405,7 +405,7 @@ async def test_addresses_that_are_taken(bench: Bench, uri: str, kept: str) -> No
 async def test_headers_that_are_taken(
     bench: Bench, given: dict[str, str], sent: tuple[str, str], more: dict[str, Any]
 ) -> None:
-    """Goal: headers go out as HTTP has them, beside those of the protocol. Method: table."""
+    """Goal: headers go out as HTTP has them, beside those of the protocol. How: table."""
     bench.endpoints.manifests[URI] = manifest(GREETER)
     reply = await bench.post("/deployments", uri=URI, additional_headers=given, **more)
     assert reply.status == 201
@@ -461,7 +461,7 @@ async def test_update_of_a_deployment(bench: Bench) -> None:
     ],
 )
 async def test_what_is_not_there(bench: Bench, path: str, status: int) -> None:
-    """Goal: 404 with the name, 400 for what is no id. Method: table."""
+    """Goal: 404 with the name, 400 for what is no id. How: table."""
     await bench.register(URI, GREETER)
     assert (await bench.call("GET", path)).refused(status)
 
@@ -520,7 +520,7 @@ def references(document: Any) -> list[str]:
 
 
 async def test_registry_that_cannot_be_read_is_left_alone(bench: Bench) -> None:
-    """Goal: what another server registered is not destroyed. Method: one of another kind."""
+    """Goal: what another server registered is not destroyed. How: one of another kind."""
     deployment = await bench.register(URI, GREETER)
     stored = bench.store.values["schema_registry"]
     foreign = json.loads(stored.data[1:])

@@ -18,7 +18,6 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
 from restate_node.types.execution.invocations import id_text, partition_key_of_id, raw_id
 from restate_node.types.ids import LeaderEpoch, PartitionId
-from restate_node.types.introspection import SYS_INVOCATION_STATUS
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.invocations import (
@@ -30,6 +29,7 @@ from restate_node.types.messages.invocations import (
     RestartInvocation,
     Rows,
 )
+from restate_node.types.sql.introspection import SYS_INVOCATION_STATUS
 from tests.roles.admin.admin_world import HandLiveness, World, life
 from tests.roles.admin.rest.rest_world import Bench, manifest, service
 
@@ -79,7 +79,7 @@ async def test_actions(bench: Bench, action: str, control: Control) -> None:
     ],
 )
 async def test_answers(bench: Bench, status: ControlStatus, expected: int) -> None:
-    """Goal: each outcome maps to an HTTP status, and refusals have a message. Method: table."""
+    """Goal: each outcome maps to an HTTP status, and refusals have a message. How: table."""
     bench.controls.answer = Controlled(status)
     reply = await bench.call("PATCH", f"{PATH}/kill")
     assert reply.status == expected
@@ -153,7 +153,7 @@ async def two_deployments(bench: Bench) -> dict[str, str]:
 async def test_restart_where(
     bench: Bench, query: str, pinned: str | None, expected: tuple[str | None, int, int | None] | int
 ) -> None:
-    """Goal: where a restart goes on, and what it keeps. Method: a table; a pinned invocation began
+    """Goal: where a restart goes on, and what it keeps. How: a table; a pinned invocation began
     with version 6, and deployments are known by names.
     """
     names = await two_deployments(bench)
@@ -177,7 +177,7 @@ async def test_restart_where(
 
 
 async def test_a_restart_too_early_is_the_leaders_to_refuse(bench: Bench) -> None:
-    """Goal: 425, 409 and the like come from the partition, whatever the schema says. Method: the
+    """Goal: 425, 409 and the like come from the partition, whatever the schema says. How: the
     service is not registered.
     """
     bench.controls.answer = Controlled(ControlStatus.NOT_BEGUN)
@@ -253,7 +253,7 @@ def control_world(
 
 
 def test_control_goes_to_the_leader_of_its_partition() -> None:
-    """Goal: by the id alone; repeated with the same new id. Method: the first answer is lost."""
+    """Goal: by the id alone; repeated with the same new id. How: the first answer is lost."""
     asked: list[ControlInvocation] = []
 
     async def scenario(world: World, control: InvocationControl) -> None:

@@ -10,8 +10,8 @@ import pytest
 from restate_node.protocol.partition.invocation_groups import Order
 from restate_node.roles.admin.sql.partition_scans import SortedScan
 from restate_node.roles.worker.queries.invocation_lists import INVOCATIONS_MAX
-from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
+from restate_node.types.sql.introspection import SYS_INVOCATION
 from restate_node.wire.rpc_catalog import encode
 
 FIRST = 50
@@ -60,7 +60,7 @@ async def test_the_newest_rows_need_few_pages(
     partitions: int, partition_of: Callable[[int], int], pages: int
 ) -> None:
     """Goal: the rows come in one portion, and most pages are of partitions that have some of them.
-    Method: count the pages behind the first portion.
+    How: count the pages behind the first portion.
     """
     newest = range(2399, -1, -1)
     times = [[at for at in newest if partition_of(at) == number] for number in range(partitions)]
@@ -72,7 +72,7 @@ async def test_the_newest_rows_need_few_pages(
 
 
 async def test_rows_of_the_same_millisecond_come_in_the_first_portion() -> None:
-    """Goal: the reader needs no second portion to see where the time of its last row ends. Method:
+    """Goal: the reader needs no second portion to see where the time of its last row ends. How:
     calls arrive in batches of 40, and each batch goes to the next partition.
     """
     times = [[100 - number] * 40 + [50 - number] * 40 for number in range(24)]
@@ -83,7 +83,7 @@ async def test_rows_of_the_same_millisecond_come_in_the_first_portion() -> None:
 
 
 async def test_ties_are_read_only_if_the_reader_needs_them() -> None:
-    """Goal: a sort by one key is short also if all rows have one time. Method: count the rows."""
+    """Goal: a sort by one key is short also if all rows have one time. How: count the rows."""
     for with_ties, count in ((False, INVOCATIONS_MAX), (True, 200)):
         scan = Leaders([[7] * 200, [6]], {0: 7, 1: 6}).scan(Reading.NEWEST_FIRST, with_ties)
         rows = await scan.next_rows()
@@ -92,7 +92,7 @@ async def test_ties_are_read_only_if_the_reader_needs_them() -> None:
 
 @pytest.mark.parametrize("reading", [Reading.NEWEST_FIRST, Reading.OLDEST_FIRST])
 async def test_all_rows_come_in_order(reading: Reading) -> None:
-    """Goal: bounds change no result. Method: random partitions with equal times, some of them
+    """Goal: bounds change no result. How: random partitions with equal times, some of them
     empty, whose bounds are exact, loose or missing.
     """
     is_falling = reading is Reading.NEWEST_FIRST
@@ -111,7 +111,7 @@ async def test_all_rows_come_in_order(reading: Reading) -> None:
 
 
 async def test_a_long_list_sends_requests_that_can_be_encoded() -> None:
-    """Goal: pages stop growing, so their size fits into a message to another node. Method: read
+    """Goal: pages stop growing, so their size fits into a message to another node. How: read
     more than a hundred pages of one partition.
     """
     leaders = Leaders([list(range(20_000))], {})

@@ -16,7 +16,7 @@ from tests.roles.worker.worker_world import P0, World, run
 
 
 def test_a_signal_that_comes_before_the_connection_is_replayed() -> None:
-    """Goal: the first attempt gets the signal. Method: store it while the service is slow."""
+    """Goal: the first attempt gets the signal. How: store it while the service is slow."""
     attempts: list[Conversation] = []
 
     async def wait(ctx: Conversation) -> bytes:
@@ -43,7 +43,7 @@ def test_a_signal_that_comes_before_the_connection_is_replayed() -> None:
 
 def test_a_long_journal_is_replayed_whole(monkeypatch) -> None:
     """Goal: each entry once, in order, though the journal is read over several turns and grows
-    meanwhile. Method: tiny pages, a handler that fails after each step, and a stream of signals.
+    meanwhile. How: tiny pages, a handler that fails after each step, and a stream of signals.
     """
     monkeypatch.setattr(run_journal, "ENTRIES_PER_TURN_MAX", 2)
     names = [str(number) for number in range(12)]

@@ -73,7 +73,7 @@ def schema() -> Schema:
 )
 def test_a_handler_gets_what_its_kind_has(kind: TargetKind, allowed: set[MessageType]) -> None:
     """Goal: a handler without state cannot read it, a shared one cannot write it, and the error
-    says that. Method: each kind of handler gives each kind of command.
+    says that. How: each kind of handler gives each kind of command.
     """
     handler = schema().handler(kind.service_type.value, kind.name, DEFAULTS)
     assert handler is not None, "the schema has all kinds"
@@ -99,7 +99,7 @@ def test_a_handler_gets_what_its_kind_has(kind: TargetKind, allowed: set[Message
 def test_calls_that_cannot_be(
     service: str, handler: str, key: str, code: ErrorCode, text: str
 ) -> None:
-    """Goal: a wrong call fails the attempt with its reason. Method: a table of wrong calls."""
+    """Goal: a wrong call fails the attempt with its reason. How: a table of wrong calls."""
     call = Call(service, handler, key, b"", (), None, 1, 2)
     with pytest.raises(CommandRefused, match=text) as refused:
         look_up(call, schema(), DEFAULTS, everywhere, Random(1))
@@ -108,7 +108,7 @@ def test_calls_that_cannot_be(
 
 @pytest.mark.parametrize(("idempotency_key", "stuck_too"), [(None, False), ("k", True)])
 def test_calls_avoid_a_stuck_partition(idempotency_key: str | None, stuck_too: bool) -> None:
-    """Goal: only calls that need it go there. Method: the lower half of all keys is stuck."""
+    """Goal: only calls that need it go there. How: the lower half of all keys is stuck."""
 
     def distance(key: int) -> Distance:
         return Distance.UNAVAILABLE if key < 2**63 else Distance.REMOTE
@@ -123,6 +123,6 @@ def test_calls_avoid_a_stuck_partition(idempotency_key: str | None, stuck_too: b
 
 
 def test_an_object_may_have_an_empty_key() -> None:
-    """Goal: the empty text is a key like others. Method: call an object with it."""
+    """Goal: the empty text is a key like others. How: call an object with it."""
     call = Call("virtual_object", "OBJECT_SHARED", "", b"", (), None, 1, 2)
     assert look_up(call, schema(), DEFAULTS, everywhere, Random(1)).kind is TargetKind.OBJECT_SHARED

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.tables import StateOwner
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.roles.worker.invoker import eager_state
 from restate_node.roles.worker.invoker.eager_state import EagerState
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -82,7 +82,7 @@ def small_pages(monkeypatch) -> None:
 @pytest.mark.parametrize("limit_bytes", [1 << 30, 60], ids=["whole", "limited"])
 @pytest.mark.parametrize("cache_bytes", [0, 1 << 20], ids=["pages", "cached"])
 def test_the_copy_equals_the_stored_state(seed, names, limit_bytes, cache_bytes) -> None:
-    """Goal: no entry is stale, and only a partial copy lacks entries. Method: random commits
+    """Goal: no entry is stale, and only a partial copy lacks entries. How: random commits
     between the pages and after the last one.
     """
     rng = Random(seed)
@@ -113,7 +113,7 @@ def test_the_copy_equals_the_stored_state(seed, names, limit_bytes, cache_bytes)
     ("limit_bytes", "count", "is_partial"), [(0, 0, True), (29, 9, True), (30, 10, False)]
 )
 def test_the_limit_counts_names_and_values(limit_bytes, count, is_partial) -> None:
-    """Goal: the copy has the first entries that fit. Method: ten entries of three bytes."""
+    """Goal: the copy has the first entries that fit. How: ten entries of three bytes."""
 
     async def main(partition: Partition) -> None:
         partition.write(dict.fromkeys(NAMES[:10], b"v"))
@@ -125,7 +125,7 @@ def test_the_limit_counts_names_and_values(limit_bytes, count, is_partial) -> No
 
 
 def test_a_page_waits_for_memory() -> None:
-    """Goal: the copy holds no page while it waits, and then has the newest value. Method: another
+    """Goal: the copy holds no page while it waits, and then has the newest value. How: another
     share has the whole budget.
     """
 

@@ -41,13 +41,13 @@ ONCE = InvocationRetryOptions(attempts_max=1, on_attempts_max=OnAttemptsExhauste
     ],
 )
 def test_answers_to_the_request_to_suspend(failure: AttemptFailure, obeys: bool) -> None:
-    """Goal: a real error stays a failure after the inactivity timeout. Method: a table."""
+    """Goal: a real error stays a failure after the inactivity timeout. How: a table."""
     assert obeys_request_to_suspend(failure) is obeys
 
 
 @pytest.mark.parametrize("stop", ["service leaves", "service crashes", "leader changes"])
 def test_only_a_crash_uses_up_an_attempt(stop: str) -> None:
-    """Goal: an orderly stop is no failure. Method: stop the first attempt in each way."""
+    """Goal: an orderly stop is no failure. How: stop the first attempt in each way."""
     attempts: list[float] = []
     go_on = asyncio.Event()
 
@@ -81,7 +81,7 @@ def test_only_a_crash_uses_up_an_attempt(stop: str) -> None:
 
 
 def test_endless_interruptions_are_paced_and_shown() -> None:
-    """Goal: no hot loop, no silence, and no retry used. Method: a step that hangs until the
+    """Goal: no hot loop, no silence, and no retry used. How: a step that hangs until the
     inactivity timeout, many times in a row.
     """
     attempts: list[float] = []

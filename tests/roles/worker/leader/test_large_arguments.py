@@ -7,8 +7,8 @@ import asyncio
 import pytest
 from msgspec.structs import replace as replace_fields
 
-from restate_node.protocol.partition import value_table
-from restate_node.protocol.partition.tables import successor
+from restate_node.protocol.partition.rows import value_table
+from restate_node.protocol.partition.rows.tables import successor
 from restate_node.roles.worker.invoker import sender
 from restate_node.roles.worker.replica.partition_store import FAMILY, store_path
 from restate_node.runtime.simulated.services import SimServiceOptions
@@ -28,9 +28,9 @@ def test_a_large_argument_is_sent_while_it_is_read(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Goal: the SDK gets the argument as the client sent it, and each notification once, behind it.
-    Method: pieces that the service reads slowly; a signal is stored meanwhile.
+    How: pieces that the service reads slowly; a signal is stored meanwhile.
     """
-    monkeypatch.setattr(sender, "BACKLOG_BYTES_MAX", 1000)
+    monkeypatch.setattr(sender, "UNSENT_BYTES_MAX", 1000)
     reference = Reference(MARK + bytes(12))
     pieces = [bytes([number]) * 100_000 for number in (1, 2, 3)]
 
@@ -42,7 +42,7 @@ def test_a_large_argument_is_sent_while_it_is_read(
             return reported.value
 
         play = Playground(world, {"Greeter/wait": wait})
-        world.services.options = SimServiceOptions(window_bytes=5000, backlog_bytes_low=500)
+        world.services.options = SimServiceOptions(window_bytes=5000, unsent_bytes_low=500)
         [worker] = await world.add_workers(1)
         await world.elect(worker)
         call = replace_fields(play.call("Greeter", "wait"), argument=reference, pieces=3)
@@ -67,7 +67,7 @@ def test_a_large_argument_is_sent_while_it_is_read(
 def test_a_snapshot_has_the_pieces_and_their_timers(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: a new leader neither loses nor leaks a piece. Method: two uploads begin, and a replica
+    """Goal: a new leader neither loses nor leaks a piece. How: two uploads begin, and a replica
     takes over from a snapshot. Only one client continues.
     """
     monkeypatch.setattr(value_table, "KEPT_MS", 60_000)

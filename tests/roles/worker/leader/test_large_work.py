@@ -12,8 +12,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from restate_node.roles.worker import backlog_pace
-from restate_node.roles.worker.backlog_pace import CALL_UNITS, SMALL_UNITS, Portions
+from restate_node.roles.worker import surge_pace
 from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX, REPORT_ENTRIES_MAX
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.run import UNSTORED_ENTRIES_MAX, UNSTORED_REPORTS_MAX
@@ -21,6 +20,7 @@ from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER
 from restate_node.roles.worker.leader.timers import ROWS_MAX, Timers
 from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
 from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.surge_pace import CALL_UNITS, SMALL_UNITS, Portions
 from restate_node.runtime.ports import StoreBusy
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.runtime.watch import Watch
@@ -73,7 +73,7 @@ def frames_are_sent_together() -> Iterator[None]:
 def test_attempts_wait_until_their_reports_are_applied(
     handlers: int, at_once: int, limit: int
 ) -> None:
-    """Goal: a new call finds few records before it. Method: handlers write and never wait, while
+    """Goal: a new call finds few records before it. How: handlers write and never wait, while
     the store takes nothing.
     """
     writes = 2 * UNAPPLIED_RECORDS_MAX
@@ -110,10 +110,10 @@ async def answer(_: Conversation) -> bytes:
 
 def keep_the_loop_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     """So a portion has the smallest size, and ends only when it is applied."""
-    monkeypatch.setattr(backlog_pace, "LARGE_UNITS", SMALL_UNITS)
-    monkeypatch.setattr(backlog_pace, "BUSY_S_MIN", 0.0)
-    monkeypatch.setattr(backlog_pace, "PORTION_S_MAX", 3600.0)
-    monkeypatch.setattr(backlog_pace, "OVER_AFTER_S", 5.0)
+    monkeypatch.setattr(surge_pace, "LARGE_UNITS", SMALL_UNITS)
+    monkeypatch.setattr(surge_pace, "BUSY_S_MIN", 0.0)
+    monkeypatch.setattr(surge_pace, "PORTION_S_MAX", 3600.0)
+    monkeypatch.setattr(surge_pace, "OVER_AFTER_S", 5.0)
 
 
 def commands(world: World) -> list[object]:
@@ -129,7 +129,7 @@ def fired_timers(world: World) -> int:
 def test_few_timers_are_on_their_way(
     is_busy: bool, limit: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: a new call finds few records before it, and each timer fires once. Method: many are due
+    """Goal: a new call finds few records before it, and each timer fires once. How: many are due
     at once, while the store takes nothing.
     """
 
@@ -155,7 +155,7 @@ def test_few_timers_are_on_their_way(
 
 @pytest.mark.parametrize("argument", [b"", bytes(3000)], ids=["small", "large"])
 def test_a_large_fan_out_goes_in_portions(argument: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a new call finds few calls before it, and the handler gets all results. Method: after
+    """Goal: a new call finds few calls before it, and the handler gets all results. How: after
     its first calls, a handler makes many at once, while the store takes nothing.
     """
     go_on = asyncio.Event()
@@ -193,7 +193,7 @@ def test_a_large_fan_out_goes_in_portions(argument: bytes, monkeypatch: pytest.M
 def test_a_handler_that_waits_for_each_call_never_waits_for_a_portion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Goal: only a backlog is slowed down. Method: each wait for a portion would take a minute."""
+    """Goal: only a backlog is slowed down. How: each wait for a portion would take a minute."""
 
     async def one_by_one(ctx: Conversation) -> bytes:
         for _ in range(NEAR_CALLS_MAX + 20):
@@ -210,12 +210,12 @@ def test_a_handler_that_waits_for_each_call_never_waits_for_a_portion(
         assert now_ms(world) - began_ms < 60_000
 
     keep_the_loop_busy(monkeypatch)
-    monkeypatch.setattr(backlog_pace, "LOOK_S", 60.0)
+    monkeypatch.setattr(surge_pace, "POLL_S", 60.0)
     run(main)
 
 
 def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: portions stay small beside clients, and timers fire as fast as they are set. Method:
+    """Goal: portions stay small beside clients, and timers fire as fast as they are set. How:
     one delayed call, while a backlog waits.
     """
     portions, added = Portions(), list[int]()
@@ -241,7 +241,7 @@ def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch)
 )
 def test_a_new_timer_makes_room_for_its_kind(kind: TimerKind, units: int) -> None:
     """Goal: schedules with the same moment stay in small portions, though each step sets a timer.
-    Method: a table.
+    How: a table.
     """
     pace = Portions().of_timers
     Timers(Mock(), Mock(), Mock(), Mock(), Watch(False), pace).set(0, kind)
@@ -250,7 +250,7 @@ def test_a_new_timer_makes_room_for_its_kind(kind: TimerKind, units: int) -> Non
 
 async def test_a_backlog_begins_over_many_turns() -> None:
     """Goal: a turn of the loop stays short, and another service does not wait for the backlog.
-    Method: count the runs that have begun after each turn.
+    How: count the runs that have begun after each turn.
     """
     slots, begun = Slots(24_000, 24_000, Watch(Schema(Version(0)))), Counter[str]()
 

@@ -24,7 +24,7 @@ async def write(leader: Worker, count: int) -> None:
 
 def test_a_single_node_trims_what_its_disk_has() -> None:
     """Goal: trimmed after the delay, not before, never above the durable LSN, and an idle log comes
-    to rest. Method: write, watch the trim point over minutes."""
+    to rest. How: write, watch the trim point over minutes."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -47,7 +47,7 @@ def test_a_single_node_trims_what_its_disk_has() -> None:
     "mode", [None, DurabilityMode.SNAPSHOT_ONLY, DurabilityMode.SNAPSHOT_AND_REPLICA_SET]
 )
 def test_a_cluster_without_a_repository_trims_nothing(mode: DurabilityMode | None) -> None:
-    """Goal: only a snapshot lets a record go. Method: two replicas, no repository, a long time."""
+    """Goal: only a snapshot lets a record go. How: two replicas, no repository, a long time."""
 
     async def main(world: World) -> None:
         one, two = await world.add_workers(2)
@@ -62,7 +62,7 @@ def test_a_cluster_without_a_repository_trims_nothing(mode: DurabilityMode | Non
 
 
 def test_a_cluster_trims_to_its_snapshot() -> None:
-    """Goal: balanced means archived and durable somewhere. Method: publish, write on, wait; also
+    """Goal: balanced means archived and durable somewhere. How: publish, write on, wait; also
     with one replica down."""
 
     async def main(world: World) -> None:
@@ -80,7 +80,7 @@ def test_a_cluster_trims_to_its_snapshot() -> None:
 
 
 def test_a_replica_that_is_down_keeps_the_log_where_all_count() -> None:
-    """Goal: replica-set-only waits for every replica. Method: one is down for long; it comes back
+    """Goal: replica-set-only waits for every replica. How: one is down for long; it comes back
     and finds all records."""
 
     async def main(world: World) -> None:

@@ -45,7 +45,7 @@ MIB = 1024 * 1024
 )
 def test_limits(configured: int, cluster_format: Format, size: int, expected: str | None) -> None:
     """Goal: the configured limit counts, and less while an older release could not take it; only
-    the second passes by itself. Method: a table.
+    the second passes by itself. How: a table.
     """
     limit = RecordLimit(configured, ClusterFormat(lambda: cluster_format))
     if expected is None:
@@ -68,14 +68,14 @@ def test_limits(configured: int, cluster_format: Format, size: int, expected: st
     ],
 )
 def test_reports_are_cut(sizes: list[int], expected: list[list[int]]) -> None:
-    """Goal: entries that fit one by one are stored, whatever came with them. Method: a table."""
+    """Goal: entries that fit one by one are stored, whatever came with them. How: a table."""
     pieces = in_pieces([ProposedEntry(0x0403, bytes(size)) for size in sizes])
     assert [[len(entry.payload) for entry in piece] for piece in pieces] == expected
 
 
 def test_a_value_above_the_limit_ends_the_invocation() -> None:
     """Goal: the caller reads which option to raise, and the key is free; no attempt follows.
-    Method: a limit of 2000 bytes, a value of 3000, then another call of the same key.
+    How: a limit of 2000 bytes, a value of 3000, then another call of the same key.
     """
 
     async def main(world: World) -> None:
@@ -103,7 +103,7 @@ def test_a_value_above_the_limit_ends_the_invocation() -> None:
 
 def test_a_result_above_32_mib() -> None:
     """Goal: a raised limit counts; while a node of an older release is present, the handler is
-    tried again. Method: a result of 33 MiB in a mixed cluster, which is then upgraded.
+    tried again. How: a result of 33 MiB in a mixed cluster, which is then upgraded.
     """
 
     async def main(world: World) -> None:
@@ -126,7 +126,7 @@ def test_a_result_above_32_mib() -> None:
 
 def test_messages_wait_for_room() -> None:
     """Goal: a handler that sends more than an appender may hold does not end the leadership, each
-    time anew. Method: ten messages, of which the log of the other partition takes three at once.
+    time anew. How: ten messages, of which the log of the other partition takes three at once.
     """
 
     async def main(world: World) -> None:

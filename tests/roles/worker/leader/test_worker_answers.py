@@ -19,7 +19,7 @@ pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
 
 def test_what_nothing_retains_is_gone_for_all_others(seed: int) -> None:
     """Goal: without retention, others cannot see an ended call, and its id makes a new one. But its
-    submitter gets the answer again. The service gets the id. Method: one id, two seeds.
+    submitter gets the answer again. The service gets the id. How: one id, two seeds.
     """
 
     async def main(world: World) -> None:
@@ -54,7 +54,7 @@ def test_what_nothing_retains_is_gone_for_all_others(seed: int) -> None:
 
 def test_the_trace_of_a_caller_reaches_the_service(seed: int) -> None:
     """Goal: SDKs continue traces, which they look for in the head of each attempt; no header adds
-    another one. Method: usable and unusable values.
+    another one. How: usable and unusable values.
     """
 
     async def main(world: World) -> None:
@@ -85,7 +85,7 @@ def test_the_trace_of_a_caller_reaches_the_service(seed: int) -> None:
 
 def test_the_run_of_a_workflow_has_one_caller(seed: int) -> None:
     """Goal: a duplicate call of a workflow returns at once, whether or not the first is in the log
-    yet. The first call waits for the result. Method: the handler waits for the test.
+    yet. The first call waits for the result. How: the handler waits for the test.
     """
 
     async def main(world: World) -> None:
@@ -112,7 +112,7 @@ def test_the_run_of_a_workflow_has_one_caller(seed: int) -> None:
 
 
 def test_only_the_size_of_a_large_outcome_is_reported_first(seed: int) -> None:
-    """Goal: an ingress gets a large outcome when it has memory for it. Method: ask with a limit
+    """Goal: an ingress gets a large outcome when it has memory for it. How: ask with a limit
     that the outcome exceeds, and with one that it does not.
     """
 

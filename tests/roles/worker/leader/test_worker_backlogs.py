@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.invocation_table import running
+from restate_node.protocol.partition.rows.invocation_table import running
 from restate_node.roles.worker.invoker import invoker
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.roles.worker.invoker.run_journal import RunJournal
@@ -69,7 +69,7 @@ async def leader_of_two(world: World, workers: int = 1) -> Worker:
 
 
 def test_partitions_share_the_slots_of_their_node() -> None:
-    """Goal: runs above the limit of the node wait, and partitions take turns. Method: one slot, and
+    """Goal: runs above the limit of the node wait, and partitions take turns. How: one slot, and
     a backlog in each of two partitions.
     """
 
@@ -88,7 +88,7 @@ def test_partitions_share_the_slots_of_their_node() -> None:
 
 
 def test_a_former_leader_frees_its_slots_and_its_queue() -> None:
-    """Goal: the other partitions of the node get them. Method: partition 0 has the only slot and
+    """Goal: the other partitions of the node get them. How: partition 0 has the only slot and
     fills the queues, and then moves to another node.
     """
 
@@ -108,7 +108,7 @@ def test_a_former_leader_frees_its_slots_and_its_queue() -> None:
 
 @pytest.mark.parametrize(("limit", "slow_max"), [(3, 2), (16, 14)])
 def test_a_slow_service_leaves_slots_for_others(limit: int, slow_max: int) -> None:
-    """Goal: another service runs at once. Method: a backlog of A in two partitions, then B."""
+    """Goal: another service runs at once. How: a backlog of A in two partitions, then B."""
 
     async def main(world: World) -> None:
         gate = Gate(world)
@@ -125,7 +125,7 @@ def test_a_slow_service_leaves_slots_for_others(limit: int, slow_max: int) -> No
 
 
 def test_a_full_queue_refuses_only_calls_that_would_join_it() -> None:
-    """Goal: a backlog has a limit, and other services stay available. Method: room for two runs; a
+    """Goal: a backlog has a limit, and other services stay available. How: room for two runs; a
     third is refused until one is killed, but another service and a repeated request are not.
     """
 
@@ -149,7 +149,7 @@ def test_a_full_queue_refuses_only_calls_that_would_join_it() -> None:
 
 
 def test_a_new_leader_does_not_repeat_a_run_that_has_just_ended(monkeypatch) -> None:
-    """Goal: a call runs once, however long the leader needs to read its backlog. Method: it reads
+    """Goal: a call runs once, however long the leader needs to read its backlog. How: it reads
     the table only when a run has ended whose end is not in the log yet.
     """
     begin, may_begin = invoker.Invoker.begin, asyncio.Event()
@@ -187,7 +187,7 @@ def raises_once(monkeypatch, owner: type, name: str, error: Exception) -> None:
 
 
 def test_an_internal_error_fails_only_the_attempt(monkeypatch) -> None:
-    """Goal: the invocation is retried, and operators see why. Method: an attempt raises once."""
+    """Goal: the invocation is retried, and operators see why. How: an attempt raises once."""
     raises_once(monkeypatch, Attempt, "_open", KeyError("a bug"))
 
     async def main(world: World) -> None:
@@ -204,7 +204,7 @@ def test_an_internal_error_fails_only_the_attempt(monkeypatch) -> None:
 
 
 def test_a_run_that_fails_is_found_by_the_next_term(monkeypatch) -> None:
-    """Goal: a leader does not continue without one of its runs. Method: a run cannot read once."""
+    """Goal: a leader does not continue without one of its runs. How: a run cannot read once."""
     raises_once(monkeypatch, RunJournal, "read_record", StoreError("a bad moment"))
 
     async def main(world: World) -> None:

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
 
 def test_one_leader_serves_all_replicas(seed: int) -> None:
     """Goal: an ordered worker leads, its patches are visible on all replicas, with equal hashes
-    (P1). Method: three replicas, one order, some patches."""
+    (P1). How: three replicas, one order, some patches."""
 
     async def main(world: World) -> None:
         one, two, three = await world.add_workers(3)
@@ -54,7 +54,7 @@ def test_one_leader_serves_all_replicas(seed: int) -> None:
 
 
 def test_the_first_leader_of_a_new_log_does_not_pause(seed: int) -> None:
-    """Goal: a new cluster serves at once. Method: a replica finds no log, and then must lead."""
+    """Goal: a new cluster serves at once. How: a replica finds no log, and then must lead."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -70,7 +70,7 @@ def test_the_first_leader_of_a_new_log_does_not_pause(seed: int) -> None:
 
 def test_leadership_moves(seed: int) -> None:
     """Goal: a leader steps down when it reads a higher epoch, and not before; repeated orders do
-    not shake a leader. Method: elect one, order it again, elect the other."""
+    not shake a leader. How: elect one, order it again, elect the other."""
 
     async def main(world: World) -> None:
         one, two = await world.add_workers(2)
@@ -92,7 +92,7 @@ def test_leadership_moves(seed: int) -> None:
 
 
 def test_a_late_announcement_is_fenced(seed: int) -> None:
-    """Goal: P2. Method: two candidates whose announcements are held back come to the log in the
+    """Goal: P2. How: two candidates whose announcements are held back come to the log in the
     wrong order: the higher epoch first. The lower one must not count."""
 
     async def main(world: World) -> None:
@@ -121,7 +121,7 @@ def test_a_late_announcement_is_fenced(seed: int) -> None:
 
 
 def test_a_paused_leader_finds_out(seed: int) -> None:
-    """Goal: a leader that was replaced while paused stops serving. Method: freeze the leader, elect
+    """Goal: a leader that was replaced while paused stops serving. How: freeze the leader, elect
     another, resume the first."""
 
     async def main(world: World) -> None:
@@ -140,7 +140,7 @@ def test_a_paused_leader_finds_out(seed: int) -> None:
 
 
 def test_rivals_end_with_one_leader(seed: int) -> None:
-    """Goal: P2 when all campaign at once. Method: order each node to lead."""
+    """Goal: P2 when all campaign at once. How: order each node to lead."""
 
     async def main(world: World) -> None:
         workers = await world.add_workers(3)
@@ -157,7 +157,7 @@ def test_rivals_end_with_one_leader(seed: int) -> None:
 
 @pytest.mark.parametrize("fault", ["metadata", "log"])
 def test_claims_that_fail_are_repeated_on_order(seed: int, fault: str) -> None:
-    """Goal: nothing is stuck after an outage. Method: order during it, and again after it."""
+    """Goal: nothing is stuck after an outage. How: order during it, and again after it."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -174,7 +174,7 @@ def test_claims_that_fail_are_repeated_on_order(seed: int, fault: str) -> None:
 
 
 def test_a_broken_appender_ends_the_term(seed: int) -> None:
-    """Goal: no leader without a way to the log. Method: the appender fails while a patch waits; the
+    """Goal: no leader without a way to the log. How: the appender fails while a patch waits; the
     caller learns that it may have been executed."""
 
     async def main(world: World) -> None:
@@ -197,7 +197,7 @@ def test_a_broken_appender_ends_the_term(seed: int) -> None:
 
 
 def test_pressure_is_refused(seed: int) -> None:
-    """Goal: bounded queues. Method: hold the log, send more than may wait, then a full appender."""
+    """Goal: bounded queues. How: hold the log, send more than may wait, then a full appender."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -219,7 +219,7 @@ def test_pressure_is_refused(seed: int) -> None:
 
 
 def test_keys_of_other_partitions_are_refused(seed: int) -> None:
-    """Goal: a stale router does no harm. Method: two partitions, every key sent to the first."""
+    """Goal: a stale router does no harm. How: two partitions, every key sent to the first."""
 
     async def main(world: World) -> None:
         world.table.set(PartitionTable.equal_ranges(2))

@@ -55,7 +55,7 @@ pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
 
 
 def test_a_call_is_answered_with_its_outcome(seed: int) -> None:
-    """Goal: submit, run, answer; asked again, the answer comes again and nothing runs. Method: an
+    """Goal: submit, run, answer; asked again, the answer comes again and nothing runs. How: an
     object that counts its own calls, submitted twice with one id.
     """
 
@@ -85,7 +85,7 @@ def test_a_call_is_answered_with_its_outcome(seed: int) -> None:
 
 def test_a_handler_gets_the_state_that_it_names(seed: int) -> None:
     """Goal: of an object with lazy state, only keys that the handler names go along with a call;
-    the rest is there on demand. Method: two values, a key for one of them and for one that is not
+    the rest is there on demand. How: two values, a key for one of them and for one that is not
     there.
     """
 
@@ -117,7 +117,7 @@ def test_a_handler_gets_the_state_that_it_names(seed: int) -> None:
 
 def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
     """Goal: when a leader dies in mid-handler, the next one replays the journal, does not repeat a
-    finished step, and returns the outcome to callers. Method: one step, then a wait for the
+    finished step, and returns the outcome to callers. How: one step, then a wait for the
     test."""
 
     async def main(world: World) -> None:
@@ -154,7 +154,7 @@ def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
 
 
 def test_a_waiting_handler_is_suspended_and_woken(seed: int) -> None:
-    """Goal: a long sleep holds no connection, ends in time, and not before. Method: sleep an hour
+    """Goal: a long sleep holds no connection, ends in time, and not before. How: sleep an hour
     of virtual time; look while it sleeps, and at the clock afterwards.
     """
 
@@ -181,7 +181,7 @@ def test_a_waiting_handler_is_suspended_and_woken(seed: int) -> None:
 
 def test_signals_of_one_name_are_taken_one_by_one(seed: int) -> None:
     """Goal: a handler that waits for the next signal of a name sleeps until there is one, though
-    the journal has others of that name. Method: it collects three; each is sent when it is
+    the journal has others of that name. How: it collects three; each is sent when it is
     suspended, and its attempts are counted.
     """
 
@@ -214,7 +214,7 @@ def test_signals_of_one_name_are_taken_one_by_one(seed: int) -> None:
 
 
 def test_what_has_come_is_not_waited_for(seed: int) -> None:
-    """Goal: SQL shows only what a handler still awaits, even if its SDK reports late. Method: a
+    """Goal: SQL shows only what a handler still awaits, even if its SDK reports late. How: a
     handler reports the same await before and after a sleep, and keeps working.
     """
 
@@ -255,7 +255,7 @@ def test_what_has_come_is_not_waited_for(seed: int) -> None:
 
 def test_entries_pin_an_invocation_waiting_does_not(seed: int) -> None:
     """Goal: an invocation may move to the next deployment until its handler has written an entry.
-    Method: two handlers that wait for an awakeable, one of them after a step.
+    How: two handlers that wait for an awakeable, one of them after a step.
     """
 
     async def main(world: World) -> None:
@@ -278,7 +278,7 @@ def test_entries_pin_an_invocation_waiting_does_not(seed: int) -> None:
 
 
 def test_failed_attempts_are_repeated_then_paused(seed: int) -> None:
-    """Goal: the retry policy decides, an operator lets it go on. Method: a handler that fails until
+    """Goal: the retry policy decides, an operator lets it go on. How: a handler that fails until
     configured otherwise, three attempts, then resume.
     """
 
@@ -324,7 +324,7 @@ def test_failed_attempts_are_repeated_then_paused(seed: int) -> None:
 
 
 def test_a_service_that_is_away_is_waited_for(seed: int) -> None:
-    """Goal: no connection is a failed attempt like any other. Method: stop the service in
+    """Goal: no connection is a failed attempt like any other. How: stop the service in
     mid-handler, and let it come back.
     """
 
@@ -355,7 +355,7 @@ def test_a_service_that_is_away_is_waited_for(seed: int) -> None:
 
 @pytest.mark.parametrize("control", [Control.KILL, Control.CANCEL])
 def test_operators_end_a_handler(seed: int, control: Control) -> None:
-    """Goal: killed or cancelled, it ends and its key is free. Method: a handler that sleeps without
+    """Goal: killed or cancelled, it ends and its key is free. How: a handler that sleeps without
     end holds a key that another call wants.
     """
 
@@ -383,7 +383,7 @@ def test_operators_end_a_handler(seed: int, control: Control) -> None:
 
 
 def test_a_restart_goes_on_from_the_middle(seed: int) -> None:
-    """Goal: a restart replays the kept prefix and executes the rest again. Method: two steps with a
+    """Goal: a restart replays the kept prefix and executes the rest again. How: two steps with a
     call between them; restart after the call.
     """
 
@@ -419,7 +419,7 @@ def test_a_restart_goes_on_from_the_middle(seed: int) -> None:
 
 
 def test_partitions_call_each_other(seed: int) -> None:
-    """Goal: a call into another partition comes back, once. Method: two partitions on one worker;
+    """Goal: a call into another partition comes back, once. How: two partitions on one worker;
     the callee counts.
     """
 
@@ -458,7 +458,7 @@ def test_partitions_call_each_other(seed: int) -> None:
 
 def test_what_is_on_its_way_is_not_unknown(seed: int) -> None:
     """Goal: a leader that may have been deposed does not say that there is no such invocation.
-    Method: the log takes its time; a question behind a call waits for the log, as the call does.
+    How: the log takes its time; a question behind a call waits for the log, as the call does.
     """
 
     async def main(world: World) -> None:
@@ -484,7 +484,7 @@ def test_what_is_on_its_way_is_not_unknown(seed: int) -> None:
 
 
 def test_a_call_that_waits_has_not_begun(seed: int) -> None:
-    """Goal: clients can tell a call that runs from one that waits. Method: two of one object."""
+    """Goal: clients can tell a call that runs from one that waits. How: two of one object."""
 
     async def main(world: World) -> None:
         go_on = asyncio.Event()
@@ -514,7 +514,7 @@ def test_a_call_that_waits_has_not_begun(seed: int) -> None:
 
 
 def test_unknown_invocations_and_other_keys(seed: int) -> None:
-    """Goal: requests for unknown invocations are refused. Method: an unknown id, a foreign key."""
+    """Goal: requests for unknown invocations are refused. How: an unknown id, a foreign key."""
 
     async def main(world: World) -> None:
         async def nothing(ctx: Conversation) -> bytes:
@@ -535,7 +535,7 @@ def test_unknown_invocations_and_other_keys(seed: int) -> None:
 
 
 def test_a_stopped_run_makes_room_for_the_next(seed: int) -> None:
-    """Goal: the limit of running handlers holds, and a killed one frees its place. Method: a limit
+    """Goal: the limit of running handlers holds, and a killed one frees its place. How: a limit
     of one, a handler that never ends, another that waits behind it.
     """
 
@@ -562,7 +562,7 @@ def test_a_stopped_run_makes_room_for_the_next(seed: int) -> None:
 
 
 def test_a_step_that_hangs_is_executed_again(seed: int) -> None:
-    """Goal: an SDK that suspends while its own step is open does not lock a key for good. Method:
+    """Goal: an SDK that suspends while its own step is open does not lock a key for good. How:
     the step hangs twice, then returns; another call of the key waits behind it.
     """
 

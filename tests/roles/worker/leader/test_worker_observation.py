@@ -13,11 +13,11 @@ from restate_node.protocol.rule_book import NewLimits, PutRule, put_rules
 from restate_node.runtime.simulated.tracing import SimTracer
 from restate_node.runtime.tracing import Step
 from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles
-from restate_node.types import metrics
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.rules import Rate, SyncRules
 from restate_node.types.execution.trace_context import InvocationTrace, SpanContext
 from restate_node.types.messages.invocations import Control, ControlInvocation
+from restate_node.types.monitoring import metrics
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
 from tests.roles.worker.invocation_playground import (
@@ -72,7 +72,7 @@ def queue(worker: Worker, service: str) -> list[int]:
 
 
 def test_only_the_leader_counts_an_invocation() -> None:
-    """Goal: sums over nodes are right. Method: a retry, a suspension and a repeated submission."""
+    """Goal: sums over nodes are right. How: a retry, a suspension and a repeated submission."""
 
     async def main(world: World) -> None:
         play, leader, follower = await began(world)
@@ -93,7 +93,7 @@ def test_only_the_leader_counts_an_invocation() -> None:
 
 
 def test_queues_have_a_length_and_an_age() -> None:
-    """Goal: operators see waiting calls. Method: calls wait for a key, and for the only slot."""
+    """Goal: operators see waiting calls. How: calls wait for a key, and for the only slot."""
 
     async def main(world: World) -> None:
         play, leader, _ = await began(world)
@@ -110,7 +110,7 @@ def test_queues_have_a_length_and_an_age() -> None:
 
 @pytest.mark.parametrize("limits", [NewLimits(concurrency=1), NewLimits(rate=Rate(6, "minute"))])
 def test_calls_that_wait_for_a_limit_are_in_the_queue(limits: NewLimits) -> None:
-    """Goal: flow control shows in the metrics. Method: three keys, and a start every 10 s."""
+    """Goal: flow control shows in the metrics. How: three keys, and a start every 10 s."""
 
     async def main(world: World) -> None:
         play, leader, _ = await began(world)
@@ -129,7 +129,7 @@ def test_calls_that_wait_for_a_limit_are_in_the_queue(limits: NewLimits) -> None
 
 
 def test_a_snapshot_ends_the_lag_and_begins_to_age() -> None:
-    """Goal: the alert for snapshots has its numbers. Method: read before and after one."""
+    """Goal: the alert for snapshots has its numbers. How: read before and after one."""
 
     async def main(world: World) -> None:
         world.add_bucket()
@@ -147,7 +147,7 @@ def test_a_snapshot_ends_the_lag_and_begins_to_age() -> None:
 
 @pytest.mark.parametrize("is_stored", [True, False])
 def test_a_trace_continues_on_the_next_leader(is_stored: bool) -> None:
-    """Goal: one tree of spans. Method: kill the leader while the invocation is suspended. Its
+    """Goal: one tree of spans. How: kill the leader while the invocation is suspended. Its
     record has the trace, or only its headers have.
     """
 
@@ -176,7 +176,7 @@ def test_a_trace_continues_on_the_next_leader(is_stored: bool) -> None:
 
 
 def test_callees_of_an_unsampled_call_have_no_spans() -> None:
-    """Goal: the client's decision holds for the whole tree. Method: a call and a send."""
+    """Goal: the client's decision holds for the whole tree. How: a call and a send."""
 
     async def main(world: World) -> None:
         tracer = world.tracer = SimTracer()
@@ -189,7 +189,7 @@ def test_callees_of_an_unsampled_call_have_no_spans() -> None:
 
 
 def test_a_paused_tracer_gets_no_spans() -> None:
-    """Goal: an unreachable receiver costs no work. Method: a call during a pause, and one after."""
+    """Goal: an unreachable receiver costs no work. How: a call during a pause, and one after."""
 
     async def main(world: World) -> None:
         tracer = world.tracer = SimTracer()
@@ -203,7 +203,7 @@ def test_a_paused_tracer_gets_no_spans() -> None:
 
 
 def test_a_killed_invocation_has_one_start_and_an_end() -> None:
-    """Goal: no span lacks its parent. Method: kill a waiting and a running invocation."""
+    """Goal: no span lacks its parent. How: kill a waiting and a running invocation."""
 
     async def main(world: World) -> None:
         tracer = world.tracer = SimTracer()

@@ -6,16 +6,16 @@ import asyncio
 
 import pytest
 
-from restate_node.protocol.partition import tables
-from restate_node.protocol.partition.tables import StateOwner
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Success
-from restate_node.types.introspection import SYS_INBOX
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import ReadRows, Rows
 from restate_node.types.messages.processors import PatchState
 from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.sql.introspection import SYS_INBOX
 from tests.roles.worker.invocation_playground import Playground, submit
 from tests.roles.worker.worker_world import P0, Worker, World, run
 
@@ -43,7 +43,7 @@ class Held:
 
 def test_a_patch_waits_through_a_change_of_leaders(seed: int) -> None:
     """Goal: after 202 the change takes effect later, also at a new leader; operators see it in the
-    inbox. Method: patch a busy key, elect another leader, let the handler end there.
+    inbox. How: patch a busy key, elect another leader, let the handler end there.
     """
 
     async def main(world: World) -> None:
@@ -72,7 +72,7 @@ def test_a_patch_waits_through_a_change_of_leaders(seed: int) -> None:
 
 def test_a_busy_key_is_refused_until_all_nodes_are_upgraded(seed: int) -> None:
     """Goal: nodes of release 0.1.0 never meet a record that they cannot read, and no handler loses
-    its state. Method: patch a busy and a free key as format 1 allows, then once more with format 2.
+    its state. How: patch a busy and a free key as format 1 allows, then once more with format 2.
     """
 
     async def main(world: World) -> None:

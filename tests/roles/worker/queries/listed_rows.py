@@ -9,9 +9,9 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.invocation_table import InvocationRecord, write_invocation
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import Mutation
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
+from restate_node.protocol.partition.rows.tables import Mutation
 from restate_node.roles.admin.sql.partition_scans import open_scan
 from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan
 from restate_node.roles.worker.queries.introspection import read_rows
@@ -28,12 +28,12 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import LISTED_TABLES
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.messages.invocations import Rows as Page
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.sql_table import Source, SqlTable
+from restate_node.types.sql.introspection import LISTED_TABLES
+from restate_node.types.sql.sql_table import Source, SqlTable
 from restate_node.types.wal import Pinned
 from tests.protocol.partition.ledger import Rows
 

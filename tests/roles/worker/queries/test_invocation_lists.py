@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition import invocation_index
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     write_invocation,
     write_running,
 )
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import Mutation, write_applied
+from restate_node.protocol.partition.rows.tables import Mutation, write_applied
 from restate_node.roles.worker.queries.introspection import read_rows
 from restate_node.roles.worker.queries.invocation_rows import View
 from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionStore, store_path
@@ -26,9 +26,9 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.types.execution.invocations import RawInvocationId, Retention, id_text, raw_id
-from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import Reading, ReadRows
+from restate_node.types.sql.introspection import COUNTED_COLUMNS, LISTED_TABLES
 from tests.roles.worker.queries.listed_rows import TARGETS, P, some_record, view_of
 
 ORDERS = {

@@ -8,7 +8,7 @@ from tests.roles.worker.worker_world import P0, World, run
 
 
 def test_a_list_begins_at_the_newest_invocation() -> None:
-    """Goal: the bound is exact, and partitions of other nodes have none. Method: ask about a
+    """Goal: the bound is exact, and partitions of other nodes have none. How: ask about a
     partition with one invocation, and about one that does not run here.
     """
 

@@ -7,19 +7,19 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.invocation_table import InvocationRecord, write_invocation
-from restate_node.protocol.partition.journal_table import write_entry
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import StateOwner, write_state
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
+from restate_node.protocol.partition.rows.journal_table import write_entry
+from restate_node.protocol.partition.rows.tables import StateOwner, write_state
 from restate_node.roles.worker.queries.introspection import EXAMINED_MAX, FIRST_SCAN_ROWS, read_rows
 from restate_node.roles.worker.queries.invocation_rows import View
 from restate_node.types.execution.invocations import Caller, Failure, Origin, Retention, raw_id
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import PARTITION_TABLES
 from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.sql.introspection import PARTITION_TABLES
 from restate_node.types.wal import Pinned
 from tests.protocol.partition.ledger import Rows as Tables
 

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.invocation_index import InvocationIndex
-from restate_node.protocol.partition.scoped_keys import SCOPED_KEY
-from restate_node.protocol.partition.stages import Stage
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.scoped_keys import SCOPED_KEY
 from restate_node.roles.http_ingress.submission import known_id
 from restate_node.roles.worker.invoker.commands import CommandRefused, checked_scope
 from restate_node.roles.worker.queries.introspection import read_rows
@@ -63,7 +63,7 @@ def column(ledger: Ledger, table: str, name: str, **filters: Any) -> list[Any]:
 
 
 def test_locks_and_patches_belong_to_a_scope() -> None:
-    """Goal: only calls and patches of the same object wait. Method: hold the key in each scope."""
+    """Goal: only calls and patches of the same object wait. How: hold the key in each scope."""
     ledger = Ledger()
     holders = {scope: call(ledger, scope) for scope in SCOPES}
     assert {ledger.stage(holder) for holder in holders.values()} == {Stage.INVOKED}
@@ -76,7 +76,7 @@ def test_locks_and_patches_belong_to_a_scope() -> None:
 
 
 def test_a_key_is_found_in_all_scopes() -> None:
-    """Goal: each row comes once, and none outlives its invocation. Method: two keys in each scope;
+    """Goal: each row comes once, and none outlives its invocation. How: two keys in each scope;
     read by key, by scope and by both, before and after the retention.
     """
     ledger = Ledger()
@@ -97,7 +97,7 @@ def test_a_key_is_found_in_all_scopes() -> None:
 
 @pytest.mark.parametrize("scope", SCOPES)
 def test_handlers_attach_to_what_clients_call(scope: str | None) -> None:
-    """Goal: both compute the same id. Method: each kind of target."""
+    """Goal: both compute the same id. How: each kind of target."""
     for target, other in [
         (workflow(), WorkflowTarget("Flow", "k", scope)),
         (service(), IdempotentTarget("Greeter", None, "greet", "once", scope)),
@@ -107,7 +107,7 @@ def test_handlers_attach_to_what_clients_call(scope: str | None) -> None:
 
 
 def test_handlers_wait_for_the_upgrade() -> None:
-    """Goal: a replica of 0.1.0 never meets a scope. Method: attach with both formats."""
+    """Goal: a replica of 0.1.0 never meets a scope. How: attach with both formats."""
     attach = Attach(WorkflowTarget("Flow", "k", "s"), 1, wait=True)
     assert checked_scope(attach, ALL_FEATURES) == "s"
     with pytest.raises(CommandRefused, match="upgraded"):
@@ -116,7 +116,7 @@ def test_handlers_wait_for_the_upgrade() -> None:
 
 @pytest.mark.parametrize(("scope", "written"), [(None, Format.FIRST), ("s", Format.SECOND)])
 def test_only_scoped_records_have_the_new_format(scope: str | None, written: Format) -> None:
-    """Goal: 0.1.0 stops at a scope, and reads the rest. Method: calls and a handler's report."""
+    """Goal: 0.1.0 stops at a scope, and reads the rest. How: calls and a handler's report."""
     invocation, target = raw_id(1, 1), replace(service(), scope=scope)
     entry = wal.ProposedEntry(MessageType.CALL_COMMAND, b"", is_scoped=scope is not None)
     for command in (

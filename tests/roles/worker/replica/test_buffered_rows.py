@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from restate_node.protocol.partition.invocation_table import INVOCATION, RUNNING
-from restate_node.protocol.partition.queue_table import LOCK
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
+from restate_node.protocol.partition.rows.queue_table import LOCK
 from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
 from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS
 from restate_node.runtime.real.disk import RealDisk
 
 
 async def test_only_stored_rows_are_deleted(tmp_path: Path) -> None:
-    """Goal: no deletion is lost, and a short call leaves none. Method: one call ends before a
+    """Goal: no deletion is lost, and a short call leaves none. How: one call ends before a
     write, one after it, and one after a restart.
     """
     store = RealDisk(tmp_path).open_store("db", STORE_OPTIONS)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.partition.invocation_table import (
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import (
     INVOCATION,
     InvocationRecord,
     read_invocation,
     write_invocation,
 )
-from restate_node.protocol.partition.large_results import INLINE_BYTES_MAX, RESULT
-from restate_node.protocol.partition.stages import Stage
-from restate_node.protocol.partition.tables import rows_of, write_applied, write_format
+from restate_node.protocol.partition.rows.large_results import INLINE_BYTES_MAX, RESULT
+from restate_node.protocol.partition.rows.tables import rows_of, write_applied, write_format
 from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionStore
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop

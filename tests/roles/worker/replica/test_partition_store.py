@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.tables import (
     MACHINE,
     CorruptTable,
     Mutation,
@@ -75,7 +75,7 @@ def run(main: Callable[[Host], Awaitable[None]]) -> None:
 
 def test_rows_of_the_state_machine_stay_in_memory() -> None:
     """Goal: they lie in the store beside journals, so a read may have to load a large entry.
-    Method: write more other rows than are kept, and read after the database is closed.
+    How: write more other rows than are kept, and read after the database is closed.
     """
 
     async def main(host: Host) -> None:
@@ -94,7 +94,7 @@ def test_rows_of_the_state_machine_stay_in_memory() -> None:
 
 
 def test_unwritten_rows_are_read_like_written_ones() -> None:
-    """Goal: no reader can tell where a row is. Method: random changes, writes and reads, compared
+    """Goal: no reader can tell where a row is. How: random changes, writes and reads, compared
     with a dictionary. Only a limit on bytes may shorten a page.
     """
 
@@ -127,7 +127,7 @@ def test_unwritten_rows_are_read_like_written_ones() -> None:
 
 
 def test_a_flush_waits_for_a_busy_database() -> None:
-    """Goal: unwritten rows become durable, too. Method: refuse writes for a second, then crash."""
+    """Goal: unwritten rows become durable, too. How: refuse writes for a second, then crash."""
 
     async def main(host: Host) -> None:
         store = await host.open()
@@ -144,7 +144,7 @@ def test_a_flush_waits_for_a_busy_database() -> None:
 
 
 def test_a_crash_goes_back_to_the_last_flush() -> None:
-    """Goal: rows and applied LSN stay together. Method: flush in between, crash, look."""
+    """Goal: rows and applied LSN stay together. How: flush in between, crash, look."""
 
     async def main(host: Host) -> None:
         store = await host.open()
@@ -163,7 +163,7 @@ def test_a_crash_goes_back_to_the_last_flush() -> None:
 
 
 def test_the_applied_lsn_only_rises() -> None:
-    """Goal: no transaction is written twice. Method: commit the same LSN again."""
+    """Goal: no transaction is written twice. How: commit the same LSN again."""
 
     async def main(host: Host) -> None:
         store = await host.open()
@@ -175,7 +175,7 @@ def test_the_applied_lsn_only_rises() -> None:
 
 
 def test_a_refused_write_may_be_repeated() -> None:
-    """Goal: StoreBusy changes nothing. Method: fill the buffer of a busy store, so that it
+    """Goal: StoreBusy changes nothing. How: fill the buffer of a busy store, so that it
     refuses the next transaction; then commit that again.
     """
 
@@ -196,7 +196,7 @@ def test_a_refused_write_may_be_repeated() -> None:
 
 
 def test_a_failed_flush_makes_nothing_durable() -> None:
-    """Goal: the durable LSN never lies. Method: let the flush fail."""
+    """Goal: the durable LSN never lies. How: let the flush fail."""
 
     async def main(host: Host) -> None:
         store = await host.open()
@@ -210,7 +210,7 @@ def test_a_failed_flush_makes_nothing_durable() -> None:
 
 
 def test_a_damaged_store_is_closed_again() -> None:
-    """Goal: after a refusal to open, the files are free. Method: damage the LSN, open twice."""
+    """Goal: after a refusal to open, the files are free. How: damage the LSN, open twice."""
 
     async def main(host: Host) -> None:
         store = await host.open()
@@ -227,7 +227,7 @@ def test_a_damaged_store_is_closed_again() -> None:
 
 
 def test_hashes_tell_stores_apart() -> None:
-    """Goal: the hash sees every row and where keys end. Method: step by step, and look-alikes."""
+    """Goal: the hash sees every row and where keys end. How: step by step, and look-alikes."""
 
     async def main(host: Host) -> None:
         store = await host.open()
@@ -242,7 +242,7 @@ def test_hashes_tell_stores_apart() -> None:
 
 
 def test_what_was_written_last_is_read_as_it_is() -> None:
-    """Goal: rows that are kept in memory never differ from those of the store. Method: overwrite,
+    """Goal: rows that are kept in memory never differ from those of the store. How: overwrite,
     outgrow and delete rows of a kept kind, more of them than are kept, and compare each with what a
     scan finds; a write that the store refused leaves no trace."""
 
@@ -261,7 +261,7 @@ def test_what_was_written_last_is_read_as_it_is() -> None:
 
 
 def test_a_deleted_range_is_gone_with_its_transaction() -> None:
-    """Goal: for all readers, and after a crash. Method: its rows are in the database, in the cache
+    """Goal: for all readers, and after a crash. How: its rows are in the database, in the cache
     and unwritten. The store is busy at first, so the deletion stays in memory for a while.
     """
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from restate_node.protocol.partition.tables import (
+from restate_node.protocol.partition.rows.tables import (
     STATE,
     StateOwner,
     owner_prefix,
@@ -33,7 +33,7 @@ class Rows:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_it_equals_the_store(seed: int) -> None:
-    """Goal: never a stale row, never too much memory. Method: a dictionary as the model."""
+    """Goal: never a stale row, never too much memory. How: a dictionary as the model."""
     rng, stored = Random(seed), Rows()
     cache, found = SmallRanges(stored, 2000, 5000), 0
     for _ in range(2000):
@@ -52,7 +52,7 @@ def test_it_equals_the_store(seed: int) -> None:
 
 
 def test_only_a_first_use_scans() -> None:
-    """Goal: known ranges cost no scan, and a large one is tried again. Method: count the scans."""
+    """Goal: known ranges cost no scan, and a large one is tried again. How: count the scans."""
     stored = Rows()
     cache = SmallRanges(stored, 1000, 10_000)
     assert cache.find(b"a") is cache.find(b"a") is not None and stored.scans == 1
@@ -63,6 +63,6 @@ def test_only_a_first_use_scans() -> None:
 
 @pytest.mark.parametrize("owner", [StateOwner(1, "S", ""), StateOwner(2, "Ü", "k" * 300, "scope")])
 def test_the_prefix_of_a_key(owner: StateOwner) -> None:
-    """Goal: a change finds the range of its object. Method: keys with and without a scope."""
+    """Goal: a change finds the range of its object. How: keys with and without a scope."""
     prefix = owner_prefix(STATE, owner)
     assert owner_prefix_in(prefix + b"name") == owner_prefix_in(prefix) == prefix

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 import structlog
 
-from restate_node.protocol.partition import tables
+from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.replica.replay import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.runtime.ports import StoreFull
@@ -30,7 +30,7 @@ def record(key: str, value: int) -> bytes:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_crashes_and_doubles_leave_no_trace(seed: int) -> None:
-    """Goal: P1 and P3. Method: patches through changing leaders while every batch is written twice
+    """Goal: P1 and P3. How: patches through changing leaders while every batch is written twice
     and nodes are killed, leaders in the middle of a patch too; in the end each replica equals one
     that was never disturbed, and what was acknowledged last is there."""
 
@@ -61,7 +61,7 @@ def test_crashes_and_doubles_leave_no_trace(seed: int) -> None:
 
 
 def test_restart_resumes_where_the_store_stands() -> None:
-    """Goal: nothing is replayed that is durable. Method: flush by time, then kill; the log before
+    """Goal: nothing is replayed that is durable. How: flush by time, then kill; the log before
     the durable LSN is taken away, so that needing it would be a trim gap."""
 
     async def main(world: World) -> None:
@@ -84,7 +84,7 @@ def test_restart_resumes_where_the_store_stands() -> None:
 
 
 def test_an_orderly_stop_flushes_and_steps_down() -> None:
-    """Goal: nothing to replay after a graceful restart. Method: stop right after a patch; all that
+    """Goal: nothing to replay after a graceful restart. How: stop right after a patch; all that
     was applied must be on the disk."""
 
     async def main(world: World) -> None:
@@ -116,7 +116,7 @@ class _Image:
 
 
 def test_a_trim_gap_parks_the_processor() -> None:
-    """Goal: the replica waits and says why. Method: trim what it lacks; it must report STARTING,
+    """Goal: the replica waits and says why. How: trim what it lacks; it must report STARTING,
     pause longer each time, and log the line that operators search for."""
 
     async def main(world: World) -> None:
@@ -140,7 +140,7 @@ def test_a_trim_gap_parks_the_processor() -> None:
 
 def test_a_record_of_a_newer_format_stops_the_node() -> None:
     """Goal: an older release that cannot apply a record stops, names the release to start, and
-    keeps its rows. Method: append such a record after three readable ones.
+    keeps its rows. How: append such a record after three readable ones.
     """
 
     async def main(world: World) -> None:
@@ -157,7 +157,7 @@ def test_a_record_of_a_newer_format_stops_the_node() -> None:
 
 
 def test_a_store_of_a_newer_format_stops_the_node() -> None:
-    """Goal: rows that this release would misread are left alone. Method: a store that a record of
+    """Goal: rows that this release would misread are left alone. How: a store that a record of
     the highest format has raised, with another number in place of it.
     """
 
@@ -185,7 +185,7 @@ def test_a_store_of_a_newer_format_stops_the_node() -> None:
 
 @pytest.mark.parametrize("bad", [b"\x00junk", b"\x01junk"])
 def test_a_damaged_record_stops_this_partition_only(bad: bytes) -> None:
-    """Goal: no record is skipped, the node lives. Method: one bad record behind three good ones."""
+    """Goal: no record is skipped, the node lives. How: one bad record behind three good ones."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -206,7 +206,7 @@ def test_a_damaged_record_stops_this_partition_only(bad: bytes) -> None:
 
 
 def test_a_processor_stops_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a cancelled processor does not start again. Method: closing its store fails."""
+    """Goal: a cancelled processor does not start again. How: closing its store fails."""
     close = PartitionStore.close
 
     async def failing_close(store: PartitionStore) -> None:
@@ -226,7 +226,7 @@ def test_a_processor_stops_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_a_cancelled_final_flush_still_closes_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: the next processor can open the files. Method: cancel again while the flush hangs."""
+    """Goal: the next processor can open the files. How: cancel again while the flush hangs."""
     flushing = asyncio.Event()
 
     async def hanging_flush(_: PartitionStore) -> None:
@@ -248,7 +248,7 @@ def test_a_cancelled_final_flush_still_closes_the_store(monkeypatch: pytest.Monk
 
 
 def test_a_store_ahead_of_the_log_is_parked() -> None:
-    """Goal: a log that lost its end is noticed, nothing is applied twice. Method: take records away
+    """Goal: a log that lost its end is noticed, nothing is applied twice. How: take records away
     while the node is down; when they come back, it goes on."""
 
     async def main(world: World) -> None:
@@ -274,7 +274,7 @@ def test_a_store_ahead_of_the_log_is_parked() -> None:
 
 
 def test_a_failing_disk_is_survived() -> None:
-    """Goal: a processor that loses its store opens it anew. Method: writes fail or are refused for
+    """Goal: a processor that loses its store opens it anew. How: writes fail or are refused for
     a while."""
 
     async def main(world: World) -> None:
@@ -293,7 +293,7 @@ def test_a_failing_disk_is_survived() -> None:
 
 
 def test_replay_leaves_turns_to_others() -> None:
-    """Goal: a long log does not hold the loop. Method: count the turns that others get while a run
+    """Goal: a long log does not hold the loop. How: count the turns that others get while a run
     of 3000 records, delivered at once, is applied in slices of 32. Work takes no time here."""
 
     async def main(world: World) -> None:

@@ -24,9 +24,9 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.objects import ObjectFaults, ObjectHabits, SimObjects
+from restate_node.types.archives.snapshots import SnapshotId, parse_snapshot_path, snapshot_path
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.snapshots import SnapshotId, parse_snapshot_path, snapshot_path
 from tests.roles.worker.snapshots.snapshot_world import (
     DAMAGE,
     KEYS,
@@ -237,7 +237,7 @@ def test_a_bad_newest_snapshot_is_passed_over(kind: str) -> None:
 
 def test_a_snapshot_of_a_newer_format_is_left_alone() -> None:
     """Goal: rows that this release would misread are not restored, and the older snapshot before
-    them is no way out: the log goes on in the newer format. Method: the newest has another format.
+    them is no way out: the log goes on in the newer format. How: the newest has another format.
     """
 
     async def scenario() -> None:

@@ -12,8 +12,8 @@ import pytest
 from restate_node.roles.worker.snapshots.control_plane import SnapshotsSvc
 from restate_node.roles.worker.snapshots.repository import RepositoryIdentity
 from restate_node.runtime.simulated.objects import ObjectFaults
+from restate_node.types.archives.snapshots import SnapshotId
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
-from restate_node.types.snapshots import SnapshotId
 from restate_node.wire.pb import operator_pb2 as messages
 from tests.roles.worker.snapshots.snapshot_world import DAMAGE, Nodes, damage, publish, simulated
 
@@ -38,7 +38,7 @@ async def verified(service: SnapshotsSvc, snapshot: str) -> list[messages.Verify
 
 def test_a_list_tells_what_the_manifests_say() -> None:
     """Goal: newest first, with sizes; a lost manifest is named, its snapshot stays in the list.
-    Method: publish two, remove the older one's manifest."""
+    How: publish two, remove the older one's manifest."""
 
     async def scenario() -> None:
         nodes = Nodes()
@@ -60,7 +60,7 @@ def test_a_list_tells_what_the_manifests_say() -> None:
 
 @pytest.mark.parametrize("kind", DAMAGE)
 def test_a_verification_names_the_bad_file(kind: str) -> None:
-    """Goal: progress, then a verdict with the file in it; the good one is good. Method: every kind
+    """Goal: progress, then a verdict with the file in it; the good one is good. How: every kind
     of damage to the newer of two."""
 
     async def scenario() -> None:
@@ -80,7 +80,7 @@ def test_a_verification_names_the_bad_file(kind: str) -> None:
 
 
 def test_a_slow_store_is_reported_every_second() -> None:
-    """Goal: the operator sees progress. Method: requests of ten seconds, count the reports."""
+    """Goal: the operator sees progress. How: requests of ten seconds, count the reports."""
 
     async def scenario() -> None:
         nodes = Nodes()
@@ -94,7 +94,7 @@ def test_a_slow_store_is_reported_every_second() -> None:
 
 
 def test_who_hangs_up_ends_the_reading() -> None:
-    """Goal: the reading ends with its call. Method: close the stream after its first report."""
+    """Goal: the reading ends with its call. How: close the stream after its first report."""
 
     async def scenario() -> None:
         nodes = Nodes()
@@ -115,7 +115,7 @@ def test_who_hangs_up_ends_the_reading() -> None:
 
 
 def test_a_snapshot_that_was_replaced_is_not_bad() -> None:
-    """Goal: pruned under the reader means gone. Method: publish another one meanwhile."""
+    """Goal: pruned under the reader means gone. How: publish another one meanwhile."""
 
     async def scenario() -> None:
         nodes = Nodes()
@@ -134,7 +134,7 @@ def test_a_snapshot_that_was_replaced_is_not_bad() -> None:
 
 def test_refusals() -> None:
     """Goal: each reason has its status. A tool stops at a cluster-wide error, and tries another
-    node after a local one. Method: no repository, wrong ids, another cluster, an outage."""
+    node after a local one. How: no repository, wrong ids, another cluster, an outage."""
 
     async def scenario() -> None:
         nodes = Nodes()

@@ -35,7 +35,7 @@ async def leader_with_records(world: World, count: int = 10) -> Worker:
 
 def test_a_leader_publishes_what_it_has_applied() -> None:
     """Goal: a snapshot of the applied position, known as archived, nothing left on the disk; at the
-    same position the same one. Method: ask twice, write, ask again."""
+    same position the same one. How: ask twice, write, ask again."""
 
     async def main(world: World) -> None:
         one = await leader_with_records(world)
@@ -58,7 +58,7 @@ def test_a_leader_publishes_what_it_has_applied() -> None:
 
 def test_requests_that_cannot_be_met_say_why() -> None:
     """Goal: no leader here, not that far, store away: an error each, and the leader goes on.
-    Method: ask a follower, ask beyond the log, ask during an outage."""
+    How: ask a follower, ask beyond the log, ask during an outage."""
 
     async def main(world: World) -> None:
         one = await leader_with_records(world)
@@ -83,7 +83,7 @@ def test_requests_that_cannot_be_met_say_why() -> None:
 
 
 def test_without_a_repository_there_are_no_snapshots() -> None:
-    """Goal: a refusal that names the setting. Method: a leader without a repository."""
+    """Goal: a refusal that names the setting. How: a leader without a repository."""
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
@@ -96,7 +96,7 @@ def test_without_a_repository_there_are_no_snapshots() -> None:
 
 
 def test_a_replica_behind_the_trim_point_starts_from_a_snapshot() -> None:
-    """Goal: no record is missing in the end. Method: a replica that has applied some records is
+    """Goal: no record is missing in the end. How: a replica that has applied some records is
     down while more come, a snapshot is published and the log trimmed; it must equal the leader."""
 
     async def main(world: World) -> None:
@@ -122,7 +122,7 @@ def test_a_replica_behind_the_trim_point_starts_from_a_snapshot() -> None:
 
 
 def test_a_new_replica_starts_from_a_snapshot_even_if_the_log_is_whole() -> None:
-    """Goal: no replay of what a snapshot holds. Method: publish, then boot a node without state."""
+    """Goal: no replay of what a snapshot holds. How: publish, then boot a node without state."""
 
     async def main(world: World) -> None:
         one = await leader_with_records(world)
@@ -146,7 +146,7 @@ def test_a_new_replica_starts_from_a_snapshot_even_if_the_log_is_whole() -> None
     ],
 )
 def test_a_gap_that_no_snapshot_bridges_parks_until_one_does(publish: bool, line: str) -> None:
-    """Goal: the exact line, no skipping, and recovery as soon as a snapshot is there. Method: trim
+    """Goal: the exact line, no skipping, and recovery as soon as a snapshot is there. How: trim
     beyond what is published, watch, then publish."""
 
     async def main(world: World) -> None:
@@ -171,7 +171,7 @@ def test_a_gap_that_no_snapshot_bridges_parks_until_one_does(publish: bool, line
 
 
 def test_a_cut_download_is_never_imported() -> None:
-    """Goal: short answers are noticed. Method: every read comes short for a while; the replica must
+    """Goal: short answers are noticed. How: every read comes short for a while; the replica must
     not start from them, and equal the leader later."""
 
     async def main(world: World) -> None:
@@ -194,7 +194,7 @@ def test_a_cut_download_is_never_imported() -> None:
 
 
 def test_the_policy_takes_snapshots_on_the_leader() -> None:
-    """Goal: one per so many records, by the leader. Method: write in steps, count snapshots."""
+    """Goal: one per so many records, by the leader. How: write in steps, count snapshots."""
 
     async def main(world: World) -> None:
         one = await leader_with_records(world)
@@ -215,7 +215,7 @@ def test_the_policy_takes_snapshots_on_the_leader() -> None:
 
 
 def test_replicas_that_differ_take_no_snapshots() -> None:
-    """Goal: a wrong store reaches no repository. Method: record a difference, and later its end."""
+    """Goal: a wrong store reaches no repository. How: record a difference, and later its end."""
 
     async def main(world: World) -> None:
         one = await leader_with_records(world)
@@ -237,7 +237,7 @@ def test_replicas_that_differ_take_no_snapshots() -> None:
 
 
 def test_exports_of_a_former_process_are_removed() -> None:
-    """Goal: crashes do not fill the disk. Method: leave files in both places, boot."""
+    """Goal: crashes do not fill the disk. How: leave files in both places, boot."""
 
     async def main(world: World) -> None:
         world.add_bucket()
@@ -254,7 +254,7 @@ def test_exports_of_a_former_process_are_removed() -> None:
 
 
 def test_an_unexpected_failure_leaves_the_leader_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: no exception of a store ends a processor. Method: a RuntimeError in every read."""
+    """Goal: no exception of a store ends a processor. How: a RuntimeError in every read."""
 
     async def broken(*_: object) -> None:
         raise RuntimeError("said the library")

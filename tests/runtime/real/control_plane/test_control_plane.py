@@ -221,7 +221,7 @@ async def failure(call: Any) -> grpc.aio.AioRpcError:
 
 
 async def test_a_grpc_client_is_answered(node: Node) -> None:
-    """Goal: `restatectl` calls nodes with grpcio. Method: one call, from its bytes."""
+    """Goal: `restatectl` calls nodes with grpcio. How: one call, from its bytes."""
     answer = node_ctl_svc_pb2.IdentResponse.FromString(await node.call(IDENT))
     assert (answer.status, answer.cluster_name) == (common_pb2.ALIVE, "test")
 
@@ -236,7 +236,7 @@ async def test_a_grpc_client_is_answered(node: Node) -> None:
     ids=["zstd", "zstd without size", "gzip"],
 )
 async def test_compressed_requests_are_answered(node: Node, encoding: str, compress: Any) -> None:
-    """Goal: restatectl compresses even empty messages. Method: frames by hand, with a ping."""
+    """Goal: restatectl compresses even empty messages. How: frames by hand, with a ping."""
     request = node_ctl_svc_pb2.GetMetadataRequest(kind=common_pb2.LOGS).SerializeToString()
     body = envelope(compress(request), compressed=True)
     answer = await raw_call(node.path, METADATA, body, encoding)
@@ -252,7 +252,7 @@ async def test_compressed_requests_are_answered(node: Node, encoding: str, compr
     "path", ["/restate.node_ctl_svc.NodeCtlSvc/Nope", "/restate.nope.Svc/Get", "/health"]
 )
 async def test_unknown_methods_are_unimplemented(node: Node, path: str) -> None:
-    """Goal: a tool moves on to the next node. Method: both clients; the status is gRPC's own."""
+    """Goal: a tool moves on to the next node. How: both clients; the status is gRPC's own."""
     error = await failure(node.call(path))
     assert (error.code(), error.details()) == (
         grpc.StatusCode.UNIMPLEMENTED,
@@ -264,14 +264,14 @@ async def test_unknown_methods_are_unimplemented(node: Node, path: str) -> None:
 
 
 async def test_errors_of_handlers_are_statuses(node: Node) -> None:
-    """Goal: code and message arrive unharmed. Method: a handler that raises GrpcError."""
+    """Goal: code and message arrive unharmed. How: a handler that raises GrpcError."""
     error = await failure(node.call(METADATA))
     assert error.code() is grpc.StatusCode.INVALID_ARGUMENT
     assert error.details() == "unknown metadata kind: ünknown %"
 
 
 async def test_unexpected_errors_are_internal_and_logged_once(node: Node) -> None:
-    """Goal: a bug costs one call and one log line. Method: a handler with a bug."""
+    """Goal: a bug costs one call and one log line. How: a handler with a bug."""
     with structlog.testing.capture_logs() as logs:
         request = node_ctl_svc_pb2.GetMetadataRequest(kind=common_pb2.SCHEMA)
         error = await failure(node.call(METADATA, request.SerializeToString()))
@@ -282,14 +282,14 @@ async def test_unexpected_errors_are_internal_and_logged_once(node: Node) -> Non
 
 
 async def test_a_response_of_the_wrong_type_is_internal(node: Node) -> None:
-    """Goal: bytes of another message never leave. Method: a handler that answers Empty."""
+    """Goal: bytes of another message never leave. How: a handler that answers Empty."""
     with structlog.testing.capture_logs():
         error = await failure(node.call(NodeCtlSvc.ClusterHealth.path))
     assert error.code() is grpc.StatusCode.INTERNAL
 
 
 async def test_malformed_messages_are_refused(node: Node) -> None:
-    """Goal: garbage is the caller's fault. Method: bytes that are no message, no zstd frame."""
+    """Goal: garbage is the caller's fault. How: bytes that are no message, no zstd frame."""
     error = await failure(node.call(METADATA, b"\xff\xff"))
     assert error.code() is grpc.StatusCode.INVALID_ARGUMENT
     raw = await raw_call(node.path, IDENT, envelope(b"no frame", compressed=True), "zstd")
@@ -299,7 +299,7 @@ async def test_malformed_messages_are_refused(node: Node) -> None:
 
 
 async def test_large_messages_are_refused(node: Node) -> None:
-    """Goal: a caller cannot fill memory. Method: one byte over the limit, then at the limit."""
+    """Goal: a caller cannot fill memory. How: one byte over the limit, then at the limit."""
     error = await failure(node.call(IDENT, bytes(MESSAGE_BYTES_MAX + 1)))
     assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
     padding = b"\x7a" + b"\xfb\xff\x0f" + bytes(MESSAGE_BYTES_MAX - 5)
@@ -308,7 +308,7 @@ async def test_large_messages_are_refused(node: Node) -> None:
 
 
 async def test_an_early_error_keeps_the_connection(node: Node) -> None:
-    """Goal: one bad call does not end the calls beside it. Method: promise a large message,
+    """Goal: one bad call does not end the calls beside it. How: promise a large message,
     send a burst of small frames, more than the server queues, then make another call."""
     reader, writer = await asyncio.open_unix_connection(node.path)
     connection = h2.connection.H2Connection()
@@ -344,7 +344,7 @@ async def exchange(
 
 @pytest.mark.parametrize("known_size", [True, False])
 async def test_a_zstd_bomb_is_refused(node: Node, known_size: bool) -> None:
-    """Goal: 64 MiB of zeros in 6 KiB stay zipped. Method: frames with and without their size."""
+    """Goal: 64 MiB of zeros in 6 KiB stay zipped. How: frames with and without their size."""
     compressor = zstandard.ZstdCompressor(write_content_size=known_size)
     bomb = compressor.compress(bytes(64 * 1024 * 1024))
     assert len(bomb) < 10_000
@@ -360,7 +360,7 @@ async def test_a_gzip_bomb_is_refused(node: Node) -> None:
 
 
 async def test_a_huge_zstd_window_is_refused(node: Node) -> None:
-    """Goal: a frame cannot demand 128 MiB of memory. Method: a frame with such a window."""
+    """Goal: a frame cannot demand 128 MiB of memory. How: a frame with such a window."""
     parameters = zstandard.ZstdCompressionParameters(
         window_log=27, enable_ldm=True, write_content_size=False
     )
@@ -372,7 +372,7 @@ async def test_a_huge_zstd_window_is_refused(node: Node) -> None:
 
 @pytest.mark.parametrize(("query", "code"), [("fine", None), ("broken", "FAILED_PRECONDITION")])
 async def test_streams_are_served(node: Node, query: str, code: str | None) -> None:
-    """Goal: Query streams, and may fail late. Method: read until the end."""
+    """Goal: Query streams, and may fail late. How: read until the end."""
     request = cluster_ctrl_pb2.QueryRequest(query=query).SerializeToString()
     received: list[bytes] = []
     async with grpc.aio.insecure_channel(f"unix:{node.path}") as channel:
@@ -389,7 +389,7 @@ async def test_streams_are_served(node: Node, query: str, code: str | None) -> N
 
 
 async def test_the_methods_own_deadline(tmp_path: Path, handlers: Handlers) -> None:
-    """Goal: no call hangs without end. Method: a handler that waits, with a timeout of 20 ms."""
+    """Goal: no call hangs without end. How: a handler that waits, with a timeout of 20 ms."""
     async with serving(tmp_path, handlers, slow_timeout_ms=20) as node:
         error = await failure(node.call(NodeCtlSvc.TriggerCompaction.path))
     assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
@@ -398,7 +398,7 @@ async def test_the_methods_own_deadline(tmp_path: Path, handlers: Handlers) -> N
 
 
 async def test_the_callers_deadline(node: Node, handlers: Handlers) -> None:
-    """Goal: a handler ends when its caller is gone. Method: grpc-timeout, then a cancelled call."""
+    """Goal: a handler ends when its caller is gone. How: grpc-timeout, then a cancelled call."""
     body = envelope(b"", compressed=False)
     path = NodeCtlSvc.TriggerCompaction.path
     answer = await raw_call(node.path, path, body, headers=(("grpc-timeout", "20m"),))
@@ -421,7 +421,7 @@ def half_request(method: str) -> h2.connection.H2Connection:
 
 
 async def test_a_late_body_ends_its_call(tmp_path: Path, handlers: Handlers) -> None:
-    """Goal: a caller that sends half a request holds nothing. Method: 20 ms for the body."""
+    """Goal: a caller that sends half a request holds nothing. How: 20 ms for the body."""
     options = ControlPlaneOptions(body_timeout_ms=20)
     async with serving(tmp_path, handlers, options) as node:
         client = Http2Client(*await asyncio.open_unix_connection(node.path))
@@ -433,7 +433,7 @@ async def test_a_late_body_ends_its_call(tmp_path: Path, handlers: Handlers) -> 
 
 
 async def test_a_caller_that_vanishes_leaves_nothing(node: Node) -> None:
-    """Goal: no connection leaks while an answer is being sent. Method: never read, then hang up."""
+    """Goal: no connection leaks while an answer is being sent. How: never read, then hang up."""
     connection = half_request(METADATA)
     request = node_ctl_svc_pb2.GetMetadataRequest(kind=common_pb2.LOGS).SerializeToString()
     connection.send_data(1, envelope(request, compressed=False), end_stream=True)
@@ -470,7 +470,7 @@ async def http(path: Path, request: bytes) -> bytes:
     ],
 )
 async def test_pages(node: Node, line: bytes, status: bytes, body: bytes) -> None:
-    """Goal: monitoring speaks plain HTTP/1.1. Method: requests by hand."""
+    """Goal: monitoring speaks plain HTTP/1.1. How: requests by hand."""
     with structlog.testing.capture_logs() as logs:
         answer = await http(node.path, line + b" HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
     head, _, received = answer.partition(b"\r\n\r\n")
@@ -480,7 +480,7 @@ async def test_pages(node: Node, line: bytes, status: bytes, body: bytes) -> Non
 
 
 async def test_grpc_needs_http2(node: Node) -> None:
-    """Goal: such a call is the caller's mistake, not one for the log. Method: one in HTTP/1.0."""
+    """Goal: such a call is the caller's mistake, not one for the log. How: one in HTTP/1.0."""
     sent = f"POST {IDENT} HTTP/1.0\r\ncontent-type: application/grpc\r\n\r\n".encode()
     assert (await http(node.path, sent)).startswith(b"HTTP/1.0 404")
 
@@ -498,21 +498,21 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     ids=["line", "flood", "frame"],
 )
 async def test_garbage_costs_only_its_connection(node: Node, garbage: bytes) -> None:
-    """Goal: a port scanner does no harm. Method: bytes of no protocol, then a good call."""
+    """Goal: a port scanner does no harm. How: bytes of no protocol, then a good call."""
     await http(node.path, garbage)
     assert await node.call(IDENT)
 
 
 @pytest.mark.parametrize("part", [b"", b"GET /hea", PREFACE, PREFACE + b"\xff" * 100])
 async def test_idle_connections_end(tmp_path: Path, handlers: Handlers, part: bytes) -> None:
-    """Goal: half a request does not keep its connection. Method: a timeout of 20 ms."""
+    """Goal: half a request does not keep its connection. How: a timeout of 20 ms."""
     async with serving(tmp_path, handlers, ControlPlaneOptions(first_call_timeout_ms=20)) as node:
         with suppress(ConnectionResetError):
             await http(node.path, part)
 
 
 async def test_connections_are_limited(node: Node, handlers: Handlers) -> None:
-    """Goal: silent peers block no others. Method: four places for one call and five such peers."""
+    """Goal: silent peers block no others. How: four places for one call and five such peers."""
     call = asyncio.create_task(node.call(NodeCtlSvc.TriggerCompaction.path))
     await handlers.entered.wait()
     peers = [await asyncio.open_unix_connection(node.path) for _ in range(4)]
@@ -532,7 +532,7 @@ async def test_connections_are_limited(node: Node, handlers: Handlers) -> None:
 
 
 async def test_stop_lets_calls_finish(node: Node, handlers: Handlers) -> None:
-    """Goal: a graceful stop. Method: stop while a call is in flight; it is answered."""
+    """Goal: a graceful stop. How: stop while a call is in flight; it is answered."""
     call = asyncio.create_task(node.call(NodeCtlSvc.TriggerCompaction.path))
     await handlers.entered.wait()
     node.task.cancel()
@@ -544,7 +544,7 @@ async def test_stop_lets_calls_finish(node: Node, handlers: Handlers) -> None:
 
 
 async def test_stop_does_not_wait_for_ever(tmp_path: Path, handlers: Handlers) -> None:
-    """Goal: within a second, whatever callers do. Method: a call that never ends, an idle peer."""
+    """Goal: within a second, whatever callers do. How: a call that never ends, an idle peer."""
     options = ControlPlaneOptions(stop_grace_ms=30)
     loop = asyncio.get_running_loop()
     async with serving(tmp_path, handlers, options) as node:
@@ -562,7 +562,7 @@ async def test_stop_does_not_wait_for_ever(tmp_path: Path, handlers: Handlers) -
 
 
 async def test_the_socket_of_a_dead_process_is_replaced(tmp_path: Path, handlers: Handlers) -> None:
-    """Goal: a crash does not block the restart. Method: a socket file without a listener."""
+    """Goal: a crash does not block the restart. How: a socket file without a listener."""
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(tmp_path / "fabric.sock"))
     async with serving(tmp_path, handlers) as node:
@@ -570,7 +570,7 @@ async def test_the_socket_of_a_dead_process_is_replaced(tmp_path: Path, handlers
 
 
 async def test_the_socket_of_a_living_process_is_respected(node: Node, handlers: Handlers) -> None:
-    """Goal: two nodes never share a directory. Method: a second server on the same socket."""
+    """Goal: two nodes never share a directory. How: a second server on the same socket."""
     second = ControlPlane(handlers.rows(), PAGES, node.path)
     with pytest.raises(
         AddressUnusable, match=r"another process serves .*; stop it, or set another"
@@ -586,14 +586,14 @@ async def test_the_socket_of_a_living_process_is_respected(node: Node, handlers:
 async def test_unusable_socket_paths(
     tmp_path: Path, handlers: Handlers, name: str, advice: str
 ) -> None:
-    """Goal: the error says what to change, in one line. Method: two bad paths."""
+    """Goal: the error says what to change, in one line. How: two bad paths."""
     with pytest.raises(AddressUnusable, match=advice) as caught:
         await ControlPlane(handlers.rows(), PAGES, tmp_path / name).run()
     assert "\n" not in str(caught.value)
 
 
 def test_the_method_table_has_no_duplicates(tmp_path: Path) -> None:
-    """Goal: two roles cannot claim one method. Method: the same row twice."""
+    """Goal: two roles cannot claim one method. How: the same row twice."""
     methods = Handlers().rows()
     with pytest.raises(ValueError, match="same path"):
         ControlPlane([*methods, methods[0]], PAGES, tmp_path / "s")

@@ -15,11 +15,11 @@ from restate_node.types.messages.grpc_status import GrpcError, StatusCode
     ],
 )
 def test_status_messages_are_one_short_line(text: str, expected: str) -> None:
-    """Goal: messages fit into a header. Method: table."""
+    """Goal: messages fit into a header. How: table."""
     assert shortened(text) == expected
 
 
 def test_an_error_cannot_be_ok() -> None:
-    """Goal: a failure never looks like success. Method: construct one."""
+    """Goal: a failure never looks like success. How: construct one."""
     with pytest.raises(ValueError, match="choose another"):
         GrpcError(StatusCode.OK, "fine")

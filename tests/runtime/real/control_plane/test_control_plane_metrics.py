@@ -6,7 +6,7 @@ from restate_node.runtime.real.control_plane.metrics import metrics_page
 
 
 async def test_the_page_shows_the_registry_as_it_is_now() -> None:
-    """Goal: Prometheus reads current values. Method: change a counter between two requests."""
+    """Goal: Prometheus reads current values. How: change a counter between two requests."""
     registry = CollectorRegistry()
     counter = Counter("appends", "Appends so far.", registry=registry)
     page = metrics_page(registry)

@@ -19,7 +19,7 @@ VERSION_1 = {"cpu/a/cpu.cfs_quota_us": "300\n", "cpu/a/cpu.cfs_period_us": "100\
     ],
 )
 def test_quotas_of_control_groups(tmp_path, groups, files, expected) -> None:
-    """Goal: all quotas that apply, and no others. Method: files as Linux has them."""
+    """Goal: all quotas that apply, and no others. How: files as Linux has them."""
     for name, text in (files | {"own": groups}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)

@@ -63,7 +63,7 @@ show()
     ],
 )
 def test_only_whole_blocks_of_private_memory_count(line: str, blocks: list[int]) -> None:
-    """Goal: files, stacks and reserved addresses stay as they are. Method: a table."""
+    """Goal: files, stacks and reserved addresses stay as they are. How: a table."""
     assert list(blocks_of(f"{line}\n".encode())) == blocks
 
 
@@ -79,7 +79,7 @@ def test_only_whole_blocks_of_private_memory_count(line: str, blocks: list[int])
 def test_the_settings_of_the_kernel_hold(
     tmp_path: Path, enabled: str, size_bytes: int, expected: bool
 ) -> None:
-    """Goal: an operator can switch huge pages off. Method: a table of the kernel's files."""
+    """Goal: an operator can switch huge pages off. How: a table of the kernel's files."""
     assert not are_allowed(tmp_path)
     (tmp_path / "enabled").write_text(f"{enabled}\n")
     (tmp_path / "hpage_pmd_size").write_text(f"{size_bytes}\n")
@@ -88,7 +88,7 @@ def test_the_settings_of_the_kernel_hold(
 
 @pytest.mark.parametrize("is_on", [True, False])
 async def test_the_option_decides(is_on: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: `huge-pages = false` moves nothing. Method: look whether a process begins to."""
+    """Goal: `huge-pages = false` moves nothing. How: look whether a process begins to."""
     begun, serving = [], asyncio.Event()
 
     def keep(event: asyncio.Event):
@@ -111,7 +111,7 @@ def are_given_on_request() -> bool:
 
 @pytest.mark.skipif(not are_given_on_request(), reason="needs Linux 6.1 with the setting madvise")
 def test_huge_pages_take_no_further_memory() -> None:
-    """Goal: a dense block moves, and a sparse one does not. Method: the counts of the kernel."""
+    """Goal: a dense block moves, and a sparse one does not. How: the counts of the kernel."""
     counts = subprocess.check_output([sys.executable, "-c", COLLAPSE]).split()
     resident_kb, huge_kb, later_resident_kb, later_huge_kb = map(int, counts)
     assert later_huge_kb > huge_kb

@@ -44,7 +44,7 @@ everybody.wait()
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries are not asked")
 def test_threads_share_heaps() -> None:
-    """Goal: queries do not use up `ulimit -v`. Method: the address space of processes with
+    """Goal: queries do not use up `ulimit -v`. How: the address space of processes with
     eight threads that each have some memory.
     """
 
@@ -57,7 +57,7 @@ def test_threads_share_heaps() -> None:
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries are not asked")
 def test_large_blocks_are_cleared_once() -> None:
-    """Goal: Linux does not clear the pages of each large value anew. Method: count page faults of
+    """Goal: Linux does not clear the pages of each large value anew. How: count page faults of
     two processes that take and return 40 MB twenty times.
     """
 
@@ -73,7 +73,7 @@ import asyncio
 from restate_node.runtime.real.host import memory
 from restate_node.runtime.real.host.memory_limit import resident_bytes
 
-memory.LOOK_S = 0.01
+memory.POLL_S = 0.01
 memory.reuse_large_blocks(1 << 30)
 
 async def main():
@@ -90,7 +90,7 @@ asyncio.run(main())
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries are not asked")
 def test_free_blocks_between_others_are_returned() -> None:
-    """Goal: queries get the memory that large messages have left. Method: a process frees every
+    """Goal: queries get the memory that large messages have left. How: a process frees every
     second block, and waits until the system has most of them.
     """
     subprocess.run([sys.executable, "-c", UNUSED], check=True, timeout=60)

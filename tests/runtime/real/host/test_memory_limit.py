@@ -37,7 +37,7 @@ from restate_node.runtime.real.host.memory_limit import control_group_limits
 def test_limits_of_control_groups(
     tmp_path: Path, groups: str | None, files: dict[str, str], expected: set[int]
 ) -> None:
-    """Goal: all limits that apply, and no others. Method: files as Linux has them."""
+    """Goal: all limits that apply, and no others. How: files as Linux has them."""
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)

@@ -128,7 +128,7 @@ def is_tolerated(rest: bytes) -> bool:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_valid_requests_are_read_alike(seed: int) -> None:
-    """Goal: both read all of them, and the same. Method: pairs, in pieces of any size."""
+    """Goal: both read all of them, and the same. How: pairs, in pieces of any size."""
     rng = Random(seed)
     for _ in range(REQUESTS_PER_SEED // 5):
         data = valid_request(rng) + valid_request(rng)
@@ -138,7 +138,7 @@ def test_valid_requests_are_read_alike(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_damage_never_makes_them_disagree(seed: int) -> None:
-    """Goal: no request hides in another. Method: a damaged request before a valid one."""
+    """Goal: no request hides in another. How: a damaged request before a valid one."""
     rng, rejected = Random(seed), 0
     for _ in range(REQUESTS_PER_SEED):
         data = damaged(valid_request(rng), rng) + valid_request(rng)

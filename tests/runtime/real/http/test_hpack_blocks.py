@@ -40,7 +40,7 @@ def test_the_decoder_survives_whole_blocks(seed: int) -> None:
 
 @pytest.mark.parametrize("length", [0, 126, 127, 128, 254, 255, 256, 16_510, 16_511])
 def test_another_decoder_reads_our_blocks(length: int) -> None:
-    """Goal: all lengths are right. Method: those at which a length needs another byte."""
+    """Goal: all lengths are right. How: those at which a length needs another byte."""
     fields = [(":path", "/é"), ("x-long", "v" * length), ("n" * 200, "")]
     decoded = hpack.Decoder().decode(encode_block(fields), True)
     assert decoded == [(name.encode(), value.encode(), False) for name, value in fields]

@@ -71,7 +71,7 @@ async def test_the_deadline_follows_the_requests(
     loop: SimLoop, sent: list[tuple[int, bytes]], closed_s: int
 ) -> None:
     """Goal: the one timer closes neither early nor late, and the task ends with its connection.
-    Method: send bytes after pauses, and read the clock at the end.
+    How: send bytes after pauses, and read the clock at the end.
     """
     began_s, wire = loop.time(), Wire()
     for pause_s, data in sent:
@@ -86,7 +86,7 @@ async def test_the_deadline_follows_the_requests(
 @simulated()
 async def test_one_task_serves_all_requests(loop: SimLoop) -> None:
     """Goal: requests share a task, which does not delay a stop; only a small, complete body is in
-    the scope. Method: a small, a large and an incomplete request.
+    the scope. How: a small, a large and an incomplete request.
     """
     wire = Wire()
     small, large = request("/0", b"12"), request("/0", b"1" * (SMALL_BYTES + 1))

@@ -57,7 +57,7 @@ def read(data: bytes, piece: int) -> list[Event]:
 )
 @pytest.mark.parametrize("piece", [1, 7, 100_000])
 def test_bodies_arrive(request_bytes: bytes, piece: int) -> None:
-    """Goal: whatever a client offers, its body arrives, and so does the next request. Method: each
+    """Goal: whatever a client offers, its body arrives, and so does the next request. How: each
     request twice, and a plain one behind them, split in pieces.
     """
     events = read(request_bytes * 2 + post(body=b'"B"'), piece)
@@ -155,5 +155,5 @@ def test_keep_alive(line: bytes, fields: bytes, keep_alive: bool) -> None:
     ],
 )
 def test_targets(target: bytes, parsed: tuple[str, bytes, bytes]) -> None:
-    """Goal: all forms of an address lead to a path and a query. Method: table."""
+    """Goal: all forms of an address lead to a path and a query. How: table."""
     assert parse_target(target) == parsed

@@ -86,7 +86,7 @@ async def serves(client: Http2Client) -> bool:
 
 
 async def test_all_announced_streams_are_served() -> None:
-    """Goal: a client may use the number that it was given. Method: 1,000 requests that wait."""
+    """Goal: a client may use the number that it was given. How: 1,000 requests that wait."""
     async with connected() as (service, _, client):
         assert await serves(client)
         count = client.h2.remote_settings.max_concurrent_streams
@@ -98,7 +98,7 @@ async def test_all_announced_streams_are_served() -> None:
 
 
 async def test_streams_beyond_the_limit_are_refused() -> None:
-    """Goal: the client may repeat those, and keeps the others. Method: four requests before the
+    """Goal: the client may repeat those, and keeps the others. How: four requests before the
     client knows the limit of two.
     """
     async with connected(http2_streams_max=2) as (service, _, client):
@@ -111,7 +111,7 @@ async def test_streams_beyond_the_limit_are_refused() -> None:
 
 
 async def test_cancelled_requests_leave_nothing() -> None:
-    """Goal: clients that give up cost no other call. Method: 1,200 resets beside a waiting call."""
+    """Goal: clients that give up cost no other call. How: 1,200 resets beside a waiting call."""
     async with connected(http2_streams_max=60) as (service, _, client):
         waiting = client.request("/slow")
         for _ in range(24):
@@ -125,7 +125,7 @@ async def test_cancelled_requests_leave_nothing() -> None:
 
 
 async def test_resets_do_not_lift_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: one connection cannot start any number of tasks. Method: reset each request at once,
+    """Goal: one connection cannot start any number of tasks. How: reset each request at once,
     while the application does not notice it.
     """
     monkeypatch.setattr(http2_connection, "ABANDONED_MAX", 5)
@@ -140,7 +140,7 @@ async def test_resets_do_not_lift_the_limit(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_calls_complete_after_the_goaway_of_their_client() -> None:
-    """Goal: a client may retire a connection with open calls. Method: GOAWAY during a call."""
+    """Goal: a client may retire a connection with open calls. How: GOAWAY during a call."""
     async with connected() as (service, _, client):
         waiting = client.request("/slow")
         client.flush(goaway(0))
@@ -171,7 +171,7 @@ async def test_calls_complete_after_the_goaway_of_their_client() -> None:
 async def test_a_malformed_request_fails_alone(
     path: str, field: tuple[str, str], status: int
 ) -> None:
-    """Goal: the other clients of a proxy notice nothing. Method: one such request, then another."""
+    """Goal: the other clients of a proxy notice nothing. How: one such request, then another."""
     async with connected() as (_, _, client):
         answer = await client.answer(path, b"body", field)
         assert answer.headers[b":status"] == b"%d" % status
@@ -210,7 +210,7 @@ async def test_a_malformed_request_fails_alone(
     ],
 )
 async def test_broken_framing_ends_the_connection(sent: bytes, code: ErrorCode) -> None:
-    """Goal: the client learns why, and its calls end. Method: such frames beside an open call."""
+    """Goal: the client learns why, and its calls end. How: such frames beside an open call."""
     async with connected() as (service, server, client):
         client.request("/attach")
         client.flush(sent)
@@ -220,7 +220,7 @@ async def test_broken_framing_ends_the_connection(sent: bytes, code: ErrorCode) 
 
 
 async def test_an_unread_body_blocks_only_its_stream() -> None:
-    """Goal: the server holds one window of it. Method: fill it, and upload beside it."""
+    """Goal: the server holds one window of it. How: fill it, and upload beside it."""
     async with connected() as (service, _, client):
         deaf, other = client.request("/deaf", ends=False), client.request("/", ends=False)
         await client.upload(deaf, WINDOW_BYTES)
@@ -236,7 +236,7 @@ async def test_an_unread_body_blocks_only_its_stream() -> None:
 
 async def test_the_rest_of_a_refused_body_is_discarded_within_limits() -> None:
     """Goal: a client may finish its upload, but not an endless or silent one; each keeps its
-    answer. Method: three uploads to a path that reads nothing.
+    answer. How: three uploads to a path that reads nothing.
     """
     async with connected(rest_bytes_max=LARGE_BYTES) as (_, _, client):
         short, long = client.request("/refuse", ends=False), client.request("/refuse", ends=False)
@@ -253,7 +253,7 @@ async def test_the_rest_of_a_refused_body_is_discarded_within_limits() -> None:
 
 
 async def test_trailers_end_a_call_that_still_sends() -> None:
-    """Goal: the status of gRPC is not hidden by an error. Method: data before and after it."""
+    """Goal: the status of gRPC is not hidden by an error. How: data before and after it."""
     async with connected() as (_, _, client):
         stream = client.request("/grpc", b"early", ends=False)
         answer = client.streams[stream]
@@ -265,7 +265,7 @@ async def test_trailers_end_a_call_that_still_sends() -> None:
 
 
 async def test_responses_take_turns() -> None:
-    """Goal: a small response passes large ones, which arrive whole. Method: three at once."""
+    """Goal: a small response passes large ones, which arrive whole. How: three at once."""
     async with connected() as (_, _, client):
         large = [client.request("/large"), client.request("/large")]
         assert await serves(client)
@@ -274,7 +274,7 @@ async def test_responses_take_turns() -> None:
 
 
 async def test_settings_open_the_windows_of_waiting_responses() -> None:
-    """Goal: a response continues without a WINDOW_UPDATE. Method: raise the initial window."""
+    """Goal: a response continues without a WINDOW_UPDATE. How: raise the initial window."""
     async with connected() as (_, _, client):
         stream = client.request("/large")
         client.unread.add(stream)
@@ -284,7 +284,7 @@ async def test_settings_open_the_windows_of_waiting_responses() -> None:
 
 
 async def test_the_table_of_headers_stays_small() -> None:
-    """Goal: the server does not remember all its responses. Method: offer a table of 1 GiB."""
+    """Goal: the server does not remember all its responses. How: offer a table of 1 GiB."""
     async with connected() as (_, _, client):
         assert await serves(client)
         client.h2.update_settings({Setting.HEADER_TABLE_SIZE: 2**30})
@@ -292,7 +292,7 @@ async def test_the_table_of_headers_stays_small() -> None:
 
 
 async def test_a_response_that_is_not_read_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: it does not keep its memory. Method: a window that stays closed."""
+    """Goal: it does not keep its memory. How: a window that stays closed."""
     monkeypatch.setattr(http2_exchange, "SEND_TIMEOUT_S", 0.05)
     async with connected() as (service, _, client):
         stream = client.request("/large")
@@ -302,7 +302,7 @@ async def test_a_response_that_is_not_read_is_reset(monkeypatch: pytest.MonkeyPa
 
 
 async def test_a_client_that_vanishes_ends_its_calls() -> None:
-    """Goal: no task waits to send or to receive. Method: one of each, then abort."""
+    """Goal: no task waits to send or to receive. How: one of each, then abort."""
     async with connected() as (service, server, client):
         client.request("/large")
         client.request("/", ends=False)
@@ -313,7 +313,7 @@ async def test_a_client_that_vanishes_ends_its_calls() -> None:
 
 
 async def test_a_failure_costs_one_stream() -> None:
-    """Goal: the client gets 500, or a reset if the response has begun. Method: both."""
+    """Goal: the client gets 500, or a reset if the response has begun. How: both."""
     async with connected() as (_, _, client):
         with structlog.testing.capture_logs() as logs:
             early, late = await client.answer("/fail"), await client.answer("/broken")
@@ -333,7 +333,7 @@ async def test_expect_continue() -> None:
 
 
 async def test_an_idle_connection_ends_with_goaway() -> None:
-    """Goal: a request that crosses the end may be repeated. Method: wait after one request."""
+    """Goal: a request that crosses the end may be repeated. How: wait after one request."""
     async with connected(keep_alive_ms=20) as (_, _, client):
         assert await serves(client)
         await client.until(lambda: client.is_closed)
@@ -342,7 +342,7 @@ async def test_an_idle_connection_ends_with_goaway() -> None:
 
 @pytest.mark.parametrize("sent", [frame(FrameType.PING, bytes(8)), frame(FrameType.SETTINGS)])
 async def test_many_frames_do_not_hold_the_loop(sent: bytes) -> None:
-    """Goal: other clients are served in between. Method: a request behind 20,000 frames is still
+    """Goal: other clients are served in between. How: a request behind 20,000 frames is still
     unanswered when a later one on another connection has its response.
     """
     async with connected() as (service, server, client):
@@ -354,7 +354,7 @@ async def test_many_frames_do_not_hold_the_loop(sent: bytes) -> None:
 
 
 async def test_a_client_that_never_reads_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: confirmations cannot fill the memory. Method: pings, with small socket buffers."""
+    """Goal: confirmations cannot fill the memory. How: pings, with small socket buffers."""
     monkeypatch.setattr(http2_connection, "UNREAD_BYTES_MAX", 10_000)
     async with connected() as (_, server, client), asyncio.timeout(20):
         assert await serves(client)
@@ -372,7 +372,7 @@ async def test_a_client_that_never_reads_is_cut_off(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize("length", ["3", "9", "four", "-4", "9" * 5000], ids=lambda text: text[:5])
 @pytest.mark.parametrize("trailers", [[], [("a", "b")]])
 async def test_a_wrong_length_fails_alone(length: str, trailers: list[tuple[str, str]]) -> None:
-    """Goal: no application takes a part for the body. Method: end it beside a waiting call."""
+    """Goal: no application takes a part for the body. How: end it beside a waiting call."""
     async with connected() as (service, _, client):
         waiting = client.request("/slow")
         stream = client.request("/", b"bo", ("content-length", length), ends=False)
@@ -388,7 +388,7 @@ async def test_a_wrong_length_fails_alone(length: str, trailers: list[tuple[str,
 
 @pytest.mark.parametrize(("block", "flags"), [(b"\x84", Flag.END_STREAM), (b"\x90", 0)])
 async def test_malformed_trailers_fail_alone(block: bytes, flags: int) -> None:
-    """Goal: the connection stays. Method: a pseudo-header, and trailers that end nothing."""
+    """Goal: the connection stays. How: a pseudo-header, and trailers that end nothing."""
     async with connected() as (_, _, client):
         stream = client.request("/", b"body", ends=False)
         client.flush(frame(FrameType.HEADERS, block, stream, flags | Flag.END_HEADERS))
@@ -398,7 +398,7 @@ async def test_malformed_trailers_fail_alone(block: bytes, flags: int) -> None:
 
 
 async def test_a_window_grows_within_the_budget() -> None:
-    """Goal: a far client may send megabytes at once. Method: fill the first window before the
+    """Goal: a far client may send megabytes at once. How: fill the first window before the
     settings are confirmed, then finish the upload.
     """
     memory = MemoryBudget(64 * LARGE_BYTES)
@@ -415,7 +415,7 @@ async def test_a_window_grows_within_the_budget() -> None:
 
 
 def test_cookies_are_joined_and_te_may_ask_for_trailers() -> None:
-    """Goal: applications get one `cookie`, as over HTTP/1.1. Method: split it as browsers do."""
+    """Goal: applications get one `cookie`, as over HTTP/1.1. How: split it as browsers do."""
     start = [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/"), (b":authority", b"h")]
     head = parse_fields([*start, (b"cookie", b"a=1"), (b"te", b"Trailers"), (b"cookie", b"b=2")])
     assert isinstance(head, ServerRequestHead)

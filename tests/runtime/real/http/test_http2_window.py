@@ -7,7 +7,7 @@ from restate_node.runtime.real.http.http2_window import FIRST_WINDOW_BYTES, Rece
 
 
 def test_competing_windows_stay_open_and_within_the_budget() -> None:
-    """Goal: the first is large after one round trip, none starves. Method: 100 fast streams."""
+    """Goal: the first is large after one round trip, none starves. How: 100 fast streams."""
     memory = MemoryBudget(256 << 20)
     windows = [ReceiveWindow(FIRST_WINDOW_BYTES, memory, 0) for _ in range(100)]
     assert all(window.take(FIRST_WINDOW_BYTES) for window in windows)

@@ -51,7 +51,7 @@ async def test_both_protocols_on_one_port(tmp_path: Path) -> None:
 
 
 async def test_an_offer_of_another_protocol_is_ignored() -> None:
-    """Goal: the body arrives, and the connection can be used again. Method: head and body apart, as
+    """Goal: the body arrives, and the connection can be used again. How: head and body apart, as
     Java's client sends them; then two more requests at once.
     """
     async with serving(Recorder()) as server:
@@ -122,7 +122,7 @@ async def test_requests_share_an_http2_connection() -> None:
 
 
 async def test_a_refused_body_does_not_cost_the_answer() -> None:
-    """Goal: a client that still sends while it is refused gets the reason. Method: 8 MB that the
+    """Goal: a client that still sends while it is refused gets the reason. How: 8 MB that the
     application does not read, on a connection that ends and on one that goes on.
     """
     body = b"x" * 8_000_000
@@ -226,7 +226,7 @@ async def test_a_full_port_lets_others_in(
     client: Callable[[HttpServer, str], Awaitable[Any]],
 ) -> None:
     """Goal: clients without a request cannot shut others out, and a client that waits for its
-    response keeps its connection. Method: two places; one slow call, then many half requests.
+    response keeps its connection. How: two places; one slow call, then many half requests.
     """
     recorder = Recorder()
     options = HttpServerOptions(http1_connections_max=2, http2_connections_max=2)
@@ -276,7 +276,7 @@ async def test_requests_in_flight_are_answered_when_it_stops(
 
 
 async def test_what_does_not_end_is_cut_when_it_stops() -> None:
-    """Goal: a stop is bounded, and the client gets an answer. Method: a request that never ends."""
+    """Goal: a stop is bounded, and the client gets an answer. How: a request that never ends."""
     recorder = Recorder()
     async with serving(recorder, HttpServerOptions(stop_grace_s=0.1)) as server:
         asking = asyncio.ensure_future(http1(server, "/slow"))
@@ -293,7 +293,7 @@ async def test_signals_stay_with_the_node() -> None:
 
 
 async def test_port_in_use_is_one_line() -> None:
-    """Goal: the operator reads which address, and what to do. Method: bind it first."""
+    """Goal: the operator reads which address, and what to do. How: bind it first."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = ListenAddress("127.0.0.1", taken.getsockname()[1])
         server = HttpServer("test", Recorder(), error_answer, address)
@@ -303,7 +303,7 @@ async def test_port_in_use_is_one_line() -> None:
 
 
 async def test_clients_of_http2_are_pinged() -> None:
-    """Goal: a client that vanished silently does not hold its call. Method: a client that answers
+    """Goal: a client that vanished silently does not hold its call. How: a client that answers
     pings stays connected; one that only reads is disconnected.
     """
     recorder = Recorder()

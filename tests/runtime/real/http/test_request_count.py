@@ -14,7 +14,7 @@ from restate_node.runtime.real.http.request_count import RequestCount, create_sl
 @pytest.mark.parametrize("has_memory_files", [True, False])
 def test_processes_share_one_limit(has_memory_files: bool, monkeypatch) -> None:
     """Goal: this works also with a Python that lacks `memfd_create`, such as that of conda-forge.
-    Method: two views of the same slots.
+    How: two views of the same slots.
     """
     if not has_memory_files:
         monkeypatch.delattr(os, "memfd_create", raising=False)

@@ -59,7 +59,7 @@ async def port() -> AsyncIterator[Port]:
 
 
 async def test_open_requests_end_and_new_connections_are_refused(port: Port) -> None:
-    """Goal: a proxy may try another node, and keeps its calls. Method: stop during a call."""
+    """Goal: a proxy may try another node, and keeps its calls. How: stop during a call."""
     asking = asyncio.ensure_future(http1(port.server, "/slow"))
     await port.recorder.entered.wait()
     await port.begin_stop()
@@ -71,7 +71,7 @@ async def test_open_requests_end_and_new_connections_are_refused(port: Port) -> 
 
 async def test_clients_of_http2_get_goaway_first(port: Port) -> None:
     """Goal: no stream is reset, also not one that crosses the GOAWAY; the last GOAWAY names the
-    last stream. Method: a request before the stop and one after it.
+    last stream. How: a request before the stop and one after it.
     """
     async with http2_client(port.server) as client:
         before = client.request("/slow")
@@ -89,7 +89,7 @@ async def test_clients_of_http2_get_goaway_first(port: Port) -> None:
 async def test_a_connection_in_use_is_closed_with_a_response(
     port: Port, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: the end of a pooled connection does not cross a request. Method: use it before the
+    """Goal: the end of a pooled connection does not cross a request. How: use it before the
     stop and during it.
     """
     monkeypatch.setattr(server_module, "QUIET_S", HOUR_S)
@@ -107,7 +107,7 @@ async def test_a_connection_in_use_is_closed_with_a_response(
 async def test_connections_in_the_backlog_are_served(
     port: Port, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: a request is not lost because the server has not accepted its connection. Method: more
+    """Goal: a request is not lost because the server has not accepted its connection. How: more
     connections than a turn accepts, which stay silent until the stop.
     """
     monkeypatch.setattr(server_module, "QUIET_S", HOUR_S)
@@ -123,7 +123,7 @@ async def test_connections_in_the_backlog_are_served(
 
 
 async def test_idle_clients_do_not_delay_a_stop(port: Port) -> None:
-    """Goal: only requests get the time. Method: a silent client, and two idle ones."""
+    """Goal: only requests get the time. How: a silent client, and two idle ones."""
     (_, silent), (reader, writer) = await port.connect(), await port.connect()
     writer.write(request("/?first"))
     await reader.readuntil(b"first")

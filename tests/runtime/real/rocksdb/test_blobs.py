@@ -80,7 +80,7 @@ async def test_an_earlier_release_reads_a_checkpoint(tmp_path: Path, options) ->
 
 @both_kinds
 async def test_a_few_rows_do_not_keep_their_files(tmp_path: Path, options, monkeypatch) -> None:
-    """Goal: deleted rows free their space. Method: one row of each file stays; several steps."""
+    """Goal: deleted rows free their space. How: one row of each file stays; several steps."""
     monkeypatch.setattr(blobs, "WASTE_BYTES_MIN", MIB)
     monkeypatch.setattr(blobs, "FILE_WASTE_BYTES", 0)
     monkeypatch.setattr(blobs, "STEP_BYTES", 2 * MIB)
@@ -112,7 +112,7 @@ async def test_rare_long_rows_do_not_make_ever_more_files(tmp_path: Path, monkey
 
 
 async def test_a_store_closes_during_a_collection(tmp_path: Path, monkeypatch) -> None:
-    """Goal: it releases its lock, and has all rows. Method: each flush begins a collection."""
+    """Goal: it releases its lock, and has all rows. How: each flush begins a collection."""
     monkeypatch.setattr(blobs, "FILE_WASTE_BYTES", 1 << 40)
     rows = {}
     for file in range(4):
@@ -136,7 +136,7 @@ async def test_a_store_closes_during_a_collection(tmp_path: Path, monkeypatch) -
     ],
 )
 def test_a_collection_writes_less_than_it_frees(use: BlobUse, pays: bool, step_files: int) -> None:
-    """Goal: it begins at as much waste as data, in bounded steps. Method: a table."""
+    """Goal: it begins at as much waste as data, in bounded steps. How: a table."""
     assert (use.waste_share > 1, use.step_files) == (pays, step_files)
 
 

@@ -49,7 +49,7 @@ def flip(file: Path) -> None:
 
 @pytest.mark.parametrize("options", [LOG, NO_LOG])
 async def test_a_damaged_store_keeps_its_files(tmp_path: Path, options: StoreOptions) -> None:
-    """Goal: what an operator could save stays. Method: damage each kind of file in each way, and
+    """Goal: what an operator could save stays. How: damage each kind of file in each way, and
     open twice, as a node that retries.
     """
     await filled(tmp_path / "sound", options)
@@ -68,7 +68,7 @@ async def test_a_damaged_store_keeps_its_files(tmp_path: Path, options: StoreOpt
     "names", [("lost+found",), ("LOCK", "LOG", "IDENTITY", "MANIFEST-000001", "000001.dbtmp")]
 )
 async def test_a_directory_without_data_becomes_a_store(tmp_path: Path, names) -> None:
-    """Goal: a new volume and an interrupted creation are no damage. Method: their files."""
+    """Goal: a new volume and an interrupted creation are no damage. How: their files."""
     for name in names:
         (tmp_path / name).touch()
     await filled(tmp_path, LOG)
@@ -76,7 +76,7 @@ async def test_a_directory_without_data_becomes_a_store(tmp_path: Path, names) -
 
 
 async def test_a_store_opens_again_after_a_damaged_block(tmp_path: Path) -> None:
-    """Goal: a retry names the damage, not a lock. Method: keep the error while opening again."""
+    """Goal: a retry names the damage, not a lock. How: keep the error while opening again."""
     await filled(tmp_path, NO_LOG)
     flip(largest(tmp_path, "*.sst"))
     errors = []

@@ -30,7 +30,7 @@ class SlowDisk:
 
 
 async def test_who_joins_during_a_commit_belongs_to_the_next_round() -> None:
-    """Goal: no early acknowledgement. Method: join during round 1, finish it, look who is woken."""
+    """Goal: no early acknowledgement. How: join during round 1, finish it, look who is woken."""
     disk = SlowDisk()
     group = GroupCommit(disk.commit, "test")
     first = group.join_round()
@@ -47,7 +47,7 @@ async def test_who_joins_during_a_commit_belongs_to_the_next_round() -> None:
 
 @pytest.mark.parametrize("error", [StoreError("EIO"), RuntimeError("broken")])
 async def test_after_a_failed_commit_every_later_one_fails(error: Exception) -> None:
-    """Goal: fsync that succeeds after one that failed proves nothing. Method: fail once, go on."""
+    """Goal: fsync that succeeds after one that failed proves nothing. How: fail once, go on."""
     disk = SlowDisk()
     disk.error = error
     group = GroupCommit(disk.commit, "test")
@@ -67,7 +67,7 @@ async def test_after_a_failed_commit_every_later_one_fails(error: Exception) -> 
 
 
 async def test_a_cancelled_caller_does_not_disturb_the_round() -> None:
-    """Goal: callers are independent. Method: cancel one of two in the same round."""
+    """Goal: callers are independent. How: cancel one of two in the same round."""
     disk = SlowDisk()
     group = GroupCommit(disk.commit, "test")
     cancelled, kept = group.join_round(), group.join_round()
@@ -78,7 +78,7 @@ async def test_a_cancelled_caller_does_not_disturb_the_round() -> None:
 
 
 async def test_stop_finishes_the_rounds_that_have_callers() -> None:
-    """Goal: a stop answers all callers. Method: join, stop, await; then join again and fail."""
+    """Goal: a stop answers all callers. How: join, stop, await; then join again and fail."""
     disk = SlowDisk()
     disk.allowed.release(5)
     group = GroupCommit(disk.commit, "test")

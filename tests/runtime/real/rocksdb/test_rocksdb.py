@@ -75,7 +75,7 @@ def put(store: RocksStore, key: bytes, value: bytes) -> None:
 async def test_a_crash_keeps_what_was_durable_and_whole_batches(
     tmp_path: Path, kind: str, options: StoreOptions
 ) -> None:
-    """Goal: durable stays, batches stay whole. Method: crash a process, compare both families."""
+    """Goal: durable stays, batches stay whole. How: crash a process, compare both families."""
     crashed_store(tmp_path / "s", kind)
     store = RocksStore(tmp_path / "s", options, StoreMemory())
     rows = store.scan("data", b"", b"\xff", rows_max=99)
@@ -86,7 +86,7 @@ async def test_a_crash_keeps_what_was_durable_and_whole_batches(
 
 async def test_nothing_overtakes_a_large_batch(tmp_path: Path) -> None:
     """Goal: a crash keeps a prefix of what was written, though large batches are not logged.
-    Method: one batch before, one after; copies of the files stand for crashes.
+    How: one batch before, one after; copies of the files stand for crashes.
     """
     large = os.urandom(UNLOGGED_BYTES)
     store = RocksStore(tmp_path / "s", LOG, StoreMemory())
@@ -116,7 +116,7 @@ def disk_bytes(path: Path) -> int:
 
 
 async def test_merging_a_deleted_range_gives_its_disk_back(tmp_path: Path) -> None:
-    """Goal: the rows and the log that held them go, what lies beside stays. Method: write two
+    """Goal: the rows and the log that held them go, what lies beside stays. How: write two
     ranges, a few files of them, delete and merge one."""
     store = RocksStore(tmp_path / "s", LOG, StoreMemory())
     for number in range(64):
@@ -217,7 +217,7 @@ async def test_a_store_opens_after_a_power_failure_and_knows_what_was_synced(
     lost: bool,
 ) -> None:
     """Goal: whatever the unsynced end of the log holds, the store opens with all writes before it;
-    and it says so if writes that were synced are missing, and keeps that log. Method: damage a
+    and it says so if writes that were synced are missing, and keeps that log. How: damage a
     crashed store's log.
     """
     path = tmp_path / "s"
@@ -243,7 +243,7 @@ async def test_a_store_opens_after_a_power_failure_and_knows_what_was_synced(
 
 
 async def test_a_log_that_ends_before_the_tables_is_refused(tmp_path: Path) -> None:
-    """Goal: a store whose families are not of one moment does not open. Method: flush one family,
+    """Goal: a store whose families are not of one moment does not open. How: flush one family,
     and damage the log file before it, which the other one needs.
     """
     store = RocksStore(tmp_path / "s", LOG, StoreMemory())
@@ -304,7 +304,7 @@ async def test_a_store_survives_a_full_disk(tmp_path: Path, options: StoreOption
 
 
 async def test_a_scan_over_a_corrupt_block_raises(tmp_path: Path) -> None:
-    """Goal: damage is not the end of the data. Method: flip a byte in the middle of a table."""
+    """Goal: damage is not the end of the data. How: flip a byte in the middle of a table."""
     store = RocksStore(tmp_path / "s", LOG, StoreMemory())
     for number in range(2000):
         put(store, b"%06d" % number, os.urandom(50))
@@ -321,7 +321,7 @@ async def test_a_scan_over_a_corrupt_block_raises(tmp_path: Path) -> None:
 
 
 async def test_a_store_that_is_behind_asks_for_a_pause(tmp_path: Path) -> None:
-    """Goal: backpressure instead of a frozen loop. Method: write faster than memtables flush."""
+    """Goal: backpressure instead of a frozen loop. How: write faster than memtables flush."""
     options = StoreOptions(("data",), write_buffer_bytes=64 * 1024)
     store = RocksStore(tmp_path / "s", options, StoreMemory())
     written = 0
@@ -341,7 +341,7 @@ async def test_a_store_that_is_behind_asks_for_a_pause(tmp_path: Path) -> None:
 
 
 async def test_families_are_appended_never_reordered(tmp_path: Path) -> None:
-    """Goal: rows never change family. Method: reopen without a log with other lists."""
+    """Goal: rows never change family. How: reopen without a log with other lists."""
 
     def opened(*families: str) -> RocksStore:
         return RocksStore(
@@ -375,13 +375,13 @@ async def test_families_are_appended_never_reordered(tmp_path: Path) -> None:
     ],
 )
 def test_errors_are_distinguished(text: str, expected: type[StoreError]) -> None:
-    """Goal: an error says what to do. Method: RocksDB's words, as it builds them."""
+    """Goal: an error says what to do. How: RocksDB's words, as it builds them."""
     assert type(store_error(Exception(text), "write")) is expected
 
 
 @pytest.mark.skipif(not Path("/proc/thread-self/io").exists(), reason="needs counters of Linux")
 async def test_a_lookup_reads_little_of_a_large_table(tmp_path: Path) -> None:
-    """Goal: lookups do not slow down as a store grows. Method: a filter larger than the cache."""
+    """Goal: lookups do not slow down as a store grows. How: a filter larger than the cache."""
 
     def bytes_read() -> int:
         return int(Path("/proc/thread-self/io").read_text().split()[1])
@@ -413,7 +413,7 @@ def change(store: RocksStore, rows: dict[bytes, bytes | None]) -> None:
 
 @pytest.mark.parametrize("before", [{}, {b"another table": b""}])
 async def test_the_first_scan_skips_a_mass_deletion(tmp_path, monkeypatch, before) -> None:
-    """Goal: the head of a queue is cheap, even if no scan saw its items leave. Method: RocksDB
+    """Goal: the head of a queue is cheap, even if no scan saw its items leave. How: RocksDB
     counts the rows that it passes.
     """
 
@@ -437,7 +437,7 @@ async def test_the_first_scan_skips_a_mass_deletion(tmp_path, monkeypatch, befor
 
 
 async def test_sweeps_hide_no_row(tmp_path, monkeypatch) -> None:
-    """Goal: scans stay right. Method: random batches with a sweep after each, beside a dict."""
+    """Goal: scans stay right. How: random batches with a sweep after each, beside a dict."""
     monkeypatch.setattr(rocksdb_family, "SLOW_SCAN_S", -1)
     monkeypatch.setattr("restate_node.runtime.real.rocksdb.store.DELETIONS_PER_SWEEP", 1)
     store, rng, model = RocksStore(tmp_path / "s", NO_LOG, StoreMemory()), Random(1), {}
@@ -454,7 +454,7 @@ async def test_sweeps_hide_no_row(tmp_path, monkeypatch) -> None:
 
 
 async def test_a_cancelled_checkpoint_writes_nothing_later(tmp_path: Path, monkeypatch) -> None:
-    """Goal: the caller can remove the copy. Method: cancel while the thread is about to make it."""
+    """Goal: the caller can remove the copy. How: cancel while the thread is about to make it."""
     store = RocksStore(tmp_path / "store", StoreOptions(("data",)), StoreMemory())
     make, began, may_end = store._make_checkpoint, threading.Event(), threading.Event()
     monkeypatch.setattr(

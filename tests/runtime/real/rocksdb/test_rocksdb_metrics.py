@@ -9,11 +9,11 @@ from restate_node.runtime.ports import StoreOptions
 from restate_node.runtime.real import turns
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
-from restate_node.types.metrics import ROCKSDB_PROPERTIES
+from restate_node.types.monitoring.metrics import ROCKSDB_PROPERTIES
 
 
 async def test_other_tasks_run_while_stores_are_read(tmp_path: Path, monkeypatch) -> None:
-    """Goal: a scrape does not block the loop, and survives what happens between its turns. Method:
+    """Goal: a scrape does not block the loop, and survives what happens between its turns. How:
     three stores with one row each; the second closes after it was listed.
     """
     monkeypatch.setattr(turns, "TURN_S_MAX", -1)

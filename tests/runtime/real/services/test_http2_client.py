@@ -74,7 +74,7 @@ def opened() -> Http2Client:
 
 def test_a_request_without_a_body_ends_with_its_head() -> None:
     """Goal: nothing follows that a server would have to match with an answer already given.
-    Method: short and long heads.
+    How: short and long heads.
     """
     for fields in (FIELDS, [*FIELDS, ("x-long", "~" * 40_000)]):
         pair = Pair()
@@ -88,7 +88,7 @@ def test_a_request_without_a_body_ends_with_its_head() -> None:
 @given(cuts=st.lists(st.integers(1, 40), max_size=60), size=st.integers(0, 3000))
 def test_a_server_is_understood_in_any_pieces(cuts: list[int], size: int) -> None:
     """Goal: exchanges with informational heads, bodies and trailers, whatever a read returns.
-    Method: a server of another library answers two streams; its bytes are cut at random."""
+    How: a server of another library answers two streams; its bytes are cut at random."""
     pair = Pair()
     numbers = [pair.client.open_stream(FIELDS) for _ in range(2)]
     for number in numbers:
@@ -116,7 +116,7 @@ def test_a_server_is_understood_in_any_pieces(cuts: list[int], size: int) -> Non
 
 
 def test_large_heads_and_bodies_keep_to_frames_and_windows() -> None:
-    """Goal: nothing is sent that the server did not allow. Method: a head of several frames; a body
+    """Goal: nothing is sent that the server did not allow. How: a head of several frames; a body
     up to the window, and on after the server has given it back."""
     pair = Pair()
     number = pair.client.open_stream([*FIELDS, ("x-long", "~" * 40_000)])
@@ -133,7 +133,7 @@ def test_large_heads_and_bodies_keep_to_frames_and_windows() -> None:
 
 
 def test_windows_follow_the_settings() -> None:
-    """Goal: a changed initial window holds for open streams. Method: shrink it below what was sent,
+    """Goal: a changed initial window holds for open streams. How: shrink it below what was sent,
     then widen it."""
     client = opened()
     client.send_data(1, b"x" * 1000, last=False)
@@ -147,7 +147,7 @@ def test_windows_follow_the_settings() -> None:
 
 
 def test_what_a_peer_says_about_the_connection() -> None:
-    """Goal: pings are answered, RST_STREAM and GOAWAY are events. Method: one frame of each, and
+    """Goal: pings are answered, RST_STREAM and GOAWAY are events. How: one frame of each, and
     one of an unknown type."""
     client = opened()
     assert client.receive(frame(FrameType.PING, b"12345678")) == []
@@ -163,7 +163,7 @@ def test_what_a_peer_says_about_the_connection() -> None:
 
 def test_what_comes_late_changes_nothing() -> None:
     """Goal: a stream that was given up is over, and its bytes still count for the connection.
-    Method: reset it, then let the server answer as if it had not heard."""
+    How: reset it, then let the server answer as if it had not heard."""
     pair = Pair()
     number = pair.client.open_stream(FIELDS)
     pair.to_server()
@@ -211,7 +211,7 @@ def test_what_comes_late_changes_nothing() -> None:
     ],
 )
 def test_violations_are_named_to_the_peer(wire: bytes, code: ErrorCode) -> None:
-    """Goal: nothing wrong is taken for something else, and the peer learns why. Method: one
+    """Goal: nothing wrong is taken for something else, and the peer learns why. How: one
     violation each, in an exchange that has begun."""
     client = opened()
     with pytest.raises(Http2Violation) as caught:
@@ -223,7 +223,7 @@ def test_violations_are_named_to_the_peer(wire: bytes, code: ErrorCode) -> None:
 
 
 def test_a_peer_has_to_begin_with_settings() -> None:
-    """Goal: the client refuses a peer that does not begin with SETTINGS. Method: a ping first."""
+    """Goal: the client refuses a peer that does not begin with SETTINGS. How: a ping first."""
     client = Http2Client(STREAM_WINDOW, HEAD_BYTES)
     client.initiate()
     with pytest.raises(Http2Violation):
@@ -232,7 +232,7 @@ def test_a_peer_has_to_begin_with_settings() -> None:
 
 @pytest.mark.parametrize("given_back", [0, 1000])
 def test_no_more_than_the_window_is_taken(given_back: int) -> None:
-    """Goal: memory is bounded whatever a peer sends. Method: fill the window of the stream, that of
+    """Goal: memory is bounded whatever a peer sends. How: fill the window of the stream, that of
     the connection being wide, and go one byte further."""
     client = opened()
     client.give_back(1_000_000)
@@ -246,7 +246,7 @@ def test_no_more_than_the_window_is_taken(given_back: int) -> None:
 
 
 def test_a_server_may_shrink_its_table_of_headers() -> None:
-    """Goal: the client confirms the new size. Method: a server that insists on that."""
+    """Goal: the client confirms the new size. How: a server that insists on that."""
     pair = Pair()
     pair.server.update_settings({SettingCodes.HEADER_TABLE_SIZE: 100})
     pair.to_client()

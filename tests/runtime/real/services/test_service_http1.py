@@ -42,7 +42,7 @@ async def answered(answer: bytes, then: str = "close") -> tuple[int, bytes]:
 
 @limited
 async def test_connections_are_used_again() -> None:
-    """Goal: keep-alive. Method: exchanges one after the other share a connection, concurrent ones
+    """Goal: keep-alive. How: exchanges one after the other share a connection, concurrent ones
     do not.
     """
     client = RealServiceTransport()
@@ -60,7 +60,7 @@ async def test_connections_are_used_again() -> None:
 @limited
 async def test_framing_of_requests() -> None:
     """Goal: a length when it is known, chunks when not; `host` is that of the address unless a
-    header names another, for proxies that choose by it. Method: look at the heads that the server
+    header names another, for proxies that choose by it. How: look at the heads that the server
     got for a body at once, a body in pieces, and none.
     """
     client = RealServiceTransport()
@@ -102,7 +102,7 @@ async def test_framing_of_requests() -> None:
 )
 @limited
 async def test_answers(answer: bytes, status: int, body: bytes) -> None:
-    """Goal: each way to say where a body ends. Method: canned answers, then the end."""
+    """Goal: each way to say where a body ends. How: canned answers, then the end."""
     assert await answered(answer) == (status, body)
 
 
@@ -125,7 +125,7 @@ async def test_answers(answer: bytes, status: int, body: bytes) -> None:
 )
 @limited
 async def test_broken_answers(answer: bytes, then: str, cause: FailureCause) -> None:
-    """Goal: a partial response fails with a one-line reason. Method: canned nonsense."""
+    """Goal: a partial response fails with a one-line reason. How: canned nonsense."""
     with pytest.raises(ExchangeBroken) as caught:
         await answered(answer, then)
     assert caught.value.cause is cause
@@ -134,7 +134,7 @@ async def test_broken_answers(answer: bytes, then: str, cause: FailureCause) -> 
 
 @limited
 async def test_head_that_comes_slowly() -> None:
-    """Goal: a head in pieces is a head. Method: a server that writes byte by byte."""
+    """Goal: a head in pieces is a head. How: a server that writes byte by byte."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
@@ -154,7 +154,7 @@ async def test_head_that_comes_slowly() -> None:
 
 @limited
 async def test_closing_server_is_not_reused() -> None:
-    """Goal: no exchange on a connection that its server closes. Method: it says so, and stays."""
+    """Goal: no exchange on a connection that its server closes. How: it says so, and stays."""
     client = RealServiceTransport()
     answer = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 1\r\n\r\n!"
     async with scripted_server(answer, then="stay") as uri:
@@ -166,7 +166,7 @@ async def test_closing_server_is_not_reused() -> None:
 
 @limited
 async def test_idle_connections_are_closed() -> None:
-    """Goal: descriptors are for use. Method: a short idle time, wait until none is open."""
+    """Goal: descriptors are for use. How: a short idle time, wait until none is open."""
     client = RealServiceTransport(ServiceTransportOptions(idle_timeout_ms=20))
     async with http1_server(Services().serve) as (uri, _):
         await fetch(client, at(uri), POST, body_bytes_max=9)
@@ -178,7 +178,7 @@ async def test_idle_connections_are_closed() -> None:
 @pytest.mark.parametrize("value", ["a\r\nx-admin: yes", "a\nb", "a\0b"])
 @limited
 async def test_no_header_smuggles_another(value: str) -> None:
-    """Goal: a user's header cannot inject another. Method: line breaks in a value."""
+    """Goal: a user's header cannot inject another. How: line breaks in a value."""
     client = RealServiceTransport()
     async with http1_server(Services().serve) as (uri, server):
         with pytest.raises(ServiceUnreachable, match="line break"):
@@ -190,7 +190,7 @@ async def test_no_header_smuggles_another(value: str) -> None:
 @pytest.mark.parametrize("then", ["close", "reset"])
 @limited
 async def test_a_connection_that_ends_as_a_request_leaves(then: str) -> None:
-    """Goal: services close idle connections, and no request fails for it. Method: a server that
+    """Goal: services close idle connections, and no request fails for it. How: a server that
     answers the first request of each connection and hangs up at the second.
     """
     client = RealServiceTransport()
@@ -213,7 +213,7 @@ async def test_a_first_request_is_not_repeated() -> None:
 
 @limited
 async def test_connections_are_closed_before_the_service_does() -> None:
-    """Goal: `Keep-Alive` is heeded. Method: a server that waits for a second, which is the margin;
+    """Goal: `Keep-Alive` is heeded. How: a server that waits for a second, which is the margin;
     the client's own limit is far away.
     """
     client = RealServiceTransport()
@@ -227,7 +227,7 @@ async def test_connections_are_closed_before_the_service_does() -> None:
 @pytest.mark.parametrize("rest", [b"", b"\r\n", b"HTTP/1.1 50"])
 @limited
 async def test_the_rest_of_a_response_is_no_part_of_the_next(rest: bytes) -> None:
-    """Goal: each exchange gets its own response. Method: the service sends too much each time."""
+    """Goal: each exchange gets its own response. How: the service sends too much each time."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         for number in range(3):

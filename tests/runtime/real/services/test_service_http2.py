@@ -58,7 +58,7 @@ async def transport(
 @limited
 async def test_streams_fill_connections() -> None:
     """Goal: as many streams as the peer allows, then another connection, in line when there may
-    be none. Method: 2 streams each, 3 connections, 7 exchanges at a stalled service.
+    be none. How: 2 streams each, 3 connections, 7 exchanges at a stalled service.
     """
     services = Services()
     plan = ServerPlan(services.serve, streams_max=2)
@@ -81,7 +81,7 @@ async def test_streams_fill_connections() -> None:
 
 @limited
 async def test_a_server_may_begin_with_a_pause() -> None:
-    """Goal: one connection waits for a server that takes no streams yet. Method: a limit of 0 until
+    """Goal: one connection waits for a server that takes no streams yet. How: a limit of 0 until
     three exchanges wait.
     """
     plan = ServerPlan(Services().serve, streams_max=0)
@@ -99,7 +99,7 @@ async def test_a_server_may_begin_with_a_pause() -> None:
 
 @limited
 async def test_line_is_bounded_and_cancelled_places_are_passed_on() -> None:
-    """Goal: the line is limited, and no slot is lost. Method: one slot, a line of two: the next
+    """Goal: the line is limited, and no slot is lost. How: one slot, a line of two: the next
     is refused; the first in line is cancelled, the second is served.
     """
     services = Services()
@@ -122,7 +122,7 @@ async def test_line_is_bounded_and_cancelled_places_are_passed_on() -> None:
 
 @limited
 async def test_a_cancelled_caller_leaves_the_line() -> None:
-    """Goal: it does not count towards the limit. Method: a line of one, cancelled three times."""
+    """Goal: it does not count towards the limit. How: a line of one, cancelled three times."""
     options = ServiceTransportOptions(connections_max=1, streams_max=1, waiting_exchanges_max=1)
     async with http2_server(ServerPlan(Services().serve)) as uri, transport(options) as client:
         await client.open(EndpointAddress(uri), STALLED)
@@ -144,7 +144,7 @@ def test_the_line_has_room_for_all_running_invocations() -> None:
 @limited
 async def test_connections_are_opened_a_few_at_a_time() -> None:
     """Goal: a burst does not flood a slow service with connections, and still gets all it needs.
-    Method: 700 exchanges at a service that never greets, and at one that does.
+    How: 700 exchanges at a service that never greets, and at one that does.
     """
     options = ServiceTransportOptions(connect_timeout_ms=200)
     silent, healthy = ServerPlan(Services().serve, greeted_max=0), ServerPlan(Services().serve)
@@ -160,7 +160,7 @@ async def test_connections_are_opened_a_few_at_a_time() -> None:
 
 @limited
 async def test_callers_keep_waiting_for_a_service_that_is_only_slow() -> None:
-    """Goal: a connect timeout fails no caller while other exchanges end. Method: the service greets
+    """Goal: a connect timeout fails no caller while other exchanges end. How: the service greets
     only one connection, with one place; a second caller opens another, and the first one ends.
     """
     plan = ServerPlan(Services().serve, streams_max=1, greeted_max=1)
@@ -176,7 +176,7 @@ async def test_callers_keep_waiting_for_a_service_that_is_only_slow() -> None:
 
 @limited
 async def test_a_service_that_never_takes_a_stream_is_unreachable() -> None:
-    """Goal: a greeting alone does not count as a slow service. Method: a limit of 0 streams."""
+    """Goal: a greeting alone does not count as a slow service. How: a limit of 0 streams."""
     plan = ServerPlan(Services().serve, streams_max=0)
     options = ServiceTransportOptions(connect_timeout_ms=100)
     async with http2_server(plan) as uri, transport(options) as client:
@@ -186,7 +186,7 @@ async def test_a_service_that_never_takes_a_stream_is_unreachable() -> None:
 
 @limited
 async def test_a_burst_gets_its_places_in_few_turns() -> None:
-    """Goal: a busy loop, whose turns are long, does not delay it. Method: count for 1,000 callers
+    """Goal: a busy loop, whose turns are long, does not delay it. How: count for 1,000 callers
     the turns in which some get a place.
     """
     async with http2_server(ServerPlan(Services().serve)) as uri, transport() as client:
@@ -201,7 +201,7 @@ async def test_a_burst_gets_its_places_in_few_turns() -> None:
 
 @limited
 async def test_goaway_lets_streams_finish() -> None:
-    """Goal: a leaving server finishes what it has, new exchanges go to a new connection. Method:
+    """Goal: a leaving server finishes what it has, new exchanges go to a new connection. How:
     GOAWAY after the second stream, both of which answer later.
     """
     services = Services()
@@ -228,7 +228,7 @@ async def test_goaway_lets_streams_finish() -> None:
 @limited
 async def test_goaway_of_a_server_that_forgets() -> None:
     """Goal: after GOAWAY, callers do not wait for a server that keeps the connection open and does
-    not answer. Method: GOAWAY of one that closes the connection when it gets another frame.
+    not answer. How: GOAWAY of one that closes the connection when it gets another frame.
     """
     plan = ServerPlan(Services().serve, goaway_after=1, forgets=True)
     async with http2_server(plan) as uri, transport() as client:
@@ -241,7 +241,7 @@ async def test_goaway_of_a_server_that_forgets() -> None:
 
 @limited
 async def test_streams_above_goaway_are_repeated() -> None:
-    """Goal: streams that the server did not start are retried transparently. Method: GOAWAY that
+    """Goal: streams that the server did not start are retried transparently. How: GOAWAY that
     names the first of three streams; all get their whole answer, two of them on a second
     connection."""
     services = Services()
@@ -265,7 +265,7 @@ async def test_streams_above_goaway_are_repeated() -> None:
 
 @limited
 async def test_refused_stream_is_repeated_once() -> None:
-    """Goal: one refusal is unseen, a second is an error that is safe to retry. Method: a server
+    """Goal: one refusal is unseen, a second is an error that is safe to retry. How: a server
     that refuses the first one, then the first two streams.
     """
     plan = ServerPlan(Services().serve, refuse_first=1)
@@ -280,7 +280,7 @@ async def test_refused_stream_is_repeated_once() -> None:
 
 @limited
 async def test_release_is_no_reset() -> None:
-    """Goal: servers that count resets see none, and no place is lost. Method: end each exchange as
+    """Goal: servers that count resets see none, and no place is lost. How: end each exchange as
     an invocation does, before the end of its response was seen; then abort one on purpose.
     """
     services = Services()
@@ -304,7 +304,7 @@ async def test_release_is_no_reset() -> None:
 
 @limited
 async def test_release_of_an_endless_response() -> None:
-    """Goal: a response without an end is reset. Method: release a stalled exchange, wait."""
+    """Goal: a response without an end is reset. How: release a stalled exchange, wait."""
     plan = ServerPlan(Services().serve)
     options = ServiceTransportOptions(release_timeout_ms=30)
     async with http2_server(plan) as uri, transport(options) as client:
@@ -315,7 +315,7 @@ async def test_release_of_an_endless_response() -> None:
 
 @limited
 async def test_what_is_too_large_to_keep_is_not_repeated() -> None:
-    """Goal: memory for repetitions is bounded. Method: refuse a request above the limit."""
+    """Goal: memory for repetitions is bounded. How: refuse a request above the limit."""
     plan = ServerPlan(Services().serve, refuse_first=1)
     options = ServiceTransportOptions(replay_bytes_max=10)
     async with http2_server(plan) as uri, transport(options) as client:
@@ -326,7 +326,7 @@ async def test_what_is_too_large_to_keep_is_not_repeated() -> None:
 
 @limited
 async def test_connections_are_given_up_in_time() -> None:
-    """Goal: be gone before a server ends the connection. Method: 3 exchanges per connection."""
+    """Goal: be gone before a server ends the connection. How: 3 exchanges per connection."""
     plan = ServerPlan(Services().serve)
     options = ServiceTransportOptions(exchanges_per_connection_max=3)
     async with http2_server(plan) as uri, transport(options) as client:
@@ -341,7 +341,7 @@ async def test_connections_are_given_up_in_time() -> None:
 )
 @limited
 async def test_peer_that_speaks_something_else(answer: bytes) -> None:
-    """Goal: the message says what to change. Method: peers that answer with anything else."""
+    """Goal: the message says what to change. How: peers that answer with anything else."""
     async with scripted_server(answer, then="stay") as uri, transport() as client:
         with pytest.raises(ServiceUnreachable, match="use_http_11") as caught:
             await client.open(EndpointAddress(uri), POST)
@@ -351,7 +351,7 @@ async def test_peer_that_speaks_something_else(answer: bytes) -> None:
 
 @limited
 async def test_peer_that_hangs_up_first() -> None:
-    """Goal: the most likely reason is named. Method: a peer that closes instead of answering."""
+    """Goal: the most likely reason is named. How: a peer that closes instead of answering."""
     async with scripted_server(b"", then="close") as uri, transport() as client:
         with pytest.raises(ServiceUnreachable, match="use_http_11") as caught:
             await client.open(EndpointAddress(uri), POST)
@@ -360,7 +360,7 @@ async def test_peer_that_hangs_up_first() -> None:
 
 @limited
 async def test_idle_connection_is_doubted_when_it_is_used() -> None:
-    """Goal: an exchange does not wait for a connection that died unheard. Method: a peer that
+    """Goal: an exchange does not wait for a connection that died unheard. How: a peer that
     answers once, then nothing: the ping leaves with the next request, and its limit counts.
     """
     options = ServiceTransportOptions(keep_alive_interval_ms=30, keep_alive_timeout_ms=60_000)
@@ -378,7 +378,7 @@ async def test_idle_connection_is_doubted_when_it_is_used() -> None:
 
 @limited
 async def test_garbage_in_an_exchange() -> None:
-    """Goal: nonsense ends the exchange at once. Method: good settings, then bytes of anything."""
+    """Goal: nonsense ends the exchange at once. How: good settings, then bytes of anything."""
     async with scripted_server(SETTINGS, b"\xff" * 100, then="stay") as uri, transport() as client:
         with pytest.raises(ExchangeBroken, match="violated HTTP/2") as caught:
             await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
@@ -387,7 +387,7 @@ async def test_garbage_in_an_exchange() -> None:
 
 @limited
 async def test_silent_peers() -> None:
-    """Goal: every wait has a timeout. Method: one peer accepts and stays silent. Another is silent
+    """Goal: every wait has a timeout. How: one peer accepts and stays silent. Another is silent
     after its settings, and is pinged.
     """
     options = ServiceTransportOptions(
@@ -405,7 +405,7 @@ async def test_silent_peers() -> None:
 
 @limited
 async def test_pings_keep_a_slow_exchange() -> None:
-    """Goal: slow is not dead. Method: many keep-alive times pass before the service answers."""
+    """Goal: slow is not dead. How: many keep-alive times pass before the service answers."""
     services = Services()
     options = ServiceTransportOptions(keep_alive_interval_ms=20, keep_alive_timeout_ms=500)
     async with http2_server(ServerPlan(services.serve)) as uri, transport(options) as client:
@@ -418,7 +418,7 @@ async def test_pings_keep_a_slow_exchange() -> None:
 
 @limited
 async def test_idle_connections_are_closed() -> None:
-    """Goal: descriptors are for use. Method: a short idle time, wait until none is open."""
+    """Goal: descriptors are for use. How: a short idle time, wait until none is open."""
     options = ServiceTransportOptions(idle_timeout_ms=30)
     async with http2_server(ServerPlan(Services().serve)) as uri, transport(options) as client:
         await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
@@ -435,7 +435,7 @@ async def _cut(call: ServiceCall, plan: ServerPlan) -> None:
 
 @limited
 async def test_connection_lost_in_a_body() -> None:
-    """Goal: a partial response fails. Method: the server aborts its socket after some bytes."""
+    """Goal: a partial response fails. How: the server aborts its socket after some bytes."""
     plan = ServerPlan(lambda call: _cut(call, plan))
     async with http2_server(plan) as uri, transport() as client:
         exchange = await client.open(EndpointAddress(uri), POST)
@@ -452,7 +452,7 @@ async def _boast(call: ServiceCall) -> None:
 
 @limited
 async def test_huge_head() -> None:
-    """Goal: headers are bounded too. Method: 200 kB of them."""
+    """Goal: headers are bounded too. How: 200 kB of them."""
     async with http2_server(ServerPlan(_boast)) as uri, transport() as client:
         with pytest.raises(ExchangeBroken) as caught:
             await fetch(client, EndpointAddress(uri), POST, body_bytes_max=9)
@@ -462,7 +462,7 @@ async def test_huge_head() -> None:
 
 @limited
 async def test_exchanges_of_one_turn_leave_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: many small exchanges, few system calls. Method: count what the server reads."""
+    """Goal: many small exchanges, few system calls. How: count what the server reads."""
     plan = ServerPlan(Services().serve)
     async with http2_server(plan) as uri, transport() as client:
         address = EndpointAddress(uri)
@@ -485,7 +485,7 @@ async def test_exchanges_of_one_turn_leave_together(monkeypatch: pytest.MonkeyPa
 
 @limited
 async def test_a_window_borrows_and_repays(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a large response gets a larger window, and arrives whole. Method: 8 MB from a service
+    """Goal: a large response gets a larger window, and arrives whole. How: 8 MB from a service
     whose link counts as long.
     """
     monkeypatch.setattr(http2_window, "ROUND_TRIPS", 10**6)

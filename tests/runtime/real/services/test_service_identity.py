@@ -62,12 +62,12 @@ def pem(key: Ed25519PrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
     ],
 )
 def test_base58(data: bytes, text: str) -> None:
-    """Goal: the standard alphabet and handling of leading zeros. Method: published examples."""
+    """Goal: the standard alphabet and handling of leading zeros. How: published examples."""
     assert base58(data) == text
 
 
 def test_token_is_what_services_verify(tmp_path: Path) -> None:
-    """Goal: header, claims and signature fit together. Method: take the token apart, verify it with
+    """Goal: header, claims and signature fit together. How: take the token apart, verify it with
     the public key that its key id names.
     """
     key = Ed25519PrivateKey.generate()
@@ -94,7 +94,7 @@ def test_token_is_what_services_verify(tmp_path: Path) -> None:
 
 
 def test_token_for_an_object() -> None:
-    """Goal: a token names the object it is for, and is used for no other. Method: two keys."""
+    """Goal: a token names the object it is for, and is used for no other. How: two keys."""
     signer = Ed25519Signer(Ed25519PrivateKey.generate(), Watch())
     subjects = [
         json.loads(decoded(dict(signer.headers("/a", key))["x-restate-jwt-v1"].split(".")[1]))
@@ -104,7 +104,7 @@ def test_token_for_an_object() -> None:
 
 
 def test_tokens_are_used_again_while_fresh() -> None:
-    """Goal: one signature for many requests, never a stale one. Method: move the clock."""
+    """Goal: one signature for many requests, never a stale one. How: move the clock."""
     watch = Watch()
     signer = Ed25519Signer(Ed25519PrivateKey.generate(), watch)
     first = signer.headers("/a")
@@ -119,7 +119,7 @@ def test_tokens_are_used_again_while_fresh() -> None:
 
 
 def test_a_node_logs_the_public_key(tmp_path: Path) -> None:
-    """Goal: users can configure their SDK. Method: the signer as a node makes it."""
+    """Goal: users can configure their SDK. How: the signer as a node makes it."""
     path = tmp_path / "key.pem"
     path.write_bytes(pem(Ed25519PrivateKey.generate()))
     invoker = InvokerOptions(request_identity_private_key_pem_file=str(path))
@@ -138,7 +138,7 @@ def test_a_node_logs_the_public_key(tmp_path: Path) -> None:
     ],
 )
 def test_keys_that_do_not_serve(tmp_path: Path, content: bytes | None, says: str) -> None:
-    """Goal: one line that names option, file and remedy. Method: no file, no key, another key."""
+    """Goal: one line that names option, file and remedy. How: no file, no key, another key."""
     path = tmp_path / "key.pem"
     if content is not None:
         path.write_bytes(content)
@@ -149,6 +149,6 @@ def test_keys_that_do_not_serve(tmp_path: Path, content: bytes | None, says: str
 
 
 def test_a_node_without_a_key_does_not_load_the_library() -> None:
-    """Goal: less memory. Method: import a node, and inspect the loaded modules."""
+    """Goal: less memory. How: import a node, and inspect the loaded modules."""
     program = "import sys, restate_node.node.process; sys.exit('cryptography' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0

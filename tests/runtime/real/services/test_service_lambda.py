@@ -90,7 +90,7 @@ class Caller:
 
 @limited
 async def test_what_aws_is_asked() -> None:
-    """Goal: path, signature for the function's region, event; the answer as a response. Method:
+    """Goal: path, signature for the function's region, event; the answer as a response. How:
     look at what the API saw.
     """
     async with calling() as caller:
@@ -119,7 +119,7 @@ async def test_what_aws_is_asked() -> None:
 
 @limited
 async def test_roles() -> None:
-    """Goal: a role is assumed once, with the external ID, and its credentials are used. Method:
+    """Goal: a role is assumed once, with the external ID, and its credentials are used. How:
     two calls with a role, then one without.
     """
     options = LambdaOptions(external_id="outside", session_name="restate-test")
@@ -138,7 +138,7 @@ async def test_roles() -> None:
 
 @limited
 async def test_roles_are_renewed() -> None:
-    """Goal: a node goes on when the credentials of a role expire. Method: they last ten minutes,
+    """Goal: a node goes on when the credentials of a role expire. How: they last ten minutes,
     which is too short to rely on: each call asks for new ones.
     """
     soon = datetime.now(UTC) + timedelta(minutes=9)
@@ -156,7 +156,7 @@ async def test_roles_are_renewed() -> None:
 
 @limited
 async def test_external_id_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: as with Restate, AWS_EXTERNAL_ID goes first. Method: both."""
+    """Goal: as with Restate, AWS_EXTERNAL_ID goes first. How: both."""
     async with calling(LambdaOptions(external_id="outside")) as caller:
         monkeypatch.setenv("AWS_EXTERNAL_ID", "inside")
         await caller.call(role=ROLE)
@@ -165,7 +165,7 @@ async def test_external_id_of_the_environment(monkeypatch: pytest.MonkeyPatch) -
 
 @limited
 async def test_what_aws_refuses() -> None:
-    """Goal: people learn what to change, and callers whether the function saw anything. Method:
+    """Goal: people learn what to change, and callers whether the function saw anything. How:
     one failure after another on one transport, then it works.
     """
     async with calling() as caller:
@@ -185,7 +185,7 @@ async def test_what_aws_refuses() -> None:
 
 @limited
 async def test_answers_that_are_none() -> None:
-    """Goal: the error describes the fault of the function, which may have had effects. Method: it
+    """Goal: the error describes the fault of the function, which may have had effects. How: it
     raises, answers something else, packs badly, unpacks to too much.
     """
     bomb = zstandard.compress(bytes(BODY_BYTES_MAX + 1))
@@ -221,7 +221,7 @@ async def test_answers_that_are_none() -> None:
 
 @limited
 async def test_large_requests() -> None:
-    """Goal: a request over the limit of AWS is not sent, unless compression makes it fit. Method: 5
+    """Goal: a request over the limit of AWS is not sent, unless compression makes it fit. How: 5
     MiB with and without zstd, a small body that is never compressed, and one over
     BODY_BYTES_MAX."""
     async with calling() as caller:
@@ -241,7 +241,7 @@ async def test_large_requests() -> None:
 
 @limited
 async def test_clients_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: as many regions and roles as one likes, one after the other. Method: room for one:
+    """Goal: as many regions and roles as one likes, one after the other. How: room for one:
     another region takes it, and is refused while a function runs.
     """
     monkeypatch.setattr(function_clients, "CLIENTS_MAX", 1)
@@ -267,7 +267,7 @@ async def test_clients_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @limited
 async def test_nothing_to_call_with(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a node without credentials says what it needs. Method: none, and no such profile."""
+    """Goal: a node without credentials says what it needs. How: none, and no such profile."""
     async with calling() as caller:
         monkeypatch.delenv("AWS_ACCESS_KEY_ID")
         for role in (None, ROLE):
@@ -280,7 +280,7 @@ async def test_nothing_to_call_with(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @limited
 async def test_credentials_that_come_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: functions are called as soon as the node has credentials. Method: none, then some."""
+    """Goal: functions are called as soon as the node has credentials. How: none, then some."""
     monkeypatch.setattr(aws_session, "PAUSE_SECONDS_MIN", 0.0)
     async with calling() as caller:
         monkeypatch.delenv("AWS_ACCESS_KEY_ID")
@@ -292,7 +292,7 @@ async def test_credentials_that_come_later(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_large_answer_is_cut_off() -> None:
-    """Goal: the node enforces the response size limit itself. Method: an endless stream."""
+    """Goal: the node enforces the response size limit itself. How: an endless stream."""
 
     class Endless:
         async def read(self, count: int) -> bytes:

@@ -11,7 +11,7 @@ LARGE = COPIED_BYTES_MAX + 1
 
 
 def test_bytes_leave_in_their_order() -> None:
-    """Goal: nothing is lost, doubled or reordered. Method: pieces and frames of random sizes."""
+    """Goal: nothing is lost, doubled or reordered. How: pieces and frames of random sizes."""
     rng = random.Random(1)
     for _ in range(100):
         out, added, taken = Outgoing(), b"", b""
@@ -28,7 +28,7 @@ def test_bytes_leave_in_their_order() -> None:
 
 
 def test_small_pieces_leave_together() -> None:
-    """Goal: many small messages are few frames. Method: take more than one."""
+    """Goal: many small messages are few frames. How: take more than one."""
     out = Outgoing()
     out.add(b"ab")
     out.add(b"cd")
@@ -49,7 +49,7 @@ def test_a_large_piece_is_not_copied() -> None:
 
 
 def test_cleared_bytes_are_forgotten() -> None:
-    """Goal: nothing is sent for an exchange that was aborted. Method: clear, then take."""
+    """Goal: nothing is sent for an exchange that was aborted. How: clear, then take."""
     out = Outgoing()
     out.add(bytes(LARGE))
     out.clear()

@@ -47,7 +47,7 @@ POST = RequestHead("POST", "/whole")
 )
 @limited
 async def test_addresses_that_lead_nowhere(uri: str, cause: FailureCause, says: str) -> None:
-    """Goal: one line that says what to change, nothing sent. Method: bad addresses."""
+    """Goal: one line that says what to change, nothing sent. How: bad addresses."""
     client = RealServiceTransport()
     with pytest.raises(ServiceUnreachable, match=says) as caught:
         await client.open(EndpointAddress(uri), POST)
@@ -60,7 +60,7 @@ async def test_addresses_that_lead_nowhere(uri: str, cause: FailureCause, says: 
 @pytest.mark.parametrize("proxy", [None, "http://localhost:1"])
 @limited
 async def test_guarded_addresses(monkeypatch: pytest.MonkeyPatch, proxy: str | None) -> None:
-    """Goal: nothing is sent to an address that the guard forbids, nor to a proxy for it. Method: a
+    """Goal: nothing is sent to an address that the guard forbids, nor to a proxy for it. How: a
     guard that forbids 127.0.0.1, so that a broken test reaches only this machine.
     """
     monkeypatch.setattr(connecting, "is_forbidden", "127.0.0.1".__eq__)
@@ -79,7 +79,7 @@ async def test_guarded_addresses(monkeypatch: pytest.MonkeyPatch, proxy: str | N
 @limited
 async def test_proxy() -> None:
     """Goal: a proxy gets the requests to services, with their names and its own credentials, but
-    for the hosts that are excepted. Method: servers as the proxy; a name that only it may know.
+    for the hosts that are excepted. How: servers as the proxy; a name that only it may know.
     """
     service = "http://greeter.invalid:9080"
     old, new = EndpointAddress(service, HttpVersion.HTTP_1_1), EndpointAddress(service)
@@ -112,7 +112,7 @@ def through(proxy: str) -> RealServiceTransport:
 
 
 def test_guard_may_be_switched_off() -> None:
-    """Goal: link-local addresses are filtered out unless the option allows them. Method: a name
+    """Goal: link-local addresses are filtered out unless the option allows them. How: a name
     with two addresses, with and without the option.
     """
     link_local, private = (2, "169.254.1.1"), (2, "10.0.0.1")
@@ -125,7 +125,7 @@ def test_guard_may_be_switched_off() -> None:
 
 @limited
 async def test_what_is_added_to_a_request() -> None:
-    """Goal: prefix, identity and fixed headers arrive. Method: an address with a path; look at
+    """Goal: prefix, identity and fixed headers arrive. How: an address with a path; look at
     what the server saw.
     """
     plan = ServerPlan(Services().serve)
@@ -150,7 +150,7 @@ def trusting(path: Path) -> Callable[[], ssl.SSLContext]:
 @pytest.mark.parametrize("version", [HttpVersion.HTTP_2, HttpVersion.NEGOTIATED])
 @limited
 async def test_tls(tmp_path: Path, version: HttpVersion) -> None:
-    """Goal: HTTP/2 by ALPN, and only with a certificate that is trusted. Method: one whose
+    """Goal: HTTP/2 by ALPN, and only with a certificate that is trusted. How: one whose
     authority is first unknown, then trusted.
     """
     authority = Authority(tmp_path)
@@ -173,7 +173,7 @@ async def test_tls(tmp_path: Path, version: HttpVersion) -> None:
 @pytest.mark.parametrize("offered", [["http/1.1"], []])
 @limited
 async def test_tls_may_agree_on_http_1_1(tmp_path: Path, offered: list[str]) -> None:
-    """Goal: a server of today's web is spoken to as it wishes. Method: hypercorn offers HTTP/1.1
+    """Goal: a server of today's web is spoken to as it wishes. How: hypercorn offers HTTP/1.1
     alone, or has no ALPN.
     """
     authority, config = Authority(tmp_path), Config()
@@ -225,7 +225,7 @@ def served(group: asyncio.TaskGroup, config: Config) -> tuple[asyncio.Future[int
 @limited
 async def test_server_of_python_sdks(version: HttpVersion) -> None:
     """Goal: no exchange fails because a server ends its connections after so many requests.
-    Method: hypercorn does after 20, we leave after 15; 200 exchanges, 8 at a time.
+    How: hypercorn does after 20, we leave after 15; 200 exchanges, 8 at a time.
     """
     config = Config()
     config.keep_alive_max_requests = 20
@@ -247,7 +247,7 @@ async def test_server_of_python_sdks(version: HttpVersion) -> None:
 
 @limited
 async def test_what_an_address_holds_is_sent() -> None:
-    """Goal: services behind a key in the query or behind a password can be called. Method: an
+    """Goal: services behind a key in the query or behind a password can be called. How: an
     address with both and a prefix; what the server got.
     """
     client = RealServiceTransport()

@@ -33,13 +33,13 @@ from tests.runtime.contracts.conftest import _Listener  # pyright: ignore[report
     ],
 )
 def test_addresses(address: str, expected: Endpoint) -> None:
-    """Goal: all forms that users write. Method: a table."""
+    """Goal: all forms that users write. How: a table."""
     assert parse_address(address) == expected
 
 
 @pytest.mark.parametrize("address", ["ftp://node-1:5122", "http://", "http://a:99999", ":80"])
 def test_addresses_that_mean_nothing(address: str) -> None:
-    """Goal: a clear refusal. Method: a table."""
+    """Goal: a clear refusal. How: a table."""
     with pytest.raises(ValueError):
         parse_address(address)
 
@@ -54,12 +54,12 @@ def test_addresses_that_mean_nothing(address: str) -> None:
     ],
 )
 def test_a_name_stands_for_all_its_hosts(hosts: list[str], expected: tuple[str, ...]) -> None:
-    """Goal: each node behind a name can be asked. Method: table."""
+    """Goal: each node behind a name can be asked. How: table."""
     assert addresses_of("http://all:5122/", hosts) == expected
 
 
 async def test_a_name_that_cannot_be_is_unreachable() -> None:
-    """Goal: one error for names that lead nowhere. Method: a name with an empty part."""
+    """Goal: one error for names that lead nowhere. How: a name with an empty part."""
     with pytest.raises(Unreachable, match=r"a\.\.b"):
         await DataPlane().resolve("http://a..b:5122/")
 
@@ -96,7 +96,7 @@ async def raw_client(
 
 
 async def test_many_frames_of_one_read_come_in_one_call() -> None:
-    """Goal: the cost is per read. Method: preface and 100 frames in one write."""
+    """Goal: the cost is per read. How: preface and 100 frames in one write."""
     plane, frames = DataPlane(), Frames()
     plane.accept(frames.accept)
     async with raw_client(plane) as (_, writer):
@@ -107,7 +107,7 @@ async def test_many_frames_of_one_read_come_in_one_call() -> None:
 
 
 async def test_half_a_preface_is_no_connection() -> None:
-    """Goal: the server closes a stalled connection. Method: the magic alone, and a short limit."""
+    """Goal: the server closes a stalled connection. How: the magic alone, and a short limit."""
     plane = DataPlane(DataPlaneOptions(connect_timeout_ms=20))
     async with raw_client(plane) as (reader, writer):
         writer.write(b"RSTN")
@@ -115,7 +115,7 @@ async def test_half_a_preface_is_no_connection() -> None:
 
 
 async def test_bytes_may_arrive_one_by_one() -> None:
-    """Goal: edges of reads mean nothing. Method: feed a connection byte by byte."""
+    """Goal: edges of reads mean nothing. How: feed a connection byte by byte."""
     plane, frames = DataPlane(), Frames()
     plane.accept(frames.accept)
     async with raw_client(plane) as (_, writer):
@@ -133,7 +133,7 @@ async def test_bytes_may_arrive_one_by_one() -> None:
     "greeting", [b"RSTN\x02\x00\x00\x00\x00", b"GET / HTTP/1.1\r\n", b"RSTN\x01\xff\xff\xff\xff"]
 )
 async def test_strangers_are_hung_up_on(greeting: bytes) -> None:
-    """Goal: wrong version, wrong protocol, absurd length. Method: greet, read until the end."""
+    """Goal: wrong version, wrong protocol, absurd length. How: greet, read until the end."""
     plane, frames = DataPlane(), Frames()
     plane.accept(frames.accept)
     async with raw_client(plane) as (reader, writer):
@@ -146,7 +146,7 @@ async def test_strangers_are_hung_up_on(greeting: bytes) -> None:
     not hasattr(socket, "TCP_USER_TIMEOUT"), reason="only Linux has TCP_USER_TIMEOUT"
 )
 async def test_a_peer_that_takes_nothing_is_given_up() -> None:
-    """Goal: a connection into the void ends. Method: a peer that stops reading, as if it was gone;
+    """Goal: a connection into the void ends. How: a peer that stops reading, as if it was gone;
     the kernel would repeat the data for a quarter of an hour.
     """
     options = DataPlaneOptions(keep_alive_interval_ms=50, keep_alive_timeout_ms=50)
@@ -154,7 +154,7 @@ async def test_a_peer_that_takes_nothing_is_given_up() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"http://127.0.0.1:{server.getsockname()[1]}/"
         connection = await DataPlane(options).connect(address, Swimlane.GENERAL, frames)
-        while connection.backlog_bytes == 0:
+        while connection.unsent_bytes == 0:
             connection.send(bytes(1024 * 1024))
             await asyncio.sleep(0)
         await asyncio.wait_for(frames.lost.wait(), 10)

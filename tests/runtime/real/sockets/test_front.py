@@ -85,7 +85,7 @@ def control_plane(path: Path) -> ControlPlane:
 
 
 def test_frames_go_to_the_data_plane(runner: asyncio.Runner) -> None:
-    """Goal: no byte is lost or doubled in the switch. Method: the magic whole and in parts."""
+    """Goal: no byte is lost or doubled in the switch. How: the magic whole and in parts."""
 
     async def scenario() -> None:
         front = Front(LOCAL, Echo, Echo)
@@ -106,7 +106,7 @@ def test_frames_go_to_the_data_plane(runner: asyncio.Runner) -> None:
 
 
 def test_http_goes_to_the_control_plane(runner: asyncio.Runner, tmp_path: Path) -> None:
-    """Goal: HTTP/1.1 and gRPC on the node's port. Method: http.client and grpcio at once."""
+    """Goal: HTTP/1.1 and gRPC on the node's port. How: http.client and grpcio at once."""
 
     def get_health(port: int) -> tuple[int, bytes]:
         client = http.client.HTTPConnection("127.0.0.1", port, timeout=5)
@@ -129,7 +129,7 @@ def test_http_goes_to_the_control_plane(runner: asyncio.Runner, tmp_path: Path) 
 
 
 async def test_grpc_goes_to_the_control_plane(tmp_path: Path) -> None:
-    """Goal: as above. Method: grpcio's client on the node's port."""
+    """Goal: as above. How: grpcio's client on the node's port."""
     services = control_plane(tmp_path / "fabric.sock")
     front = Front(LOCAL, Echo, services.accept)
     async with running(services, front):
@@ -140,7 +140,7 @@ async def test_grpc_goes_to_the_control_plane(tmp_path: Path) -> None:
 
 
 def test_those_who_come_at_once_are_let_in_at_once(runner: asyncio.Runner) -> None:
-    """Goal: a loaded node, whose turns take long, lets a crowd in. Method: count turns."""
+    """Goal: a loaded node, whose turns take long, lets a crowd in. How: count turns."""
 
     async def scenario() -> None:
         front = Front(LOCAL, Echo, Echo)
@@ -159,7 +159,7 @@ def test_those_who_come_at_once_are_let_in_at_once(runner: asyncio.Runner) -> No
 
 
 def test_out_of_descriptors(runner: asyncio.Runner, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: excess clients wait, and the loop does not spin. Method: a limit of open files."""
+    """Goal: excess clients wait, and the loop does not spin. How: a limit of open files."""
 
     async def scenario() -> None:
         monkeypatch.setattr(listener, "PAUSE_S", 0.01)
@@ -183,7 +183,7 @@ def test_out_of_descriptors(runner: asyncio.Runner, monkeypatch: pytest.MonkeyPa
 
 
 def test_silent_connections_are_closed(runner: asyncio.Runner) -> None:
-    """Goal: a half-open connection costs nothing for long. Method: send nothing, or 3 bytes."""
+    """Goal: a half-open connection costs nothing for long. How: send nothing, or 3 bytes."""
 
     async def scenario() -> None:
         options = FrontOptions(identify_timeout_ms=20)
@@ -200,7 +200,7 @@ def test_silent_connections_are_closed(runner: asyncio.Runner) -> None:
 
 
 def test_silent_connections_give_their_places(runner: asyncio.Runner) -> None:
-    """Goal: silent connections are limited, and block no others. Method: two places, three silent
+    """Goal: silent connections are limited, and block no others. How: two places, three silent
     peers; the first is closed, the last is served.
     """
 
@@ -220,7 +220,7 @@ def test_silent_connections_give_their_places(runner: asyncio.Runner) -> None:
 
 
 async def test_an_acceptor_that_fails_costs_one_connection() -> None:
-    """Goal: the front survives a bug behind it. Method: an acceptor that raises."""
+    """Goal: the front survives a bug behind it. How: an acceptor that raises."""
 
     def refuse(_transport: asyncio.Transport, _head: bytes) -> asyncio.BaseProtocol:
         raise RuntimeError("a mistake")
@@ -240,7 +240,7 @@ async def test_an_acceptor_that_fails_costs_one_connection() -> None:
 
 
 def test_a_used_port_is_explained(runner: asyncio.Runner) -> None:
-    """Goal: the operator knows which address and what to do. Method: bind twice."""
+    """Goal: the operator knows which address and what to do. How: bind twice."""
 
     async def scenario() -> None:
         with socket.socket() as taken:
@@ -268,12 +268,12 @@ def test_a_used_port_is_explained(runner: asyncio.Runner) -> None:
     ],
 )
 def test_addresses_as_text(address: ListenAddress, text: str) -> None:
-    """Goal: addresses read as operators write them. Method: table."""
+    """Goal: addresses read as operators write them. How: table."""
     assert str(address) == text
 
 
 def test_free_ports_differ_and_can_be_bound() -> None:
-    """Goal: two listeners never get the same port. Method: so many ports that the system would
+    """Goal: two listeners never get the same port. How: so many ports that the system would
     repeat some if they were not reserved."""
     ports = [free_port("127.0.0.1") for _ in range(500)]
     assert len(set(ports)) == len(ports)

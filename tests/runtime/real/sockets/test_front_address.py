@@ -25,13 +25,13 @@ def hosts_of(host: str) -> list[str]:
 
 @needs_ipv6
 def test_only_the_default_means_both_families() -> None:
-    """Goal: an explicit address is never widened. Method: bind each, without listening."""
+    """Goal: an explicit address is never widened. How: bind each, without listening."""
     assert hosts_of("::") == ["0.0.0.0", "::"]
     assert hosts_of("0.0.0.0") == ["0.0.0.0"] and hosts_of("127.0.0.1") == ["127.0.0.1"]
 
 
 def test_a_machine_without_ipv6_serves_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: the default works there. Method: the kernel's error for such sockets."""
+    """Goal: the default works there. How: the kernel's error for such sockets."""
     bind = front_address._bind
 
     def only_ipv4(family: int, address: Any) -> socket.socket:
@@ -45,7 +45,7 @@ def test_a_machine_without_ipv6_serves_ipv4(monkeypatch: pytest.MonkeyPatch) -> 
 
 @needs_ipv6
 def test_a_port_that_is_used_in_one_family_is_refused() -> None:
-    """Goal: no client reaches another program. Method: take the port in IPv6."""
+    """Goal: no client reaches another program. How: take the port in IPv6."""
     other = socket.create_server(("::", 0), family=socket.AF_INET6)
     with other, pytest.raises(AddressUnusable, match="in use"):
         ListenAddress("::", other.getsockname()[1]).check_free()

@@ -1,0 +1,217 @@
+"""Announces that a run has paused or failed its invocation.
+
+    last report of a run ─▶ Incident ─┬▶ effect: the leader logs and counts it
+                                      └▶ event for the hook: a call, in the same transaction
+
+A chain of calls sends one event. So the event of a failed callee first goes to its caller:
+
+    the caller has ended already                ─▶ the event is sent
+    it succeeds, or fails and has its own hook  ─▶ the event is dropped
+    it fails and has no hook                    ─▶ the event is its own
+
+The event is a message like any call between partitions, so it arrives exactly once. Operators
+do not end a run by a report, so what they kill or pause causes no incident.
+
+Used by the commands `progress` and `repin`. The leader names the hook (`invoker.hooks`).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from restate_node.protocol.partition.invocations.journal_events import (
+    failure_counts,
+    last_transient_error,
+)
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    Waiter,
+    read_invocation,
+)
+from restate_node.protocol.partition.rows.journal_table import (
+    read_entry,
+    read_notification,
+    read_passed_event,
+    write_passed_event,
+)
+from restate_node.protocol.partition.rows.tables import read_format
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, NO_FAILURES
+from restate_node.types.execution.incidents import MESSAGE_CHARACTERS_MAX, Incident
+from restate_node.types.execution.invocations import (
+    CANCELLED,
+    Caller,
+    Failure,
+    Header,
+    Invocation,
+    Origin,
+    RawInvocationId,
+    id_text,
+    partition_key_of_id,
+)
+from restate_node.types.execution.journal import (
+    CANCEL_SIGNAL,
+    CompletionId,
+    Entry,
+    SignalIndex,
+    is_notification,
+)
+from restate_node.types.execution.journal_commands import Call
+from restate_node.types.wal import (
+    AttemptProgress,
+    AttemptProgressWithHook,
+    Failed,
+    Invoke,
+    PassEvent,
+    Paused,
+)
+
+ENTRIES_SEARCHED_MAX: Final = 64
+"""The step that failed is looked for among the last entries of the journal."""
+STEP_CHARACTERS_MAX: Final = 256
+_HEADERS: Final = (Header("content-type", "application/json"),)
+
+
+class _Cause(NamedTuple):
+    failure: Failure
+    step: str | None
+    attempts: int
+
+
+def announce(machine: Machine, report: AttemptProgress, record: InvocationRecord) -> None:
+    """The report pauses or fails the invocation. `record` has its entries and events."""
+    invocation, is_paused = report.invocation, isinstance(report.end, Paused)
+    if isinstance(report.end, Paused | Failed):
+        cause = _of_attempts(machine, invocation, record, report.end)
+    elif (cause := _of_handler(machine, invocation, record)) is None:
+        return
+    incident = Incident(
+        id_text(invocation),
+        str(record.target),
+        record.target.service,
+        record.target.scope,
+        "paused" if is_paused else "failed",
+        cause.failure.code,
+        cause.failure.message[:MESSAGE_CHARACTERS_MAX],
+        cause.step[:STEP_CHARACTERS_MAX] if cause.step else None,
+        cause.attempts,
+        None if record.caller is None else id_text(record.caller.invocation),
+    )
+    machine.effects.append(incident)
+    if (event := _event_for(machine, report, record, incident)) is None:
+        return
+    if is_paused or (caller := _receiver_of_failure(record)) is None:
+        _send(machine, event)
+    elif read_format(machine.rows, machine.partition.id) >= Feature.PASSED_EVENTS.since:
+        passed = PassEvent(caller.invocation, caller.waiter_seed, event)
+        machine.send(partition_key_of_id(caller.invocation), passed)
+
+
+def take_passed_event(machine: Machine, command: PassEvent) -> None:
+    """Keep the event until the caller ends. If it has ended already, send the event now."""
+    record = read_invocation(machine.rows, command.caller)
+    if (
+        record is None
+        or record.stage is Stage.COMPLETED
+        or command.caller_seed not in (None, record.random_seed)
+    ):
+        _send(machine, command.event)
+    else:
+        machine.put(write_passed_event(command.caller, command.event))
+
+
+def is_for_hook(record: InvocationRecord) -> bool:
+    """Not if a hook has caused the call, which could go on forever."""
+    return record.origin is not Origin.HOOK
+
+
+def _event_for(
+    machine: Machine, report: AttemptProgress, record: InvocationRecord, incident: Incident
+) -> Invocation | None:
+    """The event for the invocation's own hook. Without one, a failure takes that of a callee."""
+    hook = report.hook if isinstance(report, AttemptProgressWithHook) else None
+    if hook is None or not is_for_hook(record):
+        is_failure = incident.status == "failed"
+        return read_passed_event(machine.rows, report.invocation) if is_failure else None
+    return Invocation(
+        hook.invocation,
+        hook.target,
+        msgspec.json.encode(incident),
+        _HEADERS,
+        Origin.HOOK,
+        Caller(report.invocation, record.target),
+        retention=hook.retention,
+        created_at_ms=machine.now_ms,
+        random_seed=int.from_bytes(hook.invocation[-8:], "big"),
+    )
+
+
+def _receiver_of_failure(record: InvocationRecord) -> Caller | Waiter | None:
+    """The first handler that has called the invocation, and asked for the result."""
+    if record.caller is not None and record.caller.completion is not None:
+        return record.caller
+    return next((waiter for waiter in record.waiters if waiter.is_call), None)
+
+
+def _send(machine: Machine, event: Invocation) -> None:
+    machine.send(partition_key_of_id(event.id), Invoke(event))
+
+
+def _of_attempts(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, end: Paused | Failed
+) -> _Cause:
+    """The last failed attempt. Its event is the last one, or precedes that of the pause."""
+    if isinstance(end, Paused):
+        record = record.with_(events=max(0, record.events - 1))
+    last: dict[str, Any] = last_transient_error(machine.rows, invocation, record) or {}
+    failure = Failure(last.get("error_code", ATTEMPT_FAILED), last.get("error_message", ""))
+    counts = failure_counts(machine.rows, invocation, record) or NO_FAILURES
+    return _Cause(
+        end.failure if isinstance(end, Failed) else failure,
+        last.get("related_command_name"),
+        max(1, counts.attempts),
+    )
+
+
+def _of_handler(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+) -> _Cause | None:
+    """The handler's terminal error. None if that is its answer to a cancellation."""
+    failure = record.outcome
+    assert isinstance(failure, Failure), "a handler that succeeds causes no incident"
+    cancellation = read_notification(machine.rows, invocation, SignalIndex(CANCEL_SIGNAL))
+    if cancellation is not None and failure.code == CANCELLED.code:
+        return None
+    step, attempts = _failed_step(machine, invocation, record), 1
+    last = last_transient_error(machine.rows, invocation, record)
+    if last is not None and (last.get("related_command_name") or None) == step:
+        attempts += (failure_counts(machine.rows, invocation, record) or NO_FAILURES).in_step
+    return _Cause(failure, step, attempts)
+
+
+def _failed_step(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+) -> str | None:
+    """The name of the command with the last failed completion."""
+    codec, failed = machine.codec, None
+    for index in reversed(range(record.entries)[-ENTRIES_SEARCHED_MAX:]):
+        entry = read_entry(machine.rows, invocation, index)
+        assert entry is not None, "a journal has the entries that its record counts"
+        if not is_notification(entry.kind):
+            if failed is not None and failed in codec.completions(entry):
+                return _name_of(machine, entry)
+        elif failed is None and isinstance(codec.outcome(entry), Failure):
+            identity = codec.notification_id(entry)
+            failed = identity.number if isinstance(identity, CompletionId) else None
+    return None
+
+
+def _name_of(machine: Machine, command: Entry) -> str | None:
+    if name := machine.codec.command_name(command):
+        return name
+    meaning = machine.codec.meaning(command)
+    return f"{meaning.service}/{meaning.handler}" if isinstance(meaning, Call) else None

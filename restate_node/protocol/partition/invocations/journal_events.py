@@ -1,0 +1,115 @@
+"""Events beside a journal that the state machine writes when it pauses an invocation.
+
+The event also contains the last failure, which the invoker has recorded. So operators can later
+read from any leader why a paused invocation made no progress.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.journal_table import CountedEvent, EventRecord, read_event
+from restate_node.protocol.partition.rows.tables import CorruptTable, TableReader
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, ErrorCode, FailureCounts
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+
+TRANSIENT_ERROR: Final = "TransientError"
+PAUSED: Final = "Paused"
+KIND: Final = "ty"
+LAST_FAILURE: Final = "last_failure"
+
+
+def last_event(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> CountedEvent | None:
+    """The newest event of the invocation, if it has any."""
+    return read_event(tables, invocation, record.events - 1) if record.events else None
+
+
+def paused_by_hand(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord, now_ms: int
+) -> EventRecord:
+    """The event, with the last failure if there was no progress after it."""
+    last = last_event(tables, invocation, record)
+    content: dict[str, Any] = {KIND: PAUSED}
+    after_index = record.entries - 1
+    if last is not None and last.kind == TRANSIENT_ERROR and last.after_index == after_index:
+        failure = _content(invocation, last)
+        del failure[KIND]
+        content[LAST_FAILURE] = failure
+    return EventRecord(after_index, now_ms, PAUSED, msgspec.json.encode(content).decode())
+
+
+def paused_as_stranded(
+    record: InvocationRecord, reason: str, now_ms: int
+) -> tuple[EventRecord, EventRecord]:
+    """A failure and a pause, as after the last attempt of a retry policy."""
+    failure = {
+        "error_code": ATTEMPT_FAILED,
+        "error_message": reason,
+        "restate_doc_error_code": ErrorCode.NO_DEPLOYMENT.value,
+    }
+
+    def event(kind: str, content: dict[str, Any]) -> EventRecord:
+        text = msgspec.json.encode({KIND: kind, **content}).decode()
+        return EventRecord(record.entries - 1, now_ms, kind, text)
+
+    return event(TRANSIENT_ERROR, failure), event(PAUSED, {LAST_FAILURE: failure})
+
+
+def failure_of_pause(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> dict[str, Any] | None:
+    """The failure in the event of the pause. None if nothing had failed."""
+    last = last_event(tables, invocation, record)
+    if last is None or last.kind != PAUSED:
+        return None
+    if _is_overcome(counts_before_pause(tables, invocation, record)):
+        return None
+    return _content(invocation, last).get(LAST_FAILURE)
+
+
+def counts_before_pause(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> FailureCounts | None:
+    """The counts of the failure that precedes the event of the pause."""
+    return failure_counts(tables, invocation, record.with_(events=max(0, record.events - 1)))
+
+
+def present_failure(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> dict[str, Any] | None:
+    """The last failed attempt, unless the handler has got further since."""
+    if _is_overcome(failure_counts(tables, invocation, record)):
+        return None
+    return last_transient_error(tables, invocation, record)
+
+
+def _is_overcome(counts: FailureCounts | None) -> bool:
+    return counts is not None and counts.since_entry == 0
+
+
+def last_transient_error(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> dict[str, Any] | None:
+    """The content of the last event, if that is a failed attempt."""
+    last = last_event(tables, invocation, record)
+    return _content(invocation, last) if last and last.kind == TRANSIENT_ERROR else None
+
+
+def failure_counts(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> FailureCounts | None:
+    """The counts of the last event, if that is a failed attempt and has them."""
+    last = last_event(tables, invocation, record)
+    return None if last is None else last.counts
+
+
+def _content(invocation: RawInvocationId, event: EventRecord) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(event.content, type=dict[str, Any])
+    except msgspec.MsgspecError as error:
+        raise CorruptTable(f"malformed event of {id_text(invocation)}: {error}") from None

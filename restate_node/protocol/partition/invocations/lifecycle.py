@@ -1,0 +1,430 @@
+"""The life of an invocation: begin, wait for a key, run, wait for notifications, end, be deleted.
+
+This module contains all steps between the `stages`. The commands only decide which step is due.
+Each step takes the present record, writes the new one, and returns it.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from restate_node.protocol.invocation.awaiting import Arrival, Known, wakes
+from restate_node.protocol.partition.effects import (
+    Ended,
+    RunInvocation,
+    StopRun,
+    Stored,
+)
+from restate_node.protocol.partition.invocations.passages import end_stream
+from restate_node.protocol.partition.invocations.stages import STAGES, Phase, Stage
+from restate_node.protocol.partition.invocations.stops import with_final_stop
+from restate_node.protocol.partition.machine import SINGLE_DELETIONS_MAX, JournalCodec, Machine
+from restate_node.protocol.partition.object_state import replace_state
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    MarkedRecord,
+    read_invocation,
+    write_invocation,
+    write_running,
+)
+from restate_node.protocol.partition.rows.journal_table import (
+    ENTRY,
+    EVENT,
+    NOTIFICATION,
+    read_entry,
+    read_notification,
+    without_entries,
+    write_entry,
+    write_notification,
+)
+from restate_node.protocol.partition.rows.promise_table import PROMISE
+from restate_node.protocol.partition.rows.queue_table import (
+    first_waiting,
+    read_lock,
+    read_patch,
+    without_patch,
+    write_inbox,
+    write_lock,
+)
+from restate_node.protocol.partition.rows.scoped_keys import write_scoped_key
+from restate_node.protocol.partition.rows.stream_table import STREAM
+from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
+from restate_node.protocol.partition.rows.timer_table import Timer
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.invocations import (
+    Caller,
+    Failure,
+    Origin,
+    Outcome,
+    RawInvocationId,
+    partition_key_of_id,
+)
+from restate_node.types.execution.journal import (
+    AwaitPoint,
+    Entry,
+    MessageType,
+    NotificationId,
+    is_repeatable,
+)
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.execution.timers import TimerKind
+from restate_node.types.wal import BackingOff, Respond
+
+ANSWER_KEPT_MS = 60_000
+"""How long an outcome without retention is kept. An ingress that lost the answer asks again with
+the same id, and must not start the invocation again. And readers need the rest of its stream.
+"""
+
+
+def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwner:
+    """The object or workflow whose state, lock and promises the invocation uses."""
+    target = record.target
+    return StateOwner(partition_key_of_id(invocation), target.service, target.key, target.scope)
+
+
+def update(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, **changes: object
+) -> InvocationRecord:
+    """Write the record with changes, as modified now."""
+    changed = replace(record, modified_at_ms=machine.now_ms, **changes)
+    machine.put(write_invocation(invocation, changed))
+    return changed
+
+
+def move(
+    machine: Machine,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    stage: Stage,
+    phase: Phase,
+    due_ms: int | None = None,
+    **changes: object,
+) -> InvocationRecord:
+    """Write the record in its next stage. In a scope, also move it to that phase of its queue."""
+    assert stage in STAGES[record.stage].successors, f"{stage.name} after {record.stage.name}"
+    assert phase in STAGES[stage].phases, f"{phase.name} while {stage.name}"
+    if record.target.scope and phase is not Phase.RUNNING:  # only the scheduler gives out slots
+        machine.flow.move(invocation, phase, due_ms)
+    changed = replace(record, stage=stage, modified_at_ms=machine.now_ms, **changes)
+    machine.put(write_invocation(invocation, changed))
+    return changed
+
+
+# ---------------------------------------------------------------- begin
+
+
+def enqueue(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    """Begin the invocation, or put it into the inbox until the key of its object is free."""
+    if not record.target.kind.is_exclusive:
+        run(machine, invocation, record)
+        return
+    owner = owner_of(invocation, record)
+    if read_lock(machine.rows, owner) is None:
+        machine.put(write_lock(owner, invocation))
+        run(machine, invocation, record)
+        return
+    number = tables.read_inbox_number(machine.rows, machine.partition.id)
+    machine.put(
+        tables.write_inbox_number(machine.partition.id, number + 1),
+        write_inbox(owner, number, invocation),
+    )
+    move(
+        machine,
+        invocation,
+        record,
+        Stage.INBOXED,
+        Phase.LOCKED_OUT,
+        inboxed_at_ms=machine.now_ms,
+        inbox_number=number,
+    )
+
+
+def run(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+) -> InvocationRecord:
+    """Run the invocation, for the first time or again. In a scope, it first waits for slots."""
+    if not record.target.scope or record.stage is Stage.INVOKED:
+        return _start(machine, invocation, record)
+    if record.has_begun:
+        awaiting = _last_wait(machine, record)
+        return move(machine, invocation, record, Stage.READY, Phase.IN_LINE, awaiting=awaiting)
+    since_ms = record.inboxed_at_ms or machine.now_ms
+    return move(machine, invocation, record, Stage.INBOXED, Phase.IN_LINE, inboxed_at_ms=since_ms)
+
+
+def start_admitted(machine: Machine) -> None:
+    """Start the invocations that get slots. This is the last step of a record."""
+    for invocation in machine.flow.admit():
+        record = read_invocation(machine.rows, invocation)
+        assert record is not None, "an invocation that waits in a queue exists"
+        _start(machine, invocation, record)
+
+
+def _start(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+) -> InvocationRecord:
+    machine.put(write_running(invocation, True))
+    machine.effects.append(RunInvocation(invocation, record.run + 1, record.target.service))
+    return move(
+        machine,
+        invocation,
+        record,
+        Stage.INVOKED,
+        Phase.RUNNING,
+        run=record.run + 1,
+        awaiting=_last_wait(machine, record),
+        running_at_ms=record.running_at_ms or machine.now_ms,
+    )
+
+
+def stop(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
+) -> InvocationRecord:
+    """Let the leader stop the run. Reports that are not in the log yet will be dropped."""
+    [phase] = STAGES[stage].phases
+    return _stop(machine, invocation, record, stage, phase)
+
+
+def back_off(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, backoff: BackingOff
+) -> None:
+    """Free the slots of an invocation in a scope until its next attempt is due."""
+    _stop(machine, invocation, record, Stage.READY, Phase.BACKING_OFF, backoff.until_ms)
+    ticket = machine.flow.ticket(invocation)
+    ticket.backoff, ticket.commands = backoff, record.commands
+    machine.set_timer(Timer(backoff.until_ms, TimerKind.RETRY, invocation))
+
+
+def _stop(
+    machine: Machine,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    stage: Stage,
+    phase: Phase,
+    due_ms: int | None = None,
+) -> InvocationRecord:
+    machine.put(write_running(invocation, False))
+    machine.effects.append(StopRun(invocation))
+    awaiting = _last_wait(machine, record)
+    return move(
+        machine, invocation, record, stage, phase, due_ms, run=record.run + 1, awaiting=awaiting
+    )
+
+
+def _last_wait(machine: Machine, record: InvocationRecord) -> AwaitPoint | None:
+    """A check of other code needs it if the invocation's own code no longer answers."""
+    is_kept = record.awaiting is not None and machine.has(Feature.LAST_WAITS)
+    return record.awaiting if is_kept else None
+
+
+# ---------------------------------------------------------------- notifications
+
+
+def notify(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
+) -> InvocationRecord:
+    """Add a notification to the journal, once, and wake the invocation if it waits for it."""
+    record, is_new = add_notification(machine, invocation, record, entry)
+    if not is_new:
+        return record
+    record = update(machine, invocation, record)
+    if record.stage is Stage.INVOKED:
+        counts = record.entries, record.commands
+        machine.effects.append(Stored(invocation, record.run, *counts, (entry,)))
+    elif record.stage is Stage.SUSPENDED:
+        assert record.awaiting is not None, "a suspended invocation waits for something"
+        arrived = machine.codec.notification_id(entry)
+        known = arrivals(machine.rows, machine.codec, invocation, record.entries_read)
+        if wakes(record.awaiting, arrived, known):
+            record = run(machine, invocation, record)
+    return record
+
+
+def add_notification(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
+) -> tuple[InvocationRecord, bool]:
+    """Add it to the journal. A second copy is ignored, unless the notification is repeatable. The
+    caller writes the record.
+    """
+    identity = machine.codec.notification_id(entry)
+    has_any = record.entries > record.commands
+    has_come = has_any and read_notification(machine.rows, invocation, identity) is not None
+    if has_come and not is_repeatable(identity):
+        return record, False
+    index = record.entries
+    machine.put(
+        write_entry(invocation, index, entry, machine.now_ms),
+        write_notification(invocation, identity, index),
+    )
+    return replace(record, entries=index + 1), True
+
+
+def arrivals(
+    rows: TableReader, codec: JournalCodec, invocation: RawInvocationId, entries_read: int
+) -> Known:
+    """Looks up notifications in the journal. `entries_read` is the number of entries that the SDK
+    has read: repeatable signals among them count as consumed.
+    """
+
+    def known(identity: NotificationId) -> Arrival:
+        index = read_notification(rows, invocation, identity)
+        if index is None or (is_repeatable(identity) and index < entries_read):
+            return Arrival.PENDING
+        entry = read_entry(rows, invocation, index)
+        assert entry is not None, "a notification that is indexed is in the journal"
+        is_failure = isinstance(codec.outcome(entry), Failure)
+        return Arrival.FAILURE if is_failure else Arrival.SUCCESS
+
+    return known
+
+
+# ---------------------------------------------------------------- end
+
+
+def complete(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
+) -> None:
+    """End the invocation: release its key, answer waiting callers, and retain the outcome."""
+    if record.stage is Stage.INVOKED:
+        machine.put(write_running(invocation, False))
+    if record.target.kind.is_exclusive:
+        _pass_on(machine, invocation, record, owner_of(invocation, record))
+    tell(machine, record.caller, outcome)
+    for waiter in record.waiters:
+        kind = MessageType.ATTACH_INVOCATION_COMPLETION
+        if waiter.is_call:
+            kind = MessageType.CALL_COMPLETION
+        respond(machine, waiter.invocation, waiter.completion, kind, outcome, waiter.waiter_seed)
+    ended = _keep(machine, invocation, record, outcome)
+    expires = ended.expires_at_ms
+    assert expires is not None, "it has just ended"
+    machine.effects.append(Ended(invocation, record.target, outcome, expires, ended))
+
+
+def _keep(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
+) -> InvocationRecord:
+    retention = record.retention
+    has_stream = type(record) is MarkedRecord and end_stream(machine, invocation, record)
+    if type(outcome) is Failure:
+        record = with_final_stop(machine, invocation, record, outcome)
+    ended = move(
+        machine,
+        invocation,
+        record,
+        Stage.COMPLETED,
+        Phase.FINISHED,
+        run=record.run + 1,
+        outcome=outcome,
+        completed_at_ms=machine.now_ms,
+        awaiting=None,
+        inbox_number=None,
+        waiters=(),
+    )
+    if ended.is_hidden:
+        if record.target.scope:
+            machine.flow.move(invocation, None)
+        if record.has_begun:
+            _clear_workflow(machine, invocation, record)
+    kept_ms = max(retention.outcome_ms, retention.journal_ms)
+    if not kept_ms and (record.origin is Origin.INGRESS or has_stream):
+        kept_ms = ANSWER_KEPT_MS
+    if retention.journal_ms <= 0:
+        delete_journal(machine, invocation, record)
+        ended = update(machine, invocation, ended, entries=0, commands=0)
+    elif retention.journal_ms < kept_ms:
+        at_ms = machine.now_ms + retention.journal_ms
+        machine.set_timer(Timer(at_ms, TimerKind.FORGET_JOURNAL, invocation))
+    if kept_ms:
+        machine.set_timer(Timer(machine.now_ms + kept_ms, TimerKind.FORGET, invocation))
+    else:
+        forget(machine, invocation, ended)
+    return ended
+
+
+def _pass_on(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
+) -> None:
+    """Leave the inbox, or pass the key on to the next invocation in it."""
+    if record.inbox_number is not None and record.stage is Stage.INBOXED:
+        machine.put(write_inbox(owner, record.inbox_number, None))
+    if read_lock(machine.rows, owner) != invocation:
+        return
+    following = _take_next(machine, owner)
+    machine.put(write_lock(owner, following))
+    if following is not None:
+        successor = read_invocation(machine.rows, following)
+        assert successor is not None, "an invocation that waits in an inbox exists"
+        run(machine, following, successor.with_(inbox_number=None))
+
+
+def _take_next(machine: Machine, owner: StateOwner) -> RawInvocationId | None:
+    """The first invocation in the inbox; state patches before it take effect now."""
+    waiting = first_waiting(machine.rows, owner)
+    while waiting is not None:
+        if waiting.invocation is not None:
+            machine.put(write_inbox(owner, waiting.number, None))
+            return waiting.invocation
+        patch = read_patch(machine.rows, owner, waiting.number)
+        machine.put(*without_patch(owner, waiting.number))
+        replace_state(machine, owner, patch.new_state, patch.expected_version)
+        waiting = first_waiting(machine.rows, owner, after=waiting.number)
+    return None
+
+
+def tell(machine: Machine, caller: Caller | None, outcome: Outcome) -> None:
+    """Complete the Call of a waiting caller."""
+    if caller is not None and caller.completion is not None:
+        kind = MessageType.CALL_COMPLETION
+        respond(machine, caller.invocation, caller.completion, kind, outcome, caller.waiter_seed)
+
+
+def respond(
+    machine: Machine,
+    waiter: RawInvocationId,
+    completion: int,
+    kind: MessageType,
+    outcome: Outcome | None,
+    waiter_seed: int | None,
+) -> None:
+    """Send a completion to another invocation."""
+    machine.send(
+        partition_key_of_id(waiter), Respond(waiter, completion, kind, outcome, waiter_seed)
+    )
+
+
+def forget(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    """Delete the invocation. For a workflow, this also deletes state and promises, unless that was
+    done at its end: then a newer run may own them.
+    """
+    machine.put(write_invocation(invocation, None))
+    delete_journal(machine, invocation, record)
+    if type(record) is MarkedRecord:
+        machine.clear(STREAM + invocation)
+    machine.put(*write_scoped_key(invocation, record.target, exists=False))
+    if not record.is_hidden:
+        _clear_workflow(machine, invocation, record)
+        if record.target.scope:
+            machine.flow.move(invocation, None)
+
+
+def delete_journal(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    """Delete entries, notifications and events. The counts in the record save most scans."""
+    if record.entries <= SINGLE_DELETIONS_MAX:
+        machine.put(*without_entries(invocation, record.entries))
+    else:
+        machine.clear(ENTRY + invocation)
+    if record.entries > record.commands:
+        machine.clear(NOTIFICATION + invocation)
+    if record.events:
+        machine.clear(EVENT + invocation)
+
+
+def _clear_workflow(
+    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+) -> None:
+    if record.target.kind is TargetKind.WORKFLOW_RUN:
+        owner = owner_of(invocation, record)
+        machine.clear(tables.owner_prefix(tables.STATE, owner))
+        machine.clear(tables.owner_prefix(PROMISE, owner))

@@ -1,0 +1,89 @@
+"""Notes in the record of an invocation who has killed, cancelled, paused, resumed or restarted it.
+
+Used by `operate`, `repin` and `restart` of `protocol.partition.commands`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import astuple
+
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    OperatedRecord,
+    Operation,
+    RestartedRecord,
+    read_invocation,
+    write_invocation,
+)
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.messages.invocations import Control
+from restate_node.types.wal import Restart
+
+OPERATIONS_MAX: Final = 8
+"""The newest stay. The record is written at each step of its handler, so it must be small."""
+NOTED: Final = {
+    Control.KILL: "kill",
+    Control.CANCEL: "cancel",
+    Control.PAUSE: "pause",
+    Control.RESUME: "resume",
+    Control.RESTART_AS_NEW: "restart-as-new",
+}
+
+
+def operations_of(record: InvocationRecord) -> tuple[Operation, ...]:
+    """The oldest first."""
+    return record.operations if isinstance(record, OperatedRecord) else ()
+
+
+def paused_by(record: InvocationRecord) -> str | None:
+    """The operator who has paused the invocation, while it is paused."""
+    operations = operations_of(record)
+    if record.stage is Stage.PAUSED and operations and operations[-1].control is Control.PAUSE:
+        return operations[-1].by
+    return None
+
+
+def note_operation(
+    machine: Machine, invocation: RawInvocationId, control: Control, by: str
+) -> None:
+    """Add an operation that has just been applied, unless it has deleted the invocation."""
+    record = read_invocation(machine.rows, invocation)
+    if record is not None and control in NOTED:
+        operations = (*operations_of(record), Operation(control, by, machine.now_ms))
+        if not isinstance(record, OperatedRecord):
+            record = OperatedRecord(*astuple(record))
+        noted = record.with_(operations=operations[-OPERATIONS_MAX:])
+        machine.put(write_invocation(invocation, noted))
+
+
+def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
+    """The invocation of the last restart."""
+    return record.restarted_as if isinstance(record, RestartedRecord) else None
+
+
+def is_restarted(record: InvocationRecord) -> bool:
+    """Before format 4, a restart left only a note, on the former invocation and on the new one."""
+    notes = sum(one.control is Control.RESTART_AS_NEW for one in operations_of(record))
+    return restarted_as(record) is not None or notes > (record.restarted_from is not None)
+
+
+def result_of(machine: Machine, request: Restart) -> RawInvocationId | None:
+    """The invocation that this very request has created, if it was applied before."""
+    record = read_invocation(machine.rows, request.invocation)
+    if isinstance(record, RestartedRecord) and record.restart_request == request.new_invocation:
+        return record.restarted_as
+    return None
+
+
+def note_restart(machine: Machine, request: Restart, new: RawInvocationId) -> None:
+    """Link the former invocation to the new one, unless it was deleted meanwhile."""
+    record = read_invocation(machine.rows, request.invocation)
+    if record is not None and record.stage is Stage.COMPLETED:
+        if not isinstance(record, RestartedRecord):
+            record = RestartedRecord(*astuple(record))
+        linked = record.with_(restarted_as=new, restart_request=request.new_invocation)
+        machine.put(write_invocation(request.invocation, linked))

@@ -1,0 +1,229 @@
+"""Rows of invocations. `stages` has the stages that they pass.
+
+The argument is not here but in the journal, as its first entry: this row is written at each step.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.tables import (
+    KIND_BYTES,
+    CorruptTable,
+    Mutation,
+    TableReader,
+    successor,
+)
+from restate_node.types.data_format import NewerFormat
+from restate_node.types.execution.invocations import (
+    Caller,
+    Origin,
+    Outcome,
+    RawInvocationId,
+    Retention,
+    Stop,
+    id_text,
+)
+from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.targets import Target
+from restate_node.types.execution.trace_context import InvocationTrace
+from restate_node.types.messages.invocations import Control
+from restate_node.types.texts.decoding import UNDECODABLE, is_newer
+from restate_node.types.wal import Pinned
+
+INVOCATION: Final = b"iv"
+RUNNING: Final = b"ru"
+
+
+class Waiter(msgspec.Struct, frozen=True, array_like=True):
+    """Another invocation that attached to this one."""
+
+    invocation: RawInvocationId
+    completion: int
+    is_call: bool = False
+    """It called with the idempotency key of this one, instead of attaching to it."""
+    waiter_seed: int | None = None
+    """As in `wal.Respond`."""
+
+
+class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """One invocation. Times are unix ms, by the records that caused them."""
+
+    stage: Stage
+    target: Target
+    created_at_ms: int
+    modified_at_ms: int
+    random_seed: int
+    retention: Retention
+    origin: Origin = Origin.INGRESS
+    caller: Caller | None = None
+    idempotency_key: str | None = None
+    restarted_from: RawInvocationId | None = None
+    start_at_ms: int | None = None
+    scheduled_at_ms: int | None = None
+    inboxed_at_ms: int | None = None
+    inbox_number: int | None = None
+    running_at_ms: int | None = None
+    completed_at_ms: int | None = None
+    run: int = 0
+    """Counts how often it was given to the leader; reports of former runs are dropped."""
+    entries: int = 0
+    """Length of the journal."""
+    commands: int = 0
+    """How many of these are commands."""
+    events: int = 0
+    pinned: Pinned | None = None
+    awaiting: AwaitPoint | None = None
+    """What it waits for while it is suspended, and `entries_read` as in `wal.Suspended`. Since
+    format 5, it stays in later stages until the handler adds an entry.
+    """
+    outcome: Outcome | None = None
+    """From its Output entry on; final once the stage is COMPLETED."""
+    waiters: tuple[Waiter, ...] = ()
+    entries_read: int = 0
+    limit_key: str | None = None
+    """Only with a scope in the target (`types.execution.scopes`). Since format 2."""
+    trace: InvocationTrace | None = None
+    """Since format 2. Release 0.1.0 ignores it."""
+
+    def with_(self, **changes: Any) -> InvocationRecord:
+        """A copy with these fields changed."""
+        return msgspec.structs.replace(self, **changes)
+
+    @property
+    def is_hidden(self) -> bool:
+        """The invocation has ended and has no retention. Its record is kept for a while only for
+        its submitter, which may have lost the answer and ask again. All others must not see it.
+        """
+        return self.stage is Stage.COMPLETED and self.retention.outcome_ms <= 0
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the handler may have done anything yet."""
+        return self.stage not in (Stage.SCHEDULED, Stage.INBOXED)
+
+    def stands_for(self, random_seed: int) -> bool:
+        """Whether a submission with its id and that seed means this invocation, not a new one."""
+        return random_seed == self.random_seed or not self.is_hidden
+
+    @property
+    def expires_at_ms(self) -> int | None:
+        """When its outcome expires; None before it has ended."""
+        if self.completed_at_ms is None:
+            return None
+        return self.completed_at_ms + self.retention.outcome_ms
+
+
+class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """What an operator has done to an invocation."""
+
+    control: Control
+    by: str
+    at_ms: int
+
+
+class OperatedRecord(InvocationRecord, frozen=True):
+    """A record with operations (format 3). It has its own class, so other rows stay as they are."""
+
+    operations: tuple[Operation, ...] = ()
+
+
+class RestartedRecord(OperatedRecord, frozen=True):
+    """An ended invocation that was restarted. Since format 4."""
+
+    restarted_as: RawInvocationId | None = None
+    """The invocation of the last restart."""
+    restart_request: RawInvocationId | None = None
+    """`wal.Restart.new_invocation`, which recognises a repetition of that request."""
+
+
+class MarkedRecord(RestartedRecord, frozen=True):
+    """An invocation that was stopped, has ended with 409, was in a batch, or has a stream. Since
+    format 5.
+    """
+
+    stop: Stop | None = None
+    """Final once it has ended. Read it with `stops.stop_of`."""
+    batch: int | None = None
+    """The last batch that has changed it."""
+    ignores_cancellation: bool = False
+    """A batch has cancelled it, in place of the next cancellation that a caller sends."""
+
+
+class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The first fields of a record."""
+
+    stage: int
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decoder = msgspec.msgpack.Decoder(InvocationRecord)
+_operated_decoder = msgspec.msgpack.Decoder(OperatedRecord)
+_restarted_decoder = msgspec.msgpack.Decoder(RestartedRecord)
+_marked_decoder = msgspec.msgpack.Decoder(MarkedRecord)
+_longer_decoders = _operated_decoder, _restarted_decoder, _marked_decoder
+_MARKED: Final = b"\xdc" + len(MarkedRecord.__struct_fields__).to_bytes(2)
+"""How msgpack begins an array of its length. Each write to a stream reads such a record."""
+_beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
+
+
+def read_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
+    """The record of an invocation, also of a hidden one; None if there is none."""
+    raw = tables.get(INVOCATION + invocation)
+    return None if raw is None else decode_invocation(invocation, raw)
+
+
+def find_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
+    """The record of an invocation, unless it is hidden."""
+    record = read_invocation(tables, invocation)
+    return None if record is None or record.is_hidden else record
+
+
+def write_invocation(invocation: RawInvocationId, record: InvocationRecord | None) -> Mutation:
+    """Write the record, or delete it with None."""
+    value = None if record is None else _encode(record)
+    return Mutation(INVOCATION + invocation, value)
+
+
+def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationRecord:
+    """Decode a row. Raises CorruptTable, NewerFormat."""
+    try:
+        return _decoder.decode(raw)
+    except UNDECODABLE as error:
+        for decoder in (_marked_decoder,) if raw.startswith(_MARKED) else _longer_decoders:
+            with suppress(*UNDECODABLE):
+                return decoder.decode(raw)
+        raise _unreadable(invocation, error) from None
+
+
+def stage_of(key: bytes, raw: bytes) -> int:
+    """The stage of a row, without decoding all of it. Raises CorruptTable, NewerFormat."""
+    try:
+        return _beginning_decoder.decode(raw).stage
+    except UNDECODABLE as error:
+        raise _unreadable(RawInvocationId(key[KIND_BYTES:]), error) from None
+
+
+def _unreadable(invocation: RawInvocationId, error: Exception) -> Exception:
+    if is_newer(error):
+        return NewerFormat(
+            f"{id_text(invocation)} was written by a newer release of restate-node: start that "
+            "release, or a newer one"
+        )
+    return CorruptTable(f"malformed invocation {id_text(invocation)}: {error}")
+
+
+def write_running(invocation: RawInvocationId, is_running: bool) -> Mutation:
+    """Add an invocation to those that the leader has to run, or remove it."""
+    return Mutation(RUNNING + invocation, b"" if is_running else None)
+
+
+def running(tables: TableReader, after: bytes = b"", rows_max: int = 64) -> list[RawInvocationId]:
+    """A page of the invocations that the leader has to run. There may be hundreds of thousands."""
+    start = RUNNING + after + b"\x00" if after else RUNNING
+    rows = tables.scan(start, successor(RUNNING), rows_max=rows_max)
+    return [RawInvocationId(key[KIND_BYTES:]) for key, _ in rows]

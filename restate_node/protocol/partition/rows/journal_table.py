@@ -1,0 +1,211 @@
+"""Rows of journals: the entries, where each notification is, and events beside them."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from restate_node.protocol.partition.rows.tables import (
+    CorruptTable,
+    Mutation,
+    TableReader,
+    rows_between,
+    rows_of,
+)
+from restate_node.types.execution.attempts import FailureCounts
+from restate_node.types.execution.invocations import (
+    RAW_ID_BYTES,
+    Invocation,
+    RawInvocationId,
+    id_text,
+)
+from restate_node.types.execution.journal import (
+    CompletionId,
+    Entry,
+    NotificationId,
+    SignalIndex,
+)
+from restate_node.types.texts.decoding import UNDECODABLE
+
+ENTRY: Final = b"jn"
+NOTIFICATION: Final = b"jx"
+EVENT: Final = b"je"
+POINT_READS_MAX: Final = 4
+
+_INDEX: Final = struct.Struct(">I")
+_HEAD: Final = struct.Struct(">HQ")
+_COMPLETION, _SIGNAL_INDEX, _SIGNAL_NAME = b"\x00", b"\x01", b"\x02"
+_PASSED_EVENT: Final = b"\x03"
+
+
+class JournalRow(msgspec.Struct, frozen=True, gc=False):
+    """An entry, its index, and when it was added."""
+
+    index: int
+    entry: Entry
+    at_ms: int
+
+
+class EventRecord(msgspec.Struct, frozen=True, array_like=True):
+    """An event that happened after the entry with that index. Its content is JSON."""
+
+    after_index: int
+    at_ms: int
+    kind: str
+    content: str
+
+
+class CountedEvent(EventRecord, frozen=True):
+    """Failed attempts. Since format 4: a class of its own, so that other rows stay as they are."""
+
+    counts: FailureCounts | None = None
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_event_decoder = msgspec.msgpack.Decoder(CountedEvent)
+
+
+def write_entry(invocation: RawInvocationId, index: int, entry: Entry, at_ms: int) -> Mutation:
+    """Put an entry at its index."""
+    value = _HEAD.pack(entry.kind, at_ms) + entry.payload
+    return Mutation(_entry_key(invocation, index), value)
+
+
+def read_entry(tables: TableReader, invocation: RawInvocationId, index: int) -> Entry | None:
+    """One entry; None when the journal is shorter, or forgotten."""
+    raw = tables.get(_entry_key(invocation, index))
+    return None if raw is None else _row(invocation, index, raw).entry
+
+
+def peek_entry(
+    tables: TableReader, invocation: RawInvocationId, index: int, bytes_max: int
+) -> bytes:
+    """The first bytes of an entry's payload. Empty if there is none."""
+    raw = tables.get(_entry_key(invocation, index)) or b""
+    return raw[_HEAD.size : _HEAD.size + bytes_max]
+
+
+def journal_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[JournalRow]:
+    """All entries, in order."""
+    for key, value in rows_of(tables, ENTRY + invocation):
+        yield decode_entry(key, value)[1]
+
+
+def read_journal(
+    tables: TableReader, invocation: RawInvocationId, length: int, start: int = 0
+) -> list[Entry]:
+    """The entries `[start, length)`. Most journals are short, and a scan costs as much as
+    several rows that are read one by one.
+    """
+    if length - start <= POINT_READS_MAX:
+        found = (read_entry(tables, invocation, index) for index in range(start, length))
+        return [entry for entry in found if entry is not None]
+    rows = rows_between(tables, _entry_key(invocation, start), _entry_key(invocation, length))
+    return [decode_entry(key, value)[1].entry for key, value in rows]
+
+
+def write_notification(
+    invocation: RawInvocationId, identity: NotificationId, index: int | None
+) -> Mutation:
+    """Remember where a notification is: the last one, if it came more than once."""
+    value = None if index is None else _INDEX.pack(index)
+    return Mutation(NOTIFICATION + invocation + _identity(identity), value)
+
+
+def read_notification(
+    tables: TableReader, invocation: RawInvocationId, identity: NotificationId
+) -> int | None:
+    """The index of a notification; None when it has not come."""
+    raw = tables.get(NOTIFICATION + invocation + _identity(identity))
+    return None if raw is None else _INDEX.unpack(raw)[0]
+
+
+def write_passed_event(invocation: RawInvocationId, event: Invocation) -> Mutation:
+    """Keep the hook's event for the last callee that failed. It lies among the notifications, and
+    is deleted with them. Since format 5.
+    """
+    return Mutation(NOTIFICATION + invocation + _PASSED_EVENT, _encode(event))
+
+
+def read_passed_event(tables: TableReader, invocation: RawInvocationId) -> Invocation | None:
+    """The event of `write_passed_event`, if there is one. Raises CorruptTable."""
+    raw = tables.get(NOTIFICATION + invocation + _PASSED_EVENT)
+    try:
+        return None if raw is None else msgspec.msgpack.decode(raw, type=Invocation)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"the event kept for {id_text(invocation)}: {error}") from None
+
+
+def write_event(invocation: RawInvocationId, number: int, event: EventRecord) -> Mutation:
+    """Add an event."""
+    return Mutation(EVENT + invocation + _INDEX.pack(number), _encode(event))
+
+
+def read_event(
+    tables: TableReader, invocation: RawInvocationId, number: int
+) -> CountedEvent | None:
+    """One event; None when there were fewer, or they are forgotten."""
+    raw = tables.get(EVENT + invocation + _INDEX.pack(number))
+    return None if raw is None else decode_event(invocation, raw)
+
+
+def events_of(tables: TableReader, invocation: RawInvocationId) -> Iterator[CountedEvent]:
+    """All events, in order."""
+    for _, value in rows_of(tables, EVENT + invocation):
+        yield decode_event(invocation, value)
+
+
+def decode_event(invocation: RawInvocationId, raw: bytes) -> CountedEvent:
+    """Decode a row. Raises CorruptTable."""
+    try:
+        return _event_decoder.decode(raw)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"malformed event of {id_text(invocation)}: {error}") from None
+
+
+def without_entries(invocation: RawInvocationId, length: int) -> list[Mutation]:
+    """Delete the entries of a journal of that length."""
+    return [Mutation(_entry_key(invocation, index), None) for index in range(length)]
+
+
+def decode_entry(key: bytes, value: bytes) -> tuple[RawInvocationId, JournalRow]:
+    """Decode a row from a scan. Raises CorruptTable."""
+    invocation, index = split_entry_key(key)
+    return invocation, _row(invocation, index, value)
+
+
+def time_and_size(key: bytes, value: bytes) -> tuple[int, int]:
+    """When an entry was added, and the size of its stored payload. Raises CorruptTable."""
+    return decode_entry(key, value[: _HEAD.size])[1].at_ms, len(value) - _HEAD.size
+
+
+def split_entry_key(key: bytes) -> tuple[RawInvocationId, int]:
+    """The invocation and the index in the key of an entry. Raises CorruptTable."""
+    start = len(ENTRY)
+    if len(key) != start + RAW_ID_BYTES + _INDEX.size:
+        raise CorruptTable(f"malformed key {key.hex()} of a journal entry")
+    invocation = RawInvocationId(key[start : start + RAW_ID_BYTES])
+    return invocation, _INDEX.unpack_from(key, start + RAW_ID_BYTES)[0]
+
+
+def _row(invocation: RawInvocationId, index: int, raw: bytes) -> JournalRow:
+    try:
+        kind, at_ms = _HEAD.unpack_from(raw)
+    except struct.error:
+        raise CorruptTable(f"malformed entry {index} of {id_text(invocation)}") from None
+    return JournalRow(index, Entry(kind, raw[_HEAD.size :]), at_ms)
+
+
+def _entry_key(invocation: RawInvocationId, index: int) -> bytes:
+    return ENTRY + invocation + _INDEX.pack(index)
+
+
+def _identity(identity: NotificationId) -> bytes:
+    if isinstance(identity, CompletionId):
+        return _COMPLETION + _INDEX.pack(identity.number)
+    if isinstance(identity, SignalIndex):
+        return _SIGNAL_INDEX + _INDEX.pack(identity.number)
+    return _SIGNAL_NAME + identity.name.encode()

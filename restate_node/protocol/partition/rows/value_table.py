@@ -1,0 +1,169 @@
+"""Rows of large values (`types.execution.large_values`), and how long they are kept.
+
+    lv | reference                 a value                             ValueRecord
+    lp | reference | number u32    a piece of it
+    ls | partition u64             the value that this partition sends reference
+
+A row that contains the reference *holds* the value. `Machine.put` counts the holders, so commands
+need not know about large values. A value without holders is deleted after `KEPT_MS`.
+
+Invariant: a value has a timer if and only if it has no holder.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from restate_node.protocol.partition.rows.carried_table import CARRIED
+from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
+from restate_node.protocol.partition.rows.journal_table import ENTRY
+from restate_node.protocol.partition.rows.outbox_table import OUTBOX
+from restate_node.protocol.partition.rows.promise_table import PROMISE
+from restate_node.protocol.partition.rows.tables import STATE, CorruptTable, Mutation, TableReader
+from restate_node.protocol.partition.rows.timer_table import Timer, without_timer
+from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.large_values import LargeValue, Piece, Reference, reference_in
+from restate_node.types.execution.timers import TimerKind
+from restate_node.types.ids import PartitionId
+from restate_node.types.texts.decoding import UNDECODABLE
+
+VALUE: Final = b"lv"
+PIECE: Final = b"lp"
+SENDER: Final = b"ls"
+HOLDERS: Final = (ENTRY, STATE, INVOCATION, PROMISE, OUTBOX, RUNNING, SENDER, CARRIED)
+"""All kinds of rows that may contain a reference."""
+KEPT_MS: Final = 600_000
+"""Time for a client to send the rest of a value, and for readers to finish."""
+
+_NUMBER: Final = struct.Struct(">I")
+_PARTITION: Final = struct.Struct(">Q")
+
+
+class ValueDeleted(Exception):
+    """The value lost its holders, and was deleted before the reader had all pieces."""
+
+
+class ValueRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The pieces that have come. `expires_at_ms` counts only without holders."""
+
+    expires_at_ms: int
+    pieces: int = 0
+    size_bytes: int = 0
+    holders: int = 0
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decoder = msgspec.msgpack.Decoder(ValueRecord)
+
+
+# ---------------------------------------------------------------- reading
+
+
+def large_value_in(tables: TableReader, data: bytes) -> LargeValue | None:
+    """The value to which a row, record, entry or value refers, if there is one."""
+    reference = reference_in(data)
+    if reference is None or (record := read_value(tables, reference)) is None:
+        return None
+    return LargeValue(reference, record.pieces, record.size_bytes)
+
+
+def read_piece(tables: TableReader, reference: Reference, number: int) -> bytes:
+    """One piece of a large value. Raises ValueDeleted."""
+    content = tables.get(_piece_key(reference, number))
+    if content is None:
+        raise ValueDeleted("a large value was deleted while it was read")
+    return content
+
+
+def pieces_of(tables: TableReader, value: LargeValue) -> Iterator[bytes]:
+    """Reads each piece when it is asked for. Raises ValueDeleted."""
+    return (read_piece(tables, value.reference, number) for number in range(value.pieces))
+
+
+def size_of(tables: TableReader, value: bytes) -> int:
+    """The size of a value that may be a reference."""
+    large = large_value_in(tables, value)
+    return len(value) if large is None else large.size_bytes
+
+
+def whole(tables: TableReader, value: bytes) -> bytes:
+    """The content of a value that may be a reference, in one step."""
+    large = large_value_in(tables, value)
+    return value if large is None else b"".join(pieces_of(tables, large))
+
+
+def read_value(tables: TableReader, reference: Reference) -> ValueRecord | None:
+    """The record of a large value, if it exists. Raises CorruptTable."""
+    raw = tables.get(VALUE + reference)
+    try:
+        return None if raw is None else _decoder.decode(raw)
+    except UNDECODABLE as error:
+        raise CorruptTable(f"malformed large value: {error}") from None
+
+
+# ---------------------------------------------------------------- writing
+
+
+def new_value(now_ms: int) -> ValueRecord:
+    """A value without pieces and holders."""
+    return ValueRecord(now_ms + KEPT_MS)
+
+
+def with_piece(record: ValueRecord, piece: Piece) -> tuple[Mutation, Mutation]:
+    """Add the next piece."""
+    size_bytes = record.size_bytes + len(piece.content)
+    longer = replace(record, pieces=record.pieces + 1, size_bytes=size_bytes)
+    row = Mutation(_piece_key(piece.reference, piece.number), piece.content)
+    return row, _write_value(piece.reference, longer)
+
+
+def without_value(reference: Reference, record: ValueRecord) -> list[Mutation]:
+    """Delete a value and its pieces."""
+    keys = [_piece_key(reference, number) for number in range(record.pieces)]
+    return [Mutation(key, None) for key in (VALUE + reference, *keys)]
+
+
+def held_by_run(invocation: RawInvocationId, reference: Reference) -> Mutation:
+    """Hold a value until the run ends, or sends the next one."""
+    return Mutation(RUNNING + invocation, reference)
+
+
+def held_by_sender(sender: PartitionId, reference: Reference | None) -> Mutation:
+    """Hold a value until the message of another partition has come. None releases it."""
+    return Mutation(SENDER + _PARTITION.pack(sender), reference)
+
+
+def expiry(reference: Reference, record: ValueRecord) -> Timer:
+    """The timer of a value without holders. A reference has the size of an invocation's id."""
+    return Timer(record.expires_at_ms, TimerKind.FORGET_VALUE, RawInvocationId(reference))
+
+
+def count_holders(rows: Transaction, mutation: Mutation, now_ms: int) -> Timer | None:
+    """Call before the row changes. Returns the timer to set if a value loses its last holder."""
+    if not mutation.key.startswith(HOLDERS):
+        return None
+    old, new = reference_in(rows.get(mutation.key)), reference_in(mutation.value)
+    if old == new:
+        return None
+    if new is not None and (record := read_value(rows, new)) is not None:
+        held = replace(record, holders=record.holders + 1)
+        rows.put([_write_value(new, held), without_timer(expiry(new, record).key)])
+    if old is None or (record := read_value(rows, old)) is None:
+        return None
+    released = replace(record, holders=record.holders - 1, expires_at_ms=now_ms + KEPT_MS)
+    rows.put([_write_value(old, released)])
+    return None if released.holders else expiry(old, released)
+
+
+def _write_value(reference: Reference, record: ValueRecord) -> Mutation:
+    return Mutation(VALUE + reference, _encode(record))
+
+
+def _piece_key(reference: Reference, number: int) -> bytes:
+    return PIECE + reference + _NUMBER.pack(number)

@@ -1,0 +1,1 @@
+"""The copies in an object store: snapshots and backups."""

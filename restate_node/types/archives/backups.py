@@ -1,0 +1,200 @@
+"""What a backup consists of.
+
+    series 1                                         series 8
+    increments   1   2   3   4   5   6   7    gap    8   9   10   11 ─▶ every few seconds
+    full backups     └─A─┘       └─B─┘                   └─C─┘
+    restorable           ├───────────────┤                   ├────┤
+
+An *increment* has the new records of all logs. Increments that continue each other form a *series*.
+If a log was trimmed before its upload, a new series begins. A *full backup* has a copy of each
+partition's store, made while the increments from `first` to `last` were written. With the rest of
+its series, it restores any time after `last`. All of this is the *history* of one cluster.
+
+Manifests are permanent: fields are only added, with a default (`wire.backups`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TypeAlias
+
+import msgspec
+
+from restate_node.types.archives.snapshots import SnapshotFile
+from restate_node.types.ids import PartitionId, Version
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.records import RecordBatch
+from restate_node.types.partitions import KeyRange
+
+
+class BackupError(Exception):
+    """The backup cannot be used or continued like this. The message is one line with the cause."""
+
+
+class DamagedBackup(BackupError):
+    """A file of the backup is missing, cut or changed."""
+
+
+class RestoreRefused(BackupError):
+    """This machine cannot do the work. That says nothing about the backup."""
+
+
+class MissingFile(DamagedBackup):
+    """The destination does not have the file."""
+
+
+class TimeRange(msgspec.Struct, frozen=True):
+    """Both ends belong to it."""
+
+    from_ms: int
+    to_ms: int
+
+    def __contains__(self, at_ms: int) -> bool:
+        return self.from_ms <= at_ms <= self.to_ms
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """The cluster that may write to a destination."""
+
+    cluster_name: str
+    fingerprint: int
+    former: tuple[int, ...] = ()
+    """The clusters that wrote there before it, oldest first. They have one origin."""
+
+    @property
+    def histories(self) -> tuple[int, ...]:
+        return *self.former, self.fingerprint
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """The last record of a log that a series covers, and its CRC-32 if that is known."""
+
+    lsn: Lsn
+    checksum: int | None = None
+
+
+Positions: TypeAlias = dict[PartitionId, Position]
+
+
+class ArchivedRun(msgspec.Struct, frozen=True, array_like=True):
+    """Consecutive records of a partition's log."""
+
+    partition: PartitionId
+    first: Lsn
+    batch: RecordBatch
+
+    @property
+    def last(self) -> Lsn:
+        return Lsn(self.first + self.batch.count - 1)
+
+
+class MetadataVersion(msgspec.Struct, frozen=True):
+    """A version of the schema or of the rule book, and since when the uploader has known it."""
+
+    version: Version
+    since_ms: int
+    file: SnapshotFile
+
+
+class ClockStep(msgspec.Struct, frozen=True, array_like=True):
+    """The clock was set before this increment, or no uploader has watched it for a while."""
+
+    number: int
+    before_ms: int
+    """The last time that the increments before it restore."""
+    after_ms: int
+
+    @property
+    def is_back(self) -> bool:
+        return self.after_ms < self.before_ms
+
+    @property
+    def times(self) -> TimeRange:
+        """Those that the clock has leapt over, in either direction."""
+        return TimeRange(*sorted((self.before_ms, self.after_ms)))
+
+
+class Increment(msgspec.Struct, frozen=True, kw_only=True):
+    """The manifest of one round of uploads."""
+
+    fingerprint: int
+    number: int
+    series: int
+    """The number of the first increment of its series. That one has no records."""
+    is_whole: bool
+    """It reaches the tail that each log had when the round began."""
+    complete_ms: int
+    """The series has every record that was committed before this time, and after its beginning."""
+    written_ms: int
+    """All its records were committed before this time."""
+    positions: Positions
+    files: tuple[SnapshotFile, ...] = ()
+    """Each has a list of `ArchivedRun`."""
+    schemas: tuple[MetadataVersion, ...] = ()
+    """The last version of the increment before it, and all newer ones. The same for rule books."""
+    rule_books: tuple[MetadataVersion, ...] = ()
+    steps: tuple[ClockStep, ...] = ()
+    """Of the whole history, oldest first. Since format 4."""
+    record_bytes: int = 0
+    """The size of all records of the history, before their compression. Since format 4."""
+
+
+class StoreCopy(msgspec.Struct, frozen=True):
+    """The files of a partition's store."""
+
+    partition: PartitionId
+    key_range: KeyRange
+    directory: str
+    format: int
+    files: tuple[SnapshotFile, ...]
+    rows: int | None = None
+    """How many the leader has read from these files. Before format 4, leaders read none."""
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(file.size_bytes for file in self.files)
+
+
+class FullBackup(msgspec.Struct, frozen=True, kw_only=True):
+    """The manifest of a full backup."""
+
+    fingerprint: int
+    name: str
+    series: int
+    first: int
+    """Each store has applied all increments before this one."""
+    last: int
+    """A whole increment whose round began after all stores were copied."""
+    at_ms: int
+    """The earliest time that it restores."""
+    copies: int
+    """The replication of the cluster."""
+    stores: tuple[StoreCopy, ...]
+    is_extra: bool = False
+    """It only shortens the replay, and expires when newer ones do that. Since format 4."""
+
+    @property
+    def is_read(self) -> bool:
+        """Whether its rows were readable when it was taken."""
+        return all(store.rows is not None for store in self.stores)
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(store.size_bytes for store in self.stores)
+
+
+def history_name(fingerprint: int) -> str:
+    """The directory of a cluster's files, which is also the name of its history for operators."""
+    return f"{fingerprint:016x}"
+
+
+@dataclass(slots=True)
+class Progress:
+    """How far a long operation is. The operation writes it, and its caller reads it at any time."""
+
+    step: str = "reading the backup"
+    done: int = 0
+    total: int = 0
+
+    def begin(self, step: str, total: int) -> None:
+        self.step, self.done, self.total = step, 0, total

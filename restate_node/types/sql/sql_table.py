@@ -1,0 +1,136 @@
+"""Describes a SQL table and its columns, for queries and for the manual.
+
+A row is a list of values in the order of the columns; `SqlTable.row` makes one from names. None is
+always possible. `types.sql.introspection` and `types.sql.cluster_tables` declare the tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Any, Final
+
+
+class ColumnType(Enum):
+    """What the values of a column are. The value is the name in declarations."""
+
+    TEXT = "text"
+    BYTES = "bytes"
+    BOOLEAN = "bool"
+    UINT32 = "u32"
+    UINT64 = "u64"
+    TIME = "time"
+    """Milliseconds since 1970, as an int."""
+    DURATION = "duration"
+    """Milliseconds, as an int."""
+    TEXTS = "texts"
+    UINT32S = "u32s"
+
+
+class Source(Enum):
+    """Who has the rows of a table."""
+
+    PARTITIONS = "partitions"
+    """The leader of each partition, for the keys of that partition."""
+    METADATA = "metadata"
+    """Every node: what it knows of the cluster."""
+    RULE_BOOK = "rule book"
+    """The metadata store."""
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """One column."""
+
+    name: str
+    type: ColumnType = ColumnType.TEXT
+    meaning: str | None = None
+    """For the manual. None for a column of Restate that is always null here."""
+
+
+@dataclass(frozen=True, slots=True)
+class SqlTable:
+    """One table. The names of the columns that tell where a row is, None if it has no such one.
+
+    `partition_key_column` holds the partition key, `id_column` the id of an invocation of the same
+    partition, `key_column` the key of the object or workflow, None in rows of other services.
+    """
+
+    name: str
+    source: Source
+    columns: tuple[Column, ...] = field(hash=False)
+    id_column: str | None = None
+    service_column: str | None = None
+    key_column: str | None = None
+    is_wide: bool = True
+    """Texts are Arrow's large ones, as clients expect of the tables about services."""
+    meaning: str = ""
+    names: tuple[str, ...] = field(init=False)
+    known: frozenset[str] = field(init=False)
+    """The same names, to look up."""
+
+    def __post_init__(self) -> None:
+        names = tuple(column.name for column in self.columns)
+        assert len(set(names)) == len(names), f"{self.name} has a column twice"
+        located = {self.id_column, self.service_column, self.key_column} - {None}
+        assert located.issubset(names), f"{self.name} lacks one of {located}"
+        object.__setattr__(self, "names", names)
+        object.__setattr__(self, "known", frozenset(names))
+
+    @property
+    def partition_key_column(self) -> str | None:
+        return PARTITION_KEY if PARTITION_KEY in self.names else None
+
+    def row(self, values: Mapping[str, Any], columns: Iterable[str] | None = None) -> list[Any]:
+        """Values by name in the order of these columns, or of all; those not given are None."""
+        assert values.keys() <= self.known, (
+            f"{self.name} has no column {sorted(values.keys() - self.known)}"
+        )
+        return list(map(values.get, self.names if columns is None else columns))
+
+    def ordered(self, names: frozenset[str]) -> tuple[str, ...]:
+        """These columns, in the order of the table."""
+        return tuple(name for name in self.names if name in names)
+
+    def narrowed(self, rows: list[list[Any]], columns: Iterable[str] | None) -> list[list[Any]]:
+        """Rows with only these columns. Another release may know fewer of the last columns."""
+        if columns is None:
+            return rows
+        positions = [self.names.index(name) for name in columns]
+        return [[row[at] if at < len(row) else None for at in positions] for row in rows]
+
+
+PARTITION_KEY: Final = "partition_key"
+_COMMON: Final = (
+    Column(PARTITION_KEY, ColumnType.UINT64, "The number that decides the row's partition."),
+    Column("scope", meaning="The scope of flow control, if there is one."),
+    Column("plain_node_id", meaning="The node, such as `N1`."),
+    Column("gen_node_id", meaning="The node with its generation, such as `N1:2`."),
+)
+
+
+def columns_of(text: str, like: SqlTable | None = None) -> tuple[Column, ...]:
+    """Read the declarations of columns. Without `:type`, a column is a text.
+
+    size:u64  Two spaces, and its meaning.
+    old:u32 older  -                         always null
+    id scope                                 as in the table `like`, or in `_COMMON`
+    """
+    declared = {column.name: column for column in (*_COMMON, *(like.columns if like else ()))}
+    columns: list[Column] = []
+    for line in text.splitlines():
+        words, _, meaning = line.strip().partition("  ")
+        for name, _, kind in (word.partition(":") for word in words.split()):
+            if meaning:
+                sentence = None if meaning == "-" else meaning
+                declared[name] = Column(name, ColumnType(kind or "text"), sentence)
+            elif kind or name not in declared:
+                raise ValueError(f"give the column {name} a line with two spaces and its meaning")
+            columns.append(declared[name])
+    return tuple(columns)
+
+
+def by_name(tables: Iterable[SqlTable]) -> Mapping[str, SqlTable]:
+    """For looking up."""
+    return {table.name: table for table in tables}

@@ -1,0 +1,1 @@
+"""Values as people and clients write them: ids, times, durations and numbers."""

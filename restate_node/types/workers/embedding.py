@@ -1,0 +1,51 @@
+"""What an application and its embedded node agree on, besides `types.workers.link`: files and
+options.
+
+    DIRECTORY/embedded/              the data directory of an ordinary node with that name
+                       link.sock     for the processes of the application
+                       fabric.sock   for restatectl
+                       start.lock    held from before the start of the node until its end
+                       node.log      what the node could not send to an application
+
+Where the path of a socket would be too long, the file is a symbolic link to the socket. A copy of
+the directory has that link, too. So a socket counts only while the lock beside it is held.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from restate_node.types.workers.link import Joining
+
+NODE_NAME: Final = "embedded"
+"""Not the name of the host, which changes with each container."""
+LINK_SOCKET: Final = "link.sock"
+FABRIC_SOCKET: Final = "fabric.sock"
+START_LOCK: Final = "start.lock"
+LOG_FILE: Final = "node.log"
+
+APPLICATION_URI: Final = "embedded://application"
+"""The address of the deployment whose handlers the linked processes run."""
+
+
+@dataclass(frozen=True, slots=True)
+class EmbeddedOptions:
+    """The arguments of `restate_node.embedded` that configure the node."""
+
+    page: int | None = None
+    ingress: int | None = None
+    config: str | dict[str, Any] | None = None
+    """The absolute path of a TOML file, or its content."""
+
+
+@dataclass(frozen=True, slots=True)
+class LocalJoining(Joining):
+    """How a process introduces itself to an embedded node."""
+
+    options: EmbeddedOptions | None = None
+    """None for a process that only calls."""
+    lock_inode: int = 0
+    """Of the start lock, which tells a directory from its copy."""

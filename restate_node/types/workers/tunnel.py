@@ -1,0 +1,61 @@
+"""The handshake on the tunnel of an SDK, such as `connectTunnel` in TypeScript.
+
+    worker, the server of HTTP/2                       node, its client
+    dials, sends SETTINGS ─────────────────────────▶
+                          ◀─────────────────────────   GET `START`, whose request stays open
+    a head with token, environment id and name ────▶
+                          ◀─────────────────────────   trailers with the verdict
+                          ◀─────────────────────────   `PREFIX`/discover, `PREFIX`/invoke/…
+
+The SDKs define this. We give it a meaning: the environment id names the application, and the name
+of the tunnel is its version.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from restate_node.types.workers.link import VERSION_CHARACTERS_MAX
+
+START: Final = "/_/start-tunnel"
+DRAIN: Final = "/_/drain-tunnel"
+"""The worker dials again, and ends its attempts on this connection."""
+PREFIX: Final = "/http/in-process/9080"
+"""Signatures do not cover it."""
+DRAINING_HEADER: Final = "x-restate-tunnel-draining"
+"""The worker leaves, and has not begun this request."""
+
+UNAUTHORIZED: Final = "unauthorized"
+BAD_NAME: Final = "bad-tunnel-name"
+"""After these two verdicts, a worker ends all its connections for good. It logs any other text,
+and dials again.
+"""
+
+ENVIRONMENT_PREFIX: Final = "env_"
+NO_SIGNING_KEY: Final = (
+    "tunnels need signed requests: run `openssl genpkey -algorithm ed25519 -out signing.pem`, and "
+    "give that file to all nodes as worker.invoker.request-identity-private-key-pem-file"
+)
+_APPLICATION: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
+_NAME: Final = re.compile(rf"(?!\.+$)[A-Za-z0-9._-]{{1,{VERSION_CHARACTERS_MAX}}}")
+
+
+def why_no_application(name: str) -> str | None:
+    """Why an environment id cannot carry this application. The SDKs allow no dot in it."""
+    if _APPLICATION.fullmatch(name):
+        return None
+    return (
+        f"{ascii(name)[:80]} is not a name for the application of a tunnel: use up to 64 letters, "
+        "digits and _ -, as in 'shop'"
+    )
+
+
+def why_no_tunnel_name(name: str) -> str | None:
+    """Why a tunnel cannot have this name."""
+    if _NAME.fullmatch(name):
+        return None
+    return (
+        f"{ascii(name)[:80]} is not a name for a tunnel: use up to {VERSION_CHARACTERS_MAX} "
+        "letters, digits and . _ -, as in 'shop-v2'"
+    )
