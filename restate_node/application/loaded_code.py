@@ -13,7 +13,7 @@ import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final, cast
+from typing import Any, Final, cast, cast
 
 WRAPPERS_MAX: Final = 16
 COARSE_CLOCK_S: Final = 2.0
@@ -86,7 +86,7 @@ def _functions(values: Iterable[Any], module: str) -> Iterator[FunctionType]:
     """
     for value in list(values):
         if _is_class_of(module, value):
-            yield from _functions(vars(value).values(), "")
+            yield from _functions(cast("dict[str, Any]", vars(value)).values(), "")
         for _ in range(WRAPPERS_MAX):
             if type(value) is not FunctionType:
                 break

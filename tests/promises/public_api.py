@@ -122,7 +122,8 @@ def _routes() -> Listing:
 
 
 def _is_ingress_path(path: str) -> bool:
-    paths, kinds = _module("roles.http_ingress.paths"), _module("types.targets").ServiceType
+    paths = _module("roles.http_ingress.paths")
+    kinds = _module("types.execution.targets").ServiceType
     types = {"S": kinds.SERVICE, "W": kinds.WORKFLOW}
     with suppress(paths.BadPath):
         paths.parse_path(
@@ -164,9 +165,8 @@ def _testing() -> Listing:
 
 
 def _embedding() -> Listing:
-    yield "restate_node.embedded", _parameters(import_module("restate_node").embedded)
-    if connect := getattr(import_module("restate_node"), "connect", None):
-        yield "restate_node.connect", _parameters(connect)
+    for name in ("embedded", "connect", "stream"):
+        yield f"restate_node.{name}", _parameters(getattr(import_module("restate_node"), name))
     for owner, names in _exported("embedding"):
         if owner != "embedding.BlockingClient":
             yield owner, (name for name in names if name not in INTERNAL)

@@ -51,7 +51,7 @@ class LinkConnection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._pipe: Pipe | None = None
         self._outgoing: list[bytes] = []
-        self._incomplete = b""
+        self._incomplete: bytes = b""
         self._opened_count = 0
         self._silences = 0
         self.heard_s = inf
