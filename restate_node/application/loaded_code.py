@@ -13,7 +13,7 @@ import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final, cast, cast
+from typing import Any, Final, cast
 
 WRAPPERS_MAX: Final = 16
 COARSE_CLOCK_S: Final = 2.0
