@@ -118,6 +118,31 @@ def test_the_way_back(node: NodeProcess) -> None:
     assert (uses[good]["pinned"], uses[bad]["removable"]) == (1, True)
 
 
+def test_a_doubt_is_no_misfit(node: NodeProcess) -> None:
+    """Goal: `misfits` keeps its meaning of 0.4.0. How: code goes on where the old one waits."""
+
+    def serve(*, waits: bool) -> str:
+        nap = restate.Service("Nap")
+
+        @nap.handler()
+        async def take(ctx: restate.Context) -> None:
+            sleep = ctx.sleep(timedelta(hours=1))
+            await (sleep if waits else ctx.run_typed("read", lambda: None))
+
+        return serve_here(nap)
+
+    shop.register(node, serve(waits=True))
+    invocation, address = send(node, "Nap/take"), serve(waits=False)
+
+    def is_named() -> bool:
+        outcome = node.ctl("deployments", "check", address, "--json")
+        found = json.loads(outcome.out)
+        unproven = [(one["misfit"]["doubt"], one["ids"]) for one in found["unproven"]]
+        return (outcome.code, found["misfits"], unproven) == (1, [], [("wait", [invocation])])
+
+    eventually(is_named, WITHIN_S, "the check has a doubt", [node])
+
+
 account = restate.VirtualObject("Account")
 
 

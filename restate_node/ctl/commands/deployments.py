@@ -111,7 +111,8 @@ async def check(
     JSON:
       {"fit", "completed_fit", "skipped": [{"handler", "reason", "count"}],
        "misfits": [{"handler", "subject", "deployment", "count", "ids",
-                    "misfit": {"cause", "now", "recorded", "entry", "detail", "step", "doubt"}}]}
+                    "misfit": {"cause", "now", "recorded", "entry", "detail", "step", "doubt"}}],
+       "unproven": groups like those of "misfits", each with a "doubt"}
     """
     field = "deployment" if url.startswith("dp_") else "arn" if is_arn(url) else "uri"
     wanted = CheckDeployment(
@@ -130,7 +131,8 @@ async def check(
     result = await _all_pages(page, "Checking")
     lines = check_lines(result, with_completed=completed > 0)
     fails = any(not (accept_unproven and group.misfit.doubt) for group in result.misfits)
-    return Report(_document(result), tuple(lines), exit_code=int(fails))
+    document = {"fit": result.fit, "completed_fit": result.completed_fit, **_not_fitting(result)}
+    return Report(document, tuple(lines), exit_code=int(fails))
 
 
 @command(app, "move")
@@ -152,7 +154,7 @@ async def move(
       restatectl deployments move dp_11pXug0mWsff2NOoRBZbOcV
 
     JSON:
-      {"moved", "misfits", "skipped"}, the last two as in `deployments check`
+      {"moved", "misfits", "unproven", "skipped"}, the last three as in `deployments check`
     """
 
     def page(after: str | None) -> Awaitable[bytes]:
@@ -160,11 +162,8 @@ async def move(
         return ask(session.cluster, DeploymentsSvc.Move, MoveRequest(deployment=old, json=body))
 
     result = await _all_pages(page, "Moving")
-    rest = msgspec.to_builtins({"misfits": result.misfits, "skipped": result.skipped})
-    exit_code = int(staying(result) > 0)
-    return Report(
-        {"moved": result.fit, **rest}, tuple(move_lines(result, old)), exit_code=exit_code
-    )
+    document = {"moved": result.fit, **_not_fitting(result)}
+    return Report(document, tuple(move_lines(result, old)), exit_code=int(staying(result) > 0))
 
 
 @command(app, "point")
@@ -206,8 +205,15 @@ async def _all_pages(page_after: Callable[[str | None], Awaitable[bytes]], title
         bar.clear()
 
 
-def _document(result: CheckPage) -> Json:
-    return {name: value for name, value in msgspec.to_builtins(result).items() if name != "next"}
+def _not_fitting(result: CheckPage) -> dict[str, Json]:
+    """Doubts stand apart, because scripts cancel or restart what `misfits` names."""
+    return msgspec.to_builtins(
+        {
+            "misfits": [group for group in result.misfits if not group.misfit.doubt],
+            "unproven": [group for group in result.misfits if group.misfit.doubt],
+            "skipped": result.skipped,
+        }
+    )
 
 
 def _header(text: str) -> tuple[str, str]:
