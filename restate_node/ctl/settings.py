@@ -6,7 +6,6 @@ They may appear before the noun, after it, or after the command; the last one wi
 
 from __future__ import annotations
 
-import fcntl
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace
@@ -177,6 +176,8 @@ def _is_own(path: Path) -> bool:
     """False for the symbolic link in a copy of a directory: it leads to the original's node."""
     if not path.is_symlink():
         return True
+    import fcntl  # Windows lacks it, and runs all commands that need no local node.
+
     with suppress(FileNotFoundError), path.with_name(START_LOCK).open("rb") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)

@@ -71,6 +71,11 @@ def test_the_limit_of_files_that_macos_allows(monkeypatch: pytest.MonkeyPatch) -
     assert open_files.open_files_max() == 10_240
 
 
+def test_windows_runs_restatectl() -> None:
+    """Goal: no import of all commands needs Unix. How: take away what Windows lacks."""
+    assert run(["python", "-c", AS_ON_WINDOWS.format("ctl"), "status", "--help"]).code == 0
+
+
 @pytest.mark.parametrize(("program", "words"), [("node", ""), ("ctl", "tokens list --file f")])
 def test_windows_gets_one_line(program: str, words: str) -> None:
     """Goal: advice instead of a stack trace. How: take away what Windows lacks."""
