@@ -216,7 +216,7 @@ def test_a_handler_that_waits_for_each_call_never_waits_for_a_portion(
 
 def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: portions stay small beside clients, and timers fire as fast as they are set. How:
-    one delayed call, while a backlog waits.
+    one delayed call, while a surge waits.
     """
     portions, added = Portions(), list[int]()
 
@@ -224,7 +224,7 @@ def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch)
         play = Playground(world, {"A/answer": answer})
         (worker,) = await world.add_workers(1)
         await world.elect(worker)
-        portions.waiting_backlogs = 1
+        portions.waiting_surges = 1
         delayed = replace(play.call("A", "answer"), start_at_ms=now_ms(world) + 60_000)
         await submit(worker, delayed, wait=False)
         assert portions.small_until_s > world.loop.time()

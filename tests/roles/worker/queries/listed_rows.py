@@ -49,6 +49,7 @@ class Run:
     """The attributes of a run that introspection reads."""
 
     attempt = None
+    is_in_flight = False
     retry_count = failures_in_step = 0
     deployment = server = last_failure = None
 
