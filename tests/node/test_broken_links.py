@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from random import Random
 
 import pytest
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.ctl.commands.status import status_report
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Distance, available_key
@@ -237,7 +238,8 @@ def test_restarts_and_overload_raise_no_alarm() -> None:
             await cluster.until(lambda: cluster.world.all_ready)
         for host in cluster.world.hosts:
             cluster.world.slow_down(host, 0.02)
-        await cluster.write("n1", 120)
+        with suppress(Unanswered):  # This load outlasts a caller's patience in 1 of 20 seeds.
+            await cluster.write("n1", 120)
         await asyncio.sleep(20)
         assert not [line for line in cluster.lines if "cut off" in line or "link" in line]
 

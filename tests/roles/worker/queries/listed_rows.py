@@ -49,7 +49,7 @@ class Run:
     """The attributes of a run that introspection reads."""
 
     attempt = None
-    is_in_flight = False
+    is_in_flight = waits_for_worker = False
     retry_count = failures_in_step = 0
     deployment = server = last_failure = None
 
