@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 
 from hypothesis import HealthCheck, settings
@@ -11,6 +12,7 @@ from tests.process.node_processes import clean_environment
 
 def pytest_configure() -> None:
     clean_environment()
+    gc.set_threshold(100_000)  # With the default, collecting garbage takes longer than parsing.
     patient = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
     settings.register_profile("patient", settings.default, **patient)
     settings.load_profile("patient")

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import ast
+import fnmatch
+import os
 import re
 from collections import Counter
 from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
 
 from tests.tidy.sources import GENERATED, ROOT, everything, functions, of_package
 
@@ -34,14 +38,26 @@ TEXTS = ("*.py", "*.md", "*.toml", "*.proto", "Makefile")
 SKIPPED = frozenset({".venv", ".git", "node_modules", "build", "dist", "cluster-data"})
 
 
+@cache
+def texts() -> dict[Path, list[str]]:
+    """The lines of all that people wrote."""
+    paths: list[Path] = []
+    for directory, below, names in os.walk(ROOT):
+        below[:] = [name for name in below if name not in SKIPPED]
+        paths += [Path(directory, name) for kind in TEXTS for name in fnmatch.filter(names, kind)]
+    return {
+        path.relative_to(ROOT): path.read_text(encoding="utf-8").splitlines()
+        for path in sorted(paths)
+        if GENERATED not in path.parents
+    }
+
+
 def occurrences(pattern: re.Pattern[str]) -> list[str]:
     """Where the pattern occurs in what people wrote."""
     return [
-        f"{path.relative_to(ROOT)}:{number}"
-        for kind in TEXTS
-        for path in sorted(ROOT.rglob(kind))
-        if not SKIPPED.intersection(path.relative_to(ROOT).parts) and GENERATED not in path.parents
-        for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
+        f"{path}:{number}"
+        for path, lines in texts().items()
+        for number, line in enumerate(lines, 1)
         if pattern.search(line)
     ]
 

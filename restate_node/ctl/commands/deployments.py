@@ -206,7 +206,7 @@ async def _all_pages(page_after: Callable[[str | None], Awaitable[bytes]], title
 
 
 def _not_fitting(result: CheckPage) -> dict[str, Json]:
-    """Doubts stand apart, because scripts cancel or restart what `misfits` names."""
+    """Doubts have their own list, because scripts cancel or restart what `misfits` names."""
     return msgspec.to_builtins(
         {
             "misfits": [group for group in result.misfits if not group.misfit.doubt],
