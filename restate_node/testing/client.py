@@ -41,6 +41,7 @@ from restate_node.testing.errors import (
 from restate_node.testing.machines import Machine, Machines
 from restate_node.testing.payloads import JSON, Payloads, json_or_bytes
 from restate_node.testing.schedules import ScheduleClient
+from restate_node.types import introspection as sql
 from restate_node.types.execution.invocations import (
     WORKFLOW_ALREADY_INVOKED,
     Failure,
@@ -61,6 +62,7 @@ from restate_node.types.execution.scopes import BadScope, parse_limit_key, parse
 from restate_node.types.execution.streams import EventParser, StreamEvent
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import SqlTable
 from restate_node.types.messages.invocations import (
     Attached,
     AttachStatus,
@@ -70,8 +72,6 @@ from restate_node.types.messages.invocations import (
     Rows,
 )
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.sql import introspection as sql
-from restate_node.types.sql.introspection import SqlTable
 from restate_node.types.texts.decoding import with_choices
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal

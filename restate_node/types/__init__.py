@@ -1,5 +1,5 @@
-"""Nouns: ids, nodes, partitions, their commands, and the data format. Values without behaviour of
-their own; no clock, no random numbers, no input or output.
+"""Nouns: ids, nodes, partitions, their commands, SQL tables, and the data format. Values without
+behaviour of their own; no clock, no random numbers, no input or output.
 
     log/         positions, records, chains, replication
     execution/   invocations, journals, deployments, rules, schedules, streams
@@ -8,7 +8,6 @@ their own; no clock, no random numbers, no input or output.
     archives/    snapshots and backups
     messages/    what nodes and processes send to each other
     options/     the configuration of a node
-    sql/         tables and their columns
     monitoring/  metrics
     diagnosis/   facts and findings
     texts/       ids, times, durations and numbers as text

@@ -13,9 +13,9 @@ from restate_node import testing
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.types.execution.invocations import id_text, parse_id_text
 from restate_node.types.execution.large_values import INLINE_BYTES_MAX
+from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import Control, Controlled
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.sql.introspection import SYS_INVOCATION
 from tests.node.test_facts import findings_after
 
 LARGE = "x" * (INLINE_BYTES_MAX + 1)

@@ -9,12 +9,12 @@ import msgspec
 
 from restate_node.node.serving.node_rows import OwnRows
 from restate_node.roles.log_server.loglet_worker import LogletWorker
+from restate_node.types.cluster_tables import NODE_TABLES
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, loglet_id
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import HIDDEN, secrets, walk
-from restate_node.types.sql.cluster_tables import NODE_TABLES
 
 ME = GenerationalNodeId(PlainNodeId(1), 2)
 PEER = Peer(ME, "here")

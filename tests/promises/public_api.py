@@ -135,8 +135,8 @@ def _is_ingress_path(path: str) -> bool:
 
 def _tables() -> Listing:
     tables = (
-        *_module("types.sql.introspection").USER_TABLES,
-        *_module("types.sql.cluster_tables").CLUSTER_TABLES,
+        *_module("types.introspection").USER_TABLES,
+        *_module("types.cluster_tables").CLUSTER_TABLES,
     )
     for table in tables:
         yield f"table {table.name}", table.names

@@ -11,8 +11,8 @@ import restate as sdk
 from restate_node.protocol.cluster_format import FormatNow
 from restate_node.roles.admin.flow_control import NotUpgraded
 from restate_node.testing import Cluster, HandlerFailed, NotPossible
+from restate_node.types import introspection as sql
 from restate_node.types.partition_keys import partition_key_of_scope
-from restate_node.types.sql import introspection as sql
 
 KEY = partition_key_of_scope("s")
 MINUTE = timedelta(minutes=1)

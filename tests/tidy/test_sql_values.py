@@ -13,8 +13,8 @@ from functools import cache
 import pytest
 
 from restate_node.roles.worker.queries.introspection import _KINDS
-from restate_node.types.sql.cluster_tables import CLUSTER_TABLES
-from restate_node.types.sql.introspection import USER_TABLES, SqlTable
+from restate_node.types.cluster_tables import CLUSTER_TABLES
+from restate_node.types.introspection import USER_TABLES, SqlTable
 from tests.tidy.sources import functions, of_package
 
 MODULES = ("/roles/worker/queries/", "/roles/admin/sql/", "/node/serving/node_rows.py")

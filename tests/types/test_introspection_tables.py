@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.types.sql.cluster_tables import CLUSTER_TABLES
-from restate_node.types.sql.introspection import (
+from restate_node.types.cluster_tables import CLUSTER_TABLES
+from restate_node.types.introspection import (
     FLOW_TABLES,
     PARTITION_TABLES,
     STATE,
@@ -15,7 +15,7 @@ from restate_node.types.sql.introspection import (
     SYS_INVOCATION,
     USER_TABLES,
 )
-from restate_node.types.sql.sql_table import Column, ColumnType, Source, SqlTable, columns_of
+from restate_node.types.sql_table import Column, ColumnType, Source, SqlTable, columns_of
 
 CAPTURED = Path(__file__).parent / "captured_sql_columns.txt"
 """Table, column and type of a Restate 1.7 node, users' tables first; `canonical_id` is of 1.8."""

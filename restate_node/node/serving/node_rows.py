@@ -18,6 +18,12 @@ from restate_node.protocol.workers.releases import names_of
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.roles.log_server.service import LogServer
 from restate_node.runtime.watch import Watch
+from restate_node.types.cluster_tables import (
+    BIFROST_READ_STREAMS,
+    CONFIG,
+    LOGLET_WORKERS,
+    WORKERS,
+)
 from restate_node.types.execution.schema import Deployment, Schema
 from restate_node.types.ids import (
     GenerationalNodeId,
@@ -26,18 +32,12 @@ from restate_node.types.ids import (
     loglet_text,
     plain_text,
 )
+from restate_node.types.introspection import SqlTable
 from restate_node.types.log.chains import ReplicatedSegment
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk, without_secrets
-from restate_node.types.sql.cluster_tables import (
-    BIFROST_READ_STREAMS,
-    CONFIG,
-    LOGLET_WORKERS,
-    WORKERS,
-)
-from restate_node.types.sql.introspection import SqlTable
 from restate_node.workers.worker import Worker
 
 NO_END: Final = (1 << 64) - 1

@@ -18,6 +18,7 @@ from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS
 from restate_node.types.messages.invocations import (
     Control,
     ControlInBatch,
@@ -31,8 +32,7 @@ from restate_node.types.messages.invocations import (
     RestartPreview,
     Rows,
 )
-from restate_node.types.sql.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 NOT_UPGRADED: Final = "a workflow gets a new key only when all nodes of the cluster are upgraded"
 DELETING: Final = (Control.CANCEL, Control.KILL, Control.PURGE)

@@ -18,9 +18,9 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from restate_node.types.execution.selections import FAILURE_CHARACTERS_MAX, Condition, SelectedRow
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partitions import Partition, PartitionTable
-from restate_node.types.sql.introspection import SYS_INVOCATION
 
 ListedStatus: TypeAlias = Literal[
     "scheduled",

@@ -45,6 +45,7 @@ from restate_node.types.execution.large_values import (
 )
 from restate_node.types.execution.schema import WORKFLOW_RUN_HANDLER, ResolvedHandler
 from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.introspection import SYS_INVOCATION_STATUS
 from restate_node.types.log.records import RECORD_BYTES_MAX
 from restate_node.types.messages.invocations import (
     Attached,
@@ -63,7 +64,6 @@ from restate_node.types.messages.invocations import (
 )
 from restate_node.types.messages.processors import Proposed
 from restate_node.types.partition_keys import SERVICE_BUCKETS
-from restate_node.types.sql.introspection import SYS_INVOCATION_STATUS
 from restate_node.types.workers.link import SERIES_BYTES
 from restate_node.wire import journal_codec
 

@@ -36,8 +36,8 @@ from restate_node.sim.world import NodeLife
 from restate_node.types.execution.batches import BatchAction, BatchPart, BatchRequest
 from restate_node.types.execution.invocations import Failure
 from restate_node.types.execution.selections import Selection
+from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import ReadRows, Rows
-from restate_node.types.sql.introspection import SYS_INVOCATION
 
 SERVICE: Final = "Trip"
 BOOKED_MS: Final = 4000

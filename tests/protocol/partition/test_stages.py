@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restate_node.protocol.partition.invocations.stages import STAGES, Phase, Stage
-from restate_node.types.sql import introspection
+from restate_node.types import introspection
 
 
 def test_each_stage_and_phase_has_a_row() -> None:

@@ -18,6 +18,7 @@ from restate_node.types.execution.schema import Handler as HandlerSchema
 from restate_node.types.execution.schema import Service as ServiceSchema
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import Version
+from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import (
     Attached,
     AttachInvocation,
@@ -28,7 +29,6 @@ from restate_node.types.messages.invocations import (
 )
 from restate_node.types.options.retry import InvocationRetryOptions
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.sql.introspection import SYS_INVOCATION
 from tests.roles.worker.worker_world import P0, Worker, World
 from tests.waiting import until
 

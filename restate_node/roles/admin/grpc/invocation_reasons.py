@@ -19,15 +19,15 @@ from restate_node.roles.admin.grpc.invocation_waits import JOURNAL_COLUMNS, Open
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from restate_node.types.execution.schema import Schema
-from restate_node.types.messages.grpc_status import StatusCode, as_status
-from restate_node.types.messages.invocations import ReadRows, Rows
-from restate_node.types.sql.introspection import (
+from restate_node.types.introspection import (
     SYS_INVOCATION,
     SYS_JOURNAL,
     SYS_KEYED_SERVICE_STATUS,
     SYS_VQUEUES,
 )
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.messages.grpc_status import StatusCode, as_status
+from restate_node.types.messages.invocations import ReadRows, Rows
+from restate_node.types.sql_table import SqlTable
 from restate_node.wire.pb.operator_pb2 import (
     ExplainInvocationRequest,
     ExplainInvocationResponse,

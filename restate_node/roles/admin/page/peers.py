@@ -10,11 +10,11 @@ import asyncio
 from typing import Final
 
 from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.types.cluster_tables import CONFIG
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.nodes import Role
-from restate_node.types.sql.cluster_tables import CONFIG
 
 TIMEOUT_S: Final = 0.5
 """A browser waits for the answer."""

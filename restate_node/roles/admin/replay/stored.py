@@ -20,6 +20,7 @@ from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.large_values import LargeValue, reference_in
 from restate_node.types.execution.replays import JOURNAL_BYTES_MAX, Journal
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS
 from restate_node.types.messages.invocations import (
     Control,
     PieceRead,
@@ -30,7 +31,6 @@ from restate_node.types.messages.invocations import (
 )
 from restate_node.types.messages.journals import JournalPart, ReadJournal
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.sql.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS
 from restate_node.wire.service_pieces import with_values
 
 ROWS_MAX: Final = 64

@@ -20,7 +20,7 @@ from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.roles.admin.sql.sources import Restriction, RowSource
 from restate_node.types.cluster.access import AccessRole
-from restate_node.types.sql.cluster_tables import WORKERS
+from restate_node.types.cluster_tables import WORKERS
 from restate_node.types.workers.worker_documents import (
     ListedVersion,
     ListedWorker,

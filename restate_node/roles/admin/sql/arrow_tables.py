@@ -8,7 +8,7 @@ from itertools import repeat
 from typing import Any
 
 from restate_node.roles.admin.sql.arrow import DataType, RecordBatch, Schema, pa
-from restate_node.types.sql.sql_table import Column, ColumnType, SqlTable
+from restate_node.types.sql_table import Column, ColumnType, SqlTable
 
 _UTC = "+00:00"
 _NARROW: Mapping[ColumnType, Any] = {

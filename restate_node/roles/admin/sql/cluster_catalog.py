@@ -21,6 +21,7 @@ from restate_node.roles.admin.controller.cluster_state import ClusterStateCollec
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.sources import Missing, Restriction, RowScan, RowsUnavailable
+from restate_node.types import cluster_tables as tables
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -35,8 +36,7 @@ from restate_node.types.messages.node_rows import NodeRows, ReadNodeRows
 from restate_node.types.messages.processors import ProcessorStatus
 from restate_node.types.nodes import Node, Role
 from restate_node.types.partitions import EpochMetadata, Partition, ReplicaSetConfiguration
-from restate_node.types.sql import cluster_tables as tables
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 from restate_node.wire.storage_codec import CodecError
 
 NODE_TIMEOUT_S: Final = 5.0

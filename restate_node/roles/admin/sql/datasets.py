@@ -29,9 +29,9 @@ from restate_node.roles.admin.sql.arrow_tables import batch_of, schema_of
 from restate_node.roles.admin.sql.planning.plan_shape import First
 from restate_node.roles.admin.sql.planning.pushdown import restriction_of
 from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction, unless_it_fails
+from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATUSES
 from restate_node.types.messages.invocations import Reading
-from restate_node.types.sql.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATUSES
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 READ_FOR_FIRST_MAX: Final = 20_000
 """The rows that a scan reads to find the first ones that pass a filter. Beyond this, it is cheaper

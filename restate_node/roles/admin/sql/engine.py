@@ -27,7 +27,7 @@ from restate_node.roles.admin.sql.query_run import QueryLimits, QueryRun
 from restate_node.roles.admin.sql.sources import Missing, RowSource
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.sql.sql_table import SqlTable, by_name
+from restate_node.types.sql_table import SqlTable, by_name
 
 """Large packages that only nodes with the role admin need. An installation may leave them out."""
 

@@ -16,9 +16,9 @@ from restate_node.roles.admin.sql.engine import QueryEngine, QueryResources
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.sql.query_run import QueryLimits
 from restate_node.roles.admin.sql.user_catalog import ReadRules, UserRows
+from restate_node.types.cluster_tables import CLUSTER_TABLES
 from restate_node.types.execution.schema import Schema
-from restate_node.types.sql.cluster_tables import CLUSTER_TABLES
-from restate_node.types.sql.introspection import USER_TABLES
+from restate_node.types.introspection import USER_TABLES
 
 
 def user_engine(

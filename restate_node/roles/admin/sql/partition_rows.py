@@ -25,10 +25,10 @@ from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import GenerationalNodeId, PartitionId
+from restate_node.types.introspection import FLOW_TABLES, PARTITION_TABLES
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.invocations import Bounds, ReadBounds, Reading, ReadRows, Rows
-from restate_node.types.sql.introspection import FLOW_TABLES, PARTITION_TABLES
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 PAGE_TIMEOUT_S: Final = 5.0
 PAGE_DEADLINE_S: Final = 10.0

@@ -31,7 +31,7 @@ from restate_node.runtime.memory_budget import Share
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 PAGES_AT_ONCE_MAX: Final = 8
 FIRST_ROWS: Final = 2

@@ -28,7 +28,7 @@ import msgspec
 from restate_node.roles.admin.sql.errors import QueryError, QueryFailed
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.sources import Restriction
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 PIECE_BYTES_MAX: Final = 256 * 1024
 """The size of a chunk of the answer. The node holds only a few chunks, even if rows are large."""

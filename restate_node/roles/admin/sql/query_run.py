@@ -26,7 +26,7 @@ from restate_node.roles.admin.sql.query_process import QueryProcesses, receive_m
 from restate_node.roles.admin.sql.sources import Missing, RowScan, RowSource, RowsUnavailable
 from restate_node.runtime.processes import Coprocess, ProcessEnded
 from restate_node.runtime.tasks import task_group
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 CHUNKS_MAX: Final = 4
 """The chunks that wait for the client. If it is slow, the process waits."""

@@ -30,7 +30,7 @@ from restate_node.roles.admin.sql.planning.counted_plan import counted_frame
 from restate_node.roles.admin.sql.planning.plan_shape import first_rows, grouped_by_key
 from restate_node.roles.admin.sql.planning.plans import has_misread_filter, is_volatile
 from restate_node.roles.admin.sql.sources import unless_it_fails
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
 """The limit for one query. Sorts, joins and groups fail above it; scans need very little."""

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 import msgspec
 
 from restate_node.types.messages.invocations import Reading
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 
 @dataclass(frozen=True, slots=True)

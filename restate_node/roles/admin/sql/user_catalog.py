@@ -20,8 +20,8 @@ from restate_node.roles.admin.sql.sources import (
 )
 from restate_node.types.execution.rules import Rule, RuleBook
 from restate_node.types.execution.schema import Deployment, Schema, Service
-from restate_node.types.sql.introspection import SYS_DEPLOYMENT, SYS_RULES, SYS_SERVICE
-from restate_node.types.sql.sql_table import Source, SqlTable
+from restate_node.types.introspection import SYS_DEPLOYMENT, SYS_RULES, SYS_SERVICE
+from restate_node.types.sql_table import Source, SqlTable
 from restate_node.wire.storage_codec import CodecError
 
 PAGE_RULES_MAX: Final = 1024

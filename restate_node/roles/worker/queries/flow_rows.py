@@ -60,7 +60,7 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.execution.rules import queue_id_text
-from restate_node.types.sql.introspection import SYS_VQUEUE_ENTRY_STATUS, SYS_VQUEUES
+from restate_node.types.introspection import SYS_VQUEUE_ENTRY_STATUS, SYS_VQUEUES
 
 INBOX_SEARCHED_MAX: Final = 32
 """How many entries of an object's inbox are searched for the first invocation of a queue."""

@@ -59,6 +59,7 @@ from restate_node.roles.worker.queries.invocation_rows import (
 )
 from restate_node.roles.worker.queries.large_cells import LargeCell, cell_of
 from restate_node.runtime.steps import run_steps
+from restate_node.types import introspection as sql
 from restate_node.types.execution.failure_texts import failure_text
 from restate_node.types.execution.invocations import (
     RAW_ID_BYTES,
@@ -72,8 +73,7 @@ from restate_node.types.execution.journal import CompletionId, Entry
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
-from restate_node.types.sql import introspection as sql
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 from restate_node.types.texts.textual_ids import state_patch_id
 from restate_node.wire import journal_codec
 from restate_node.wire.journal_texts import Called, LargeText, call_of, describe

@@ -36,14 +36,14 @@ from restate_node.roles.worker.queries.invocation_rows import (
     status_values,
 )
 from restate_node.types.execution.invocations import RawInvocationId, id_text
-from restate_node.types.messages.invocations import Reading, ReadRows, Rows
-from restate_node.types.sql.introspection import (
+from restate_node.types.introspection import (
     COUNTED_COLUMNS,
     LISTED_TABLES,
     PARTITION_TABLES,
     SYS_INVOCATION,
 )
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.messages.invocations import Reading, ReadRows, Rows
+from restate_node.types.sql_table import SqlTable
 
 INVOCATIONS_AT_ONCE: Final = 16
 """The invocations read between two checks of the time. Most lists need fewer per partition."""

@@ -45,6 +45,7 @@ from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.queries.failure_columns import columns_of, columns_of_description
+from restate_node.types import introspection as sql
 from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import (
     Caller,
@@ -56,7 +57,6 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.rules import queue_id_text
-from restate_node.types.sql import introspection as sql
 
 Values = Mapping[str, Any]
 Wanted = frozenset[str]

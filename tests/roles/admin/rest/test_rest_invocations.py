@@ -18,6 +18,7 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.data_format import HIGHEST_FORMAT, Format
 from restate_node.types.execution.invocations import id_text, partition_key_of_id, raw_id
 from restate_node.types.ids import LeaderEpoch, PartitionId
+from restate_node.types.introspection import SYS_INVOCATION_STATUS
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.invocations import (
@@ -29,7 +30,6 @@ from restate_node.types.messages.invocations import (
     RestartInvocation,
     Rows,
 )
-from restate_node.types.sql.introspection import SYS_INVOCATION_STATUS
 from tests.roles.admin.admin_world import HandLiveness, World, life
 from tests.roles.admin.rest.rest_world import Bench, manifest, service
 

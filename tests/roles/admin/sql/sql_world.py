@@ -28,9 +28,9 @@ from restate_node.roles.admin.sql.sources import (
 )
 from restate_node.runtime.real.processes import RealCoprocess
 from restate_node.runtime.tasks import TaskCenter
+from restate_node.types.introspection import USER_TABLES
 from restate_node.types.messages.invocations import Reading
-from restate_node.types.sql.introspection import USER_TABLES
-from restate_node.types.sql.sql_table import Column, ColumnType, SqlTable
+from restate_node.types.sql_table import Column, ColumnType, SqlTable
 
 HERE = Path(__file__).parent
 CAPTURED_ROWS: Mapping[str, list[dict[str, Any]]] = json.loads(

@@ -10,8 +10,8 @@ import pytest
 from restate_node.protocol.partition.invocation_groups import Order
 from restate_node.roles.admin.sql.partition_scans import SortedScan
 from restate_node.roles.worker.queries.invocation_lists import INVOCATIONS_MAX
+from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
-from restate_node.types.sql.introspection import SYS_INVOCATION
 from restate_node.wire.rpc_catalog import encode
 
 FIRST = 50

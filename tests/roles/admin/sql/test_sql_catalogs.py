@@ -16,6 +16,7 @@ from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Missing, RowScan, RowsUnavailable
 from restate_node.roles.admin.sql.user_catalog import UserRows
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.types import cluster_tables as tables
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.types.execution.targets import ServiceType
@@ -28,6 +29,7 @@ from restate_node.types.ids import (
     Version,
     loglet_id,
 )
+from restate_node.types.introspection import STATE, SYS_DEPLOYMENT, SYS_LOCKS, SYS_SERVICE
 from restate_node.types.log.chains import (
     Chain,
     Logs,
@@ -53,9 +55,7 @@ from restate_node.types.messages.processors import (
 )
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.partitions import EpochMetadata
-from restate_node.types.sql import cluster_tables as tables
-from restate_node.types.sql.introspection import STATE, SYS_DEPLOYMENT, SYS_LOCKS, SYS_SERVICE
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import encode_epoch_metadata
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages

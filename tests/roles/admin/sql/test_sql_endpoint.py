@@ -15,8 +15,8 @@ from restate_node.roles.admin.sql.endpoint import QUERY_BYTES_MAX, query_endpoin
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_service import QueryService
+from restate_node.types.introspection import STATE
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
-from restate_node.types.sql.introspection import STATE
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
 from tests.roles.admin.sql.sql_world import CapturedRows, Portions, engine_of
 

@@ -13,8 +13,8 @@ import pytest
 from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused, TooManyQueries
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.sources import Restriction, RowScan
-from restate_node.types.sql.introspection import STATE
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.introspection import STATE
+from restate_node.types.sql_table import SqlTable
 from tests.roles.admin.sql.sql_world import (
     CapturedRows,
     Portions,

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from restate_node.roles.admin.sql.forms import ResultFormat
-from restate_node.types.sql.introspection import STATE
+from restate_node.types.introspection import STATE
 from tests.roles.admin.sql.sql_world import CapturedRows, Portions, engine_of, whole
 
 MOMENT = "arrow_cast({}, 'Timestamp(Millisecond, Some(\"+00:00\"))')"

@@ -11,7 +11,7 @@ import pytest
 from restate_node.roles.admin.sql.errors import QueryRefused
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.json_calls import json_query
-from restate_node.types.sql.introspection import STATE
+from restate_node.types.introspection import STATE
 from tests.roles.admin.sql.sql_world import Portions, engine_of, rows_of, whole
 
 DOCUMENT = """'{"a": {"b": "deep", "l": [1, 2.50, null, "7", {"x": true}]}, "0": "zero", "n": 5}'"""

@@ -14,12 +14,12 @@ from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction, Rows
 from restate_node.runtime.memory_budget import COPIES, MemoryBudget
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import LeaderEpoch, PartitionId
+from restate_node.types.introspection import SYS_KEYED_SERVICE_STATUS
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.gossip import NodeLiveness as Believed
 from restate_node.types.messages.invocations import Bounds, ReadBounds, ReadRows, Rows
-from restate_node.types.sql.introspection import SYS_KEYED_SERVICE_STATUS
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 TABLE = SYS_KEYED_SERVICE_STATUS

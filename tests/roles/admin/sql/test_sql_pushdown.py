@@ -8,7 +8,7 @@ from restate_node.roles.admin.sql.arrow import Expression, pa, pc
 from restate_node.roles.admin.sql.arrow_tables import schema_of
 from restate_node.roles.admin.sql.planning.pushdown import VALUES_MAX, restriction_of
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
-from restate_node.types.sql.introspection import STATE, SYS_INVOCATION
+from restate_node.types.introspection import STATE, SYS_INVOCATION
 
 KEY, SERVICE, PARTITION = (pc.field(n) for n in ("service_key", "service_name", "partition_key"))
 

@@ -8,10 +8,10 @@ from restate_node.roles.admin.sql.planning.read_plan import plan_reads
 from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
 from restate_node.types.execution.invocations import id_text, raw_id
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import STATE, SYS_INVOCATION
 from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.sql.introspection import STATE, SYS_INVOCATION
 
 TABLE = PartitionTable.equal_ranges(4)
 LOW, HIGH = raw_id(1, 7), raw_id((1 << 64) - 1, 7)

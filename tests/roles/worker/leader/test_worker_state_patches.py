@@ -11,11 +11,11 @@ from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Success
+from restate_node.types.introspection import SYS_INBOX
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.invocations import ReadRows, Rows
 from restate_node.types.messages.processors import PatchState
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.sql.introspection import SYS_INBOX
 from tests.roles.worker.invocation_playground import Playground, submit
 from tests.roles.worker.worker_world import P0, Worker, World, run
 

@@ -28,12 +28,12 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import LISTED_TABLES
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.messages.invocations import Rows as Page
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.sql.introspection import LISTED_TABLES
-from restate_node.types.sql.sql_table import Source, SqlTable
+from restate_node.types.sql_table import Source, SqlTable
 from restate_node.types.wal import Pinned
 from tests.protocol.partition.ledger import Rows
 

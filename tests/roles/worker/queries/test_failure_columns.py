@@ -11,7 +11,7 @@ from restate_node.roles.worker.invoker.events import paused
 from restate_node.roles.worker.queries.failure_columns import columns_of, columns_of_description
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
 from restate_node.types.execution.journal import MessageType
-from restate_node.types.sql.introspection import SYS_INVOCATION
+from restate_node.types.introspection import SYS_INVOCATION
 
 PREFIX = "last_failure_related_command_"
 

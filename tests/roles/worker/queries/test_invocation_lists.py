@@ -26,9 +26,9 @@ from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.types.execution.invocations import RawInvocationId, Retention, id_text, raw_id
+from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import Reading, ReadRows
-from restate_node.types.sql.introspection import COUNTED_COLUMNS, LISTED_TABLES
 from tests.roles.worker.queries.listed_rows import TARGETS, P, some_record, view_of
 
 ORDERS = {

@@ -11,8 +11,8 @@ from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
 from restate_node.roles.worker.queries.introspection import read_rows
 from restate_node.types.execution.invocations import Retention, raw_id
+from restate_node.types.introspection import LISTED_TABLES
 from restate_node.types.messages.invocations import Reading, ReadRows
-from restate_node.types.sql.introspection import LISTED_TABLES
 from tests.roles.admin.sql.sql_world import engine_of, rows_of
 from tests.roles.worker.queries.listed_rows import TARGETS, Leaders, P, Tables, view_of
 

@@ -17,7 +17,7 @@ from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.planning.plans import VOLATILE_FUNCTIONS
 from restate_node.roles.admin.sql.sources import UNRESTRICTED
 from restate_node.types.execution.invocations import Retention, raw_id
-from restate_node.types.sql.introspection import LISTED_TABLES, SYS_INVOCATION_STATE
+from restate_node.types.introspection import LISTED_TABLES, SYS_INVOCATION_STATE
 from tests.roles.admin.sql.sql_world import engine_of, rows_of, whole
 from tests.roles.worker.queries.generated_queries import some_query
 from tests.roles.worker.queries.listed_rows import TARGETS, Leaders

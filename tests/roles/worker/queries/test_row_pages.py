@@ -17,9 +17,9 @@ from restate_node.types.execution.invocations import Caller, Failure, Origin, Re
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import PARTITION_TABLES
 from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.sql.introspection import PARTITION_TABLES
 from restate_node.types.wal import Pinned
 from tests.protocol.partition.ledger import Rows as Tables
 

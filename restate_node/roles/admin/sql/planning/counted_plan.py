@@ -27,14 +27,14 @@ from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.datasets import ReadTable, TableDataset
 from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
 from restate_node.roles.admin.sql.sources import Restriction
-from restate_node.types.messages.invocations import Reading
-from restate_node.types.sql.introspection import (
+from restate_node.types.introspection import (
     COUNTED_COLUMNS,
     LISTED_TABLES,
     SYS_INVOCATION_STATE,
     SYS_INVOCATION_STATUS,
 )
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.messages.invocations import Reading
+from restate_node.types.sql_table import SqlTable
 
 NUMBER: Final = "number of rows"
 _TOP: Final = frozenset(["Projection", "SubqueryAlias", "Filter", "Sort", "Limit"])

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
-from restate_node.types.sql.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS
+from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS
 
 FIRST_MAX: Final = 10_000
 """For more rows than these, reading all by key costs less."""

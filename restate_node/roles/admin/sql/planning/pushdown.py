@@ -23,8 +23,8 @@ from typing import Any, Final
 
 from restate_node.roles.admin.sql.arrow import DataType, Expression, Schema, ds, fs, pa, pc
 from restate_node.roles.admin.sql.sources import Restriction, Times
-from restate_node.types.sql.introspection import LISTED_TABLES, STATUSES
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.introspection import LISTED_TABLES, STATUSES
+from restate_node.types.sql_table import SqlTable
 
 VALUES_MAX: Final = 128
 """More values than these are not worth looking up one by one."""

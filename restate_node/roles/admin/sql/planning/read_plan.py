@@ -21,11 +21,11 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.ids import PartitionId
+from restate_node.types.introspection import LISTED_TABLES
 from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.sql.introspection import LISTED_TABLES
-from restate_node.types.sql.sql_table import SqlTable
+from restate_node.types.sql_table import SqlTable
 
 
 def plan_reads(

@@ -1,7 +1,7 @@
 """Describes a SQL table and its columns, for queries and for the manual.
 
 A row is a list of values in the order of the columns; `SqlTable.row` makes one from names. None is
-always possible. `types.sql.introspection` and `types.sql.cluster_tables` declare the tables.
+always possible. `types.introspection` and `types.cluster_tables` declare the tables.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.types.sql.sql_table import Source, SqlTable, by_name, columns_of
+from restate_node.types.sql_table import Source, SqlTable, by_name, columns_of
 
 
 def _table(

@@ -1,1 +1,0 @@
-"""The SQL tables and their columns."""
