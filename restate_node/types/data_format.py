@@ -85,6 +85,7 @@ class Feature(Enum):
     LAST_WAITS = Format.FIFTH, "a record keeps its wait until the next entry (`lifecycle`)"
     STRANDING = Format.FIFTH, "pauses of invocations whose version has no worker (`wal.Strand`)"
     STREAMS = Format.FIFTH, "streams of invocations (`protocol.partition.rows.stream_table`)"
+    SHORT_RETENTION = Format.FIFTH, "outcomes are hidden after a short retention (`lifecycle`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

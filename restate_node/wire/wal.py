@@ -18,7 +18,7 @@ from typing import Any, Final, get_args
 import msgspec
 
 from restate_node.types.data_format import Feature, Format, objection
-from restate_node.types.execution.invocations import Origin
+from restate_node.types.execution.invocations import ANSWER_KEPT_MS, Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.kept_parts import KeptText
 from restate_node.types.execution.schedules import Update
@@ -81,9 +81,11 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
 
 def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:
     """The features that change what the command does. A record uses those that all nodes know."""
+    if type(command) is Invoke:
+        is_short = 0 < command.invocation.retention.outcome_ms < ANSWER_KEPT_MS
+        return [Feature.SHORT_RETENTION] if is_short else []
     if not isinstance(command, AttemptProgress):
-        may_stop = type(command) is not Invoke and _may_stop_or_restart(command)
-        return [Feature.STOPS] if may_stop else []
+        return [Feature.STOPS] if _may_stop_or_restart(command) else []
     found = [Feature.LARGE_RESULTS] if size_bytes > LARGE_BYTES else []
     if type(command) is AttemptProgressWithHook:
         found.append(Feature.PASSED_EVENTS)

@@ -112,6 +112,12 @@ class Caller(msgspec.Struct, frozen=True, array_like=True):
     waiter_seed: int | None = None
 
 
+ANSWER_KEPT_MS: Final = 60_000
+"""How long an outcome is kept at least. An ingress that lost the answer asks again with the same
+id, and must not start the invocation again. And readers need the rest of its stream.
+"""
+
+
 class Retention(msgspec.Struct, frozen=True, array_like=True):
     """How long the data of an invocation is kept after its end."""
 

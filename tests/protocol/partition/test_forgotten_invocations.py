@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.partition.effects import Accepted, Ended, Operated, Stored
-from restate_node.protocol.partition.invocations.lifecycle import ANSWER_KEPT_MS
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import find_invocation
+from restate_node.protocol.partition.rows.tables import write_format
+from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import (
+    ANSWER_KEPT_MS,
     CANCELLED,
     KILLED,
     NOT_FOUND,
@@ -26,10 +28,12 @@ from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.wal import AttachTo, Operate
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
+from restate_node.wire.wal import encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
 NOTHING = Retention(0, 0)
+SHORT = Retention(4_000, 4_000)
 HOUR_MS = 60 * 60 * 1000
 
 
@@ -65,6 +69,50 @@ def test_without_retention_the_id_is_free_at_once() -> None:
     book.now_ms += 2 * ANSWER_KEPT_MS
     book.fire_due()
     assert book.find(call) is None
+
+
+def after_a_short_retention(written: Format, target: Target) -> tuple[Ledger, RawInvocationId]:
+    book = Ledger()
+    book.rows.write([write_format(book.partition.id, written)])
+    call = book.call(target, seed=1, retention=SHORT)
+    book.finish(call, b"first")
+    book.now_ms += SHORT.outcome_ms
+    book.fire_due()
+    assert find_invocation(book.rows, call) is None and not book.kinds(call)
+    return book, call
+
+
+@pytest.mark.parametrize("target", [sdk.service(), sdk.workflow()])
+@pytest.mark.parametrize(("written", "seed"), [(Format.FIFTH, 2), (Format.FOURTH, 1)])
+def test_a_short_retention_frees_the_id(written: Format, seed: int, target: Target) -> None:
+    """Goal: a new call runs, and format 4 applies as 0.4.0 does. How: the same id again."""
+    book, call = after_a_short_retention(written, target)
+    book.call(target, seed=seed, invocation=call, retention=SHORT)
+    assert book.of(Accepted)[-1].is_new and book.stage(call) is Stage.INVOKED
+
+
+@pytest.mark.parametrize("target", [sdk.service(), sdk.workflow()])
+def test_a_repeated_submission_outlasts_a_short_retention(target: Target) -> None:
+    """Goal: a lost answer runs no handler twice. How: as in seed 27 of the streams."""
+    book, call = after_a_short_retention(Format.FIFTH, target)
+    book.call(target, seed=1, invocation=call, retention=SHORT)
+    assert [ended.outcome for ended in book.of(Ended)] == [Success(b"first")] * 2
+    book.now_ms += ANSWER_KEPT_MS - SHORT.outcome_ms
+    book.fire_due()
+    assert book.find(call) is None
+
+
+@pytest.mark.parametrize(
+    ("retention", "known", "expected"),
+    [(SHORT, 5, 5), (SHORT, 4, 1), (NOTHING, 5, 1), (Retention(ANSWER_KEPT_MS), 5, 1)],
+)
+def test_a_short_retention_raises_the_format(
+    retention: Retention, known: int, expected: int
+) -> None:
+    """Goal: no node of 0.4.0 applies a record differently from its peers. How: a table."""
+    book = Ledger()
+    book.call(sdk.service(), retention=retention)
+    assert format_of_record(encode_record(book.log[0], known)) == expected
 
 
 @pytest.mark.parametrize(

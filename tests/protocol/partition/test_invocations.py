@@ -15,13 +15,13 @@ from restate_node.protocol.partition.effects import (
     StopRun,
     Stored,
 )
-from restate_node.protocol.partition.invocations.lifecycle import ANSWER_KEPT_MS
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import running
 from restate_node.protocol.partition.rows.journal_table import journal_of
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.execution.invocations import (
+    ANSWER_KEPT_MS,
     CANCELLED,
     KILLED,
     Failure,

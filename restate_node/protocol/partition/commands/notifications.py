@@ -12,7 +12,7 @@ from restate_node.protocol.partition.effects import Operated
 from restate_node.protocol.partition.invocations.lifecycle import (
     delete_journal,
     enqueue,
-    forget,
+    expire,
     notify,
     respond,
     update,
@@ -163,7 +163,7 @@ def _forget(machine: Machine, timer: Timer) -> None:
             delete_journal(machine, timer.invocation, record)
             update(machine, timer.invocation, record, entries=0, commands=0)
     elif record.completed_at_ms + record.retention.outcome_ms <= timer.at_ms:
-        forget(machine, timer.invocation, record)
+        expire(machine, timer.invocation, record)
 
 
 COMMANDS: Final[Commands] = {

@@ -53,11 +53,13 @@ from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
 from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
+    ANSWER_KEPT_MS,
     Caller,
     Failure,
     Origin,
     Outcome,
     RawInvocationId,
+    Retention,
     partition_key_of_id,
 )
 from restate_node.types.execution.journal import (
@@ -70,11 +72,6 @@ from restate_node.types.execution.journal import (
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import BackingOff, Respond
-
-ANSWER_KEPT_MS = 60_000
-"""How long an outcome without retention is kept. An ingress that lost the answer asks again with
-the same id, and must not start the invocation again. And readers need the rest of its stream.
-"""
 
 
 def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwner:
@@ -394,6 +391,19 @@ def respond(
     )
 
 
+def expire(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    """The retention is over. If an ingress may still ask again, the record is only hidden."""
+    until_ms = (record.completed_at_ms or 0) + ANSWER_KEPT_MS
+    may_be_asked = record.origin is Origin.INGRESS and machine.now_ms < until_ms
+    if record.is_hidden or not may_be_asked or not machine.has(Feature.SHORT_RETENTION):
+        forget(machine, invocation, record)
+        return
+    delete_journal(machine, invocation, record)
+    _free_key(machine, invocation, record)
+    update(machine, invocation, record, retention=Retention(), entries=0, commands=0)
+    machine.set_timer(Timer(until_ms, TimerKind.FORGET, invocation))
+
+
 def forget(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
     """Delete the invocation. For a workflow, this also deletes state and promises, unless that was
     done at its end: then a newer run may own them.
@@ -404,9 +414,13 @@ def forget(machine: Machine, invocation: RawInvocationId, record: InvocationReco
         machine.clear(STREAM + invocation)
     machine.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_hidden:
-        _clear_workflow(machine, invocation, record)
-        if record.target.scope:
-            machine.flow.move(invocation, None)
+        _free_key(machine, invocation, record)
+
+
+def _free_key(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    _clear_workflow(machine, invocation, record)
+    if record.target.scope:
+        machine.flow.move(invocation, None)
 
 
 def delete_journal(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
