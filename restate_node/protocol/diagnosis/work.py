@@ -117,9 +117,11 @@ def workers(situation: Situation) -> Iterator[Finding]:
 def _awaited_workers(group: Sequence[AwaitedWorkers]) -> Finding:
     first, services = group[0], sorted({one.service for one in group})
     count = sum(one.attempts for one in group)
-    code, cause, action = Code.NO_WORKER, "is connected", "Start one."
+    which = by_number(len(services), "this service", "these services")
+    code, cause, action = Code.NO_WORKER, f"is connected with {which}", "Start one."
     if first.has_workers:
-        code, cause, action = Code.WORKERS_FULL, "has room", "Add workers, or raise their limit."
+        code, cause = Code.WORKERS_FULL, "has room"
+        action = "Add workers, raise their limit, or restart those that are stalled."
     is_outage = not first.has_workers and any(one.is_latest for one in group)
     early, late = _OF_OUTAGE if is_outage else (Severity.NOTE, Severity.WARNING)
     return code.finding(
