@@ -60,7 +60,7 @@ test-processes:
 PURE := tests/protocol tests/sim tests/tidy tests/types tests/wire
 
 test-pure:
-	@$(call quietly,$(NICE) $(PYTEST) -n $(WORKERS) --dist loadfile -m 'not process and not slow' $(PURE))
+	@$(call quietly,$(NICE) $(PYTEST) -m 'not process and not slow' $(PURE))
 
 test-units:
 	@$(call quietly,$(PYTEST) -m 'not process and not slow' $(PURE:%=--ignore=%))
