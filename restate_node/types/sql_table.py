@@ -29,7 +29,7 @@ class ColumnType(Enum):
 
 
 class Source(Enum):
-    """Who has the rows of a table."""
+    """The component that provides the rows of a table."""
 
     PARTITIONS = "partitions"
     """The leader of each partition, for the keys of that partition."""
