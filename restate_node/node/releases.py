@@ -31,5 +31,5 @@ def start_keeper(node: ComposedNode) -> None:
         InvocationControl(parts.calls, rng, node.cluster_format),
         move_after_s,
     )
-    keeper = ReleaseKeeper(means, node.workers.worker_counts, has_turn, node.tasks)
+    keeper = ReleaseKeeper(means, node.workers.served, has_turn, node.tasks)
     node.tasks.spawn(TaskKind.ADMIN, "release keeper", keeper.run())

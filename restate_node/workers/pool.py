@@ -114,6 +114,13 @@ class WorkerPool:
             counts[group.uri] += group.count
         return counts
 
+    def served(self) -> dict[str, set[str]]:
+        """The services that have a worker at each address, on any node."""
+        served: dict[str, set[str]] = {}
+        for group in self._all_groups():
+            served.setdefault(group.uri, set()).update(group.services)
+        return served
+
     def has_workers(self, uri: str, service: str) -> bool:
         """Whether any node has a worker for the service."""
         return any(group.uri == uri and service in group.services for group in self._all_groups())

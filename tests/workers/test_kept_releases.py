@@ -26,6 +26,7 @@ from restate_node.types.options.workers import WorkersOptions
 from restate_node.types.workers.embedding import APPLICATION_URI
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 from tests.waiting import until
+from tests.workers.shop_app import Steps
 from tests.workers.worker_world import NAMES, WorkerProcess, WorkerWorld, run
 
 
@@ -293,6 +294,59 @@ def test_going_back_and_forward(log: list[Any]) -> None:
     run(story)
     assert [one["target"] for one in audited(log, "roll_back")] == ["connect://shop/v1"]
     assert sum(one["event"] == "release rolled back" for one in log) == 1
+
+
+@pytest.mark.parametrize("step", ["reserve", "renamed"])
+def test_a_service_moves_while_its_version_serves_another(step: str, log: list[Any]) -> None:
+    """Goal: its invocations move, or are paused once, and the others stay. How: the old version
+    keeps only the worker of another service, until that of the orders returns.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, workers=WorkersOptions(move_after_ms=5000))
+        old = await shop.release("v1")
+        for version in ("v1", "v2"):
+            await world.connect(Steps().app(version, "Mail"), version=version)
+            await shop.request("/Mail/wait/send")
+            if version == "v1":
+                order = await shop.begin("order", waits=True)
+        await shop.release("v2", step=step)
+        await old.stop()
+        await shop.approve("order")
+        await asyncio.sleep(20)
+        if step == "renamed":
+            assert (await shop.paused(), len(shop.incidents)) == ({order}, 1)
+            await shop.release("v1")
+        await until(lambda: shop.shipped == {"order": "v2" if step == "reserve" else "v1"}, 5)
+
+    run(story)
+    assert [
+        one.get("moved", 0) + one.get("paused", 0) for one in audited(log, "move_invocations")
+    ] == [1]
+
+
+def test_one_service_goes_back_and_forward(log: list[Any]) -> None:
+    """Goal: its calls do not wait for good, and the other services stay. How: the new version
+    loses its only worker for it, which later returns.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        for version in ("v1", "v2"):
+            await world.connect(Steps().app(version, "Mail"), version=version)
+            new = await shop.release(version)
+        await new.stop()
+        async with asyncio.timeout(17):
+            assert await shop.serving() == "v1"
+        await asyncio.sleep(20)
+        assert await shop.request("/Mail/work", ["", 0]) == "v2"
+        await shop.release("v2")
+        await asyncio.sleep(1)
+        assert await shop.serving() == "v2"
+
+    run(story)
+    for what in ("roll_back", "roll_forward"):
+        assert sorted(one["service"] for one in audited(log, what)) == ["Alerts", "Orders"]
 
 
 def test_a_dropped_service_keeps_its_version_while_it_is_needed(log: list[Any]) -> None:

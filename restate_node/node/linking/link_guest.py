@@ -171,8 +171,7 @@ class LinkGuest:
         if self._joining is None or not self._joining.application:
             return None
         found = application_named(self._node.cache.schema.value, self._joining.application)
-        versions = found.versions.values() if found else ()
-        return tuple(sorted({name for version in versions for name in version.services}))
+        return tuple(found.services if found else ())
 
     # ------------------------------------------------------------ a blocked loop
 

@@ -1,4 +1,4 @@
-"""Decides what happens to the invocations of an abandoned version, in passes over all of them.
+"""Decides what happens to the invocations of a version's abandoned services, in passes.
 
     proven to fit                    it has moved; if a check had paused it, it continues
     does not fit, or is not proven   it is stranded: paused, and announced
@@ -12,6 +12,7 @@ Driven by `roles.admin.releases.drain`.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
@@ -43,18 +44,19 @@ class _Pass:
 
 
 class Draining:
-    """The passes of one version against one state of the current version."""
+    """The passes of one version against one state of its successors."""
 
-    def __init__(self, code: Deployment) -> None:
-        self.code = code
+    def __init__(self, successors: Mapping[str, Deployment]) -> None:
+        self.successors = successors
+        """Where the invocations of each abandoned service go."""
         self.due_s = 0.0
         self._last: _Pass | None = None
         self._open = _Pass()
         self._setbacks = 0
 
-    def is_for(self, code: Deployment) -> bool:
-        """Workers can add a service to a version, so its id does not say all."""
-        return (code.id, code.services) == (self.code.id, self.code.services)
+    def is_for(self, successors: Mapping[str, Deployment]) -> bool:
+        """Workers can add a service to a version, or change one, so its id does not say all."""
+        return _code_of(successors) == _code_of(self.successors)
 
     def needs_pass(self, unpaused: int) -> bool:
         """Whether a pass would replay anything."""
@@ -94,6 +96,10 @@ class Draining:
         """Wait longer than the last time."""
         self.due_s = now_s + BACKOFF.exact_pause_s(self._setbacks)
         self._setbacks += 1
+
+
+def _code_of(successors: Mapping[str, Deployment]) -> object:
+    return {name: (code.id, code.services.get(name)) for name, code in successors.items()}
 
 
 def is_drained(use: DeploymentUse) -> bool:

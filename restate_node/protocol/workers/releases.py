@@ -56,10 +56,20 @@ class Application:
     current: str
     order: tuple[str, ...]
     """Oldest first, with versions that were removed."""
+    homes: Mapping[str, str]
+    """The version that gets the new calls of each service, unless another deployment does."""
 
     @property
     def promotion(self) -> int:
         return _promotion(self.versions[self.current])
+
+    @property
+    def services(self) -> list[str]:
+        """Those of all versions."""
+        return sorted({name for version in self.versions.values() for name in version.services})
+
+    def is_older(self, version: str, than: str) -> bool:
+        return self.order.index(version) < self.order.index(than)
 
 
 def uri_of(application: str, version: str) -> str:
@@ -78,7 +88,14 @@ def applications(schema: Schema) -> Iterator[Application]:
         current = max(versions.values(), key=_promotion)
         listed = _order(current)
         unlisted = [version for version in versions if version not in listed]
-        yield Application(name, versions, current.metadata[VERSION_KEY], (*unlisted, *listed))
+        homes = {
+            service: version
+            for version, deployment in versions.items()
+            for service in deployment.services
+            if schema.latest_deployment(service) is deployment
+        }
+        order = (*unlisted, *listed)
+        yield Application(name, versions, current.metadata[VERSION_KEY], order, homes)
 
 
 def application_named(schema: Schema, name: str) -> Application | None:
@@ -122,6 +139,11 @@ def promote(
     if (version, order) == (application.current, application.order):
         return Registered(schema, application.versions[version], is_new=False)
     return _promoted(schema, application, application.versions[version], order)
+
+
+def rehome(schema: Schema, version: Deployment, service: str) -> Registered | RegistrationRefusal:
+    """Send the new calls of one service to a registered version that has it."""
+    return _stored(schema, version, {service: version.services[service]}, is_current=True)
 
 
 def use(

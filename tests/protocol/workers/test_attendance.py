@@ -9,7 +9,7 @@ import pytest
 from restate_node.protocol.invocation.check_scope import scope_of_move
 from restate_node.protocol.workers.attendance import Attendance
 from restate_node.protocol.workers.draining import Draining, Fate
-from restate_node.protocol.workers.releases import application_named, uri_of
+from restate_node.protocol.workers.releases import application_named, rehome, uri_of
 from restate_node.types.execution.replays import (
     EXPLICIT_RECOVERY,
     Doubt,
@@ -46,10 +46,48 @@ def test_attendance(notes: dict[int, str], current: str, abandoned: str) -> None
     """Goal: no restart and no outage counts as a release. How: who has workers at each time."""
     attendance = Attendance()
     for now_s, present in notes.items():
-        counts = {uri_of("shop", version): 1 for version in present.split()}
-        attendance.note(SHOP.versions.values(), counts, now_s)
+        served = {uri_of("shop", version): {"S"} for version in present.split()}
+        attendance.note(SHOP.versions.values(), served, now_s)
     gone = [name for name, one in SHOP.versions.items() if attendance.is_abandoned(SHOP, one, 30)]
     assert (attendance.current(SHOP), gone) == (current, abandoned.split())
+
+
+@pytest.mark.parametrize(
+    ("home", "notes", "current", "homes", "moves"),
+    [
+        ("v2", {0: "v1:A v2:AB", 30: "v1:A v2:AB"}, "v2", {}, "v1:B>v2 v1:C>v2"),
+        ("v2", {0: "v1:AC v2:A", 30: "v1:AC v2:A"}, "v2", {}, ""),
+        ("v2", {0: "v1:BC v2:A", 14: "v1:BC v2:A"}, "v2", {}, ""),
+        ("v2", {0: "v1:BC v2:A", 15: "v1:BC v2:A"}, "v2", {"B": "v1"}, ""),
+        ("v2", {0: "v2:A", 14: "v1:B v2:A", 16: "v1:B v2:A"}, "v2", {}, ""),
+        ("v1", {0: "v1:ABC v2:A", 30: "v1:ABC v2:A"}, "v2", {}, "v2:B>v1"),
+        ("v1", {0: "v1:B v2:A", 1: "v1:B v2:AB"}, "v2", {"B": "v2"}, ""),
+        ("v1", {0: "v2:A", 14: "v2:A"}, "v2", {}, ""),
+        ("v1", {0: "v2:A", 15: "v2:A"}, "v2", {"B": "v2"}, ""),
+        ("v2", {0: "v1:C", 15: "v1:C"}, "v2", {}, ""),
+    ],
+)
+def test_each_service_has_its_own_attendance(
+    home: str, notes: dict[int, str], current: str, homes: dict[str, str], moves: str
+) -> None:
+    """Goal: a worker counts only for its services. How: v1 has A, B and C, and v2 has dropped C;
+    the new calls of B go to `home`.
+    """
+    services = [service(name, "h") for name in "ABC"]
+    schema = offered(offered(EMPTY, "v1", *services).schema, "v2", *services[:2]).schema
+    schema = rehome(schema, application_named(schema, "shop").versions[home], "B").schema
+    shop, attendance = application_named(schema, "shop"), Attendance()
+    for now_s, present in notes.items():
+        served = {uri_of("shop", one[:2]): set(one[3:]) for one in present.split()}
+        attendance.note(shop.versions.values(), served, now_s)
+    found = [
+        f"{name}:{moved}>{code.uri[-2:]}"
+        for name, version in shop.versions.items()
+        for moved, code in attendance.successors(shop, version, 30).items()
+        if moved in version.services
+    ]
+    assert (attendance.current(shop), attendance.new_homes(shop)) == (current, homes)
+    assert found == moves.split()
 
 
 @pytest.mark.parametrize(
@@ -66,7 +104,7 @@ def test_attendance(notes: dict[int, str], current: str, abandoned: str) -> None
 )
 def test_fates(verdict: Verdict, fates: list[Fate], paused_replays: int) -> None:
     """Goal: only a final verdict pauses, and ends the replays. How: the same in each pass."""
-    running, paused = Draining(SHOP.versions["v3"]), Draining(SHOP.versions["v3"])
+    running, paused = Draining({}), Draining({})
     found, replays = [], 0
     for now_s in range(5):
         found.append(running.fate("S/h", verdict, is_paused=False))

@@ -1,7 +1,8 @@
-"""Empties the abandoned versions of one application, in rounds.
+"""Empties the old versions of one application, in rounds.
 
-    a version with workers    its stranded invocations continue
-    an abandoned version      a pass moves or strands its invocations ─▶ drained: it is removed
+    a service with workers    its stranded invocations in that version continue
+    an abandoned service      a pass moves or strands its invocations in that version
+    an abandoned version      it is removed once it is drained
 
 Each round begins from what the partitions and the registry have, so it may end at any point.
 
@@ -12,9 +13,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import Final, TypeAlias
 
 import structlog
 
@@ -45,6 +47,9 @@ RETRY_S: Final = 5.0
 _CHECKS: Final = (KEEPER, misfits.OPERATOR, misfits.OPERATOR_FOR_WAITS)
 """What these have paused continues on code that fits."""
 
+_Counts: TypeAlias = Counter[tuple[str, str, str | None]]
+"""See `StoredInvocations.count_open`."""
+
 
 @dataclass(frozen=True, slots=True)
 class KeeperMeans:
@@ -71,17 +76,15 @@ class Drain:
         self._means = means
         self._attendance = attendance
         self._drainings: dict[str, Draining] = {}
-        self._searched: dict[str, tuple[float, int]] = {}
-        """For each version, its spell of workers and its paused invocations at the last search."""
-        self._is_settled = False
-        """Its only version has no stranded invocation."""
+        self._searched: dict[str, tuple[dict[str, float], int]] = {}
+        """For each version at the last search: its attended services, and their paused calls."""
         self._needed: set[str] = set()
 
     def has_work(self, application: Application) -> bool:
-        """Whether a round may change anything."""
-        self._is_settled &= len(application.versions) == 1
-        since = map(self._attendance.attended_since_s, application.versions.values())
-        return not self._is_settled and any(one is not None for one in since)
+        """Whether a round may change anything. With one version, only new workers do."""
+        attended = {one.id: self._attendance.attended(one) for one in application.versions.values()}
+        searched = {key: services for key, (services, _) in self._searched.items()}
+        return any(attended.values()) and (len(attended) > 1 or attended != searched)
 
     async def round(self) -> None:
         """Do what is due, and wait until the next round is. Cancellation-safe."""
@@ -99,20 +102,30 @@ class Drain:
 
     async def _tend(self, application: Application) -> None:
         versions = application.versions.values()
-        paused = _by_deployment(await self._means.checks.stored.count_open((PAUSED,)))
-        searched: dict[str, tuple[float, int]] = {}
+        paused = await self._means.checks.stored.count_open((PAUSED,))
+        searched: dict[str, tuple[dict[str, float], int]] = {}
         for version in versions:
-            if (since_s := self._attendance.attended_since_s(version)) is not None:
-                searched[version.id] = since_s, paused[version.id]
-                if paused[version.id] and searched[version.id] != self._searched.get(version.id):
-                    await self._resume_stranded(version)
-        self._searched, self._is_settled = searched, len(versions) == len(searched) == 1
+            attended = self._attendance.attended(version)
+            searched[version.id] = attended, (count := _count(paused, version, attended))
+            if count and searched[version.id] != self._searched.get(version.id):
+                await self._resume_stranded(version, attended)
+        self._searched = searched
         schema = self._means.registry.schema
-        abandoned = {one.id: one for one in versions if self._is_abandoned(schema, one)}
-        self._drainings = {key: one for key, one in self._drainings.items() if key in abandoned}
-        self._needed.intersection_update(abandoned)
-        for old in abandoned.values():
-            await self._drain(old, application.versions[application.current], paused[old.id])
+        left = {
+            one.id: one
+            for one in versions
+            if self._successors(one) or self._is_abandoned(schema, one)
+        }
+        self._drainings = {key: one for key, one in self._drainings.items() if key in left}
+        self._needed.intersection_update(left)
+        for old in left.values():
+            await self._drain(old, paused)
+
+    def _successors(self, version: Deployment) -> dict[str, Deployment]:
+        application = application_named(self._means.registry.schema, self._name)
+        if application is None or (after_s := self._means.move_after_s()) is None:
+            return {}
+        return self._attendance.successors(application, version, after_s)
 
     def _is_abandoned(self, schema: Schema, version: Deployment) -> bool:
         application, after_s = application_named(schema, self._name), self._means.move_after_s()
@@ -120,34 +133,38 @@ class Drain:
             return False
         return self._attendance.is_abandoned(application, version, after_s)
 
-    async def _resume_stranded(self, version: Deployment) -> None:
+    async def _resume_stranded(self, version: Deployment, services: Container[str]) -> None:
         count = 0
-        async for page in self._means.checks.stored.paused_by(KEEPER, version.id):
+        async for page in self._means.checks.stored.paused_by(KEEPER, version.id, services):
             count += sum(await asyncio.gather(*(_resume(self._means, one) for one in page)))
         if count:
             audit("resume_invocations", version, resumed=count)
 
-    async def _drain(self, old: Deployment, code: Deployment, paused: int) -> None:
+    async def _drain(self, old: Deployment, paused: _Counts) -> None:
         draining, now_s = self._drainings.get(old.id), asyncio.get_running_loop().time
-        if draining is None or not draining.is_for(code):
-            draining = self._drainings[old.id] = Draining(code)
+        successors = self._successors(old)
+        if draining is None or not draining.is_for(successors):
+            draining = self._drainings[old.id] = Draining(successors)
         if now_s() < draining.due_s:
             return
-        pinned = _by_deployment(await self._means.checks.stored.count_open())[old.id]
+        pinned = _count(await self._means.checks.stored.count_open(), old, successors)
         if not pinned:
             await self._remove(old)
             draining.back_off(now_s())
-        elif draining.needs_pass(pinned - paused):
-            await _Pass(self._means, old, draining, lambda: self._is_due(old, code)).run()
+        elif draining.needs_pass(pinned - _count(paused, old, successors)):
+            for code in {one.id: one for one in successors.values()}.values():
+                await _Move(
+                    self._means, old, code, draining, partial(self._is_due, old, code)
+                ).run()
+            draining.end_pass(now_s())
 
-    def _is_due(self, old: Deployment, code: Deployment) -> bool:
-        schema = self._means.registry.schema
-        application = application_named(schema, self._name)
-        if application is None or application.versions[application.current].id != code.id:
-            return False
-        return self._is_abandoned(schema, old)
+    def _is_due(self, old: Deployment, code: Deployment, service: str) -> bool:
+        successor = self._successors(old).get(service)
+        return successor is not None and successor.id == code.id
 
     async def _remove(self, old: Deployment) -> None:
+        if not self._is_abandoned(self._means.registry.schema, old):
+            return
         uses = (await deployment_uses(self._means.checks)).deployments
         if (use := next((one for one in uses if one.id == old.id), None)) is None:
             return
@@ -166,23 +183,28 @@ class Drain:
             )
 
 
-class _Pass:
-    """The `Follower` of one move."""
+class _Move:
+    """The part of a pass that goes to one successor, and its `Follower`."""
 
     def __init__(
-        self, means: KeeperMeans, old: Deployment, draining: Draining, is_due: Callable[[], bool]
+        self,
+        means: KeeperMeans,
+        old: Deployment,
+        code: Deployment,
+        draining: Draining,
+        is_due: Callable[[str], bool],
     ) -> None:
         self._means = means
         self._old = old
+        self._code = code
         self._draining = draining
         self._is_due = is_due
         self._counts = Counter[str]()
 
     async def run(self) -> None:
-        code = self._draining.code
+        code = self._code
         try:
             await self._means.checks.move_all(self._old.id, MoveInvocations(code.id), self)
-            self._draining.end_pass(asyncio.get_running_loop().time())
         finally:
             if counts := +self._counts:
                 audit("move_invocations", self._old, to=code.uri, **counts)
@@ -190,9 +212,12 @@ class _Pass:
     def wants(self, one: Listed) -> bool:
         """See `Follower`. The rest of a pass waits if the old version returns."""
         handler, is_paused = f"{one.service}/{one.handler}", one.status == PAUSED
+        successor = self._draining.successors.get(one.service)
+        if successor is None or successor.id != self._code.id:
+            return False
         if not self._draining.wants(handler, is_paused=is_paused):
             return False
-        if not (is_due := self._is_due()):
+        if not (is_due := self._is_due(one.service)):
             self._draining.postpone(handler, is_paused=is_paused)
         return is_due
 
@@ -206,7 +231,7 @@ class _Pass:
                 is_resumed = await _resume(self._means, one.id)
                 self._counts["resumed"] += is_resumed
         elif fate is Fate.STRAND and verdict is not None:
-            status = await self._strand(one, why_stranded(self._old, self._draining.code, verdict))
+            status = await self._strand(one, why_stranded(self._old, self._code, verdict))
             self._counts["paused"] += status is ControlStatus.DONE
             if status in (ControlStatus.NOT_RUNNING, ControlStatus.PIN_FIXED):
                 self._draining.postpone(handler)
@@ -231,8 +256,9 @@ async def _resume(means: KeeperMeans, invocation: str) -> bool:
     return (await means.controls.control(request)).status is ControlStatus.DONE
 
 
-def _by_deployment(counts: Counter[tuple[str, str, str | None]]) -> Counter[str | None]:
-    sums = Counter[str | None]()
-    for (_, _, deployment), count in counts.items():
-        sums[deployment] += count
-    return sums
+def _count(counts: _Counts, version: Deployment, services: Container[str]) -> int:
+    return sum(
+        count
+        for (service, _, pinned), count in counts.items()
+        if pinned == version.id and service in services
+    )

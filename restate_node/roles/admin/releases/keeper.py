@@ -9,9 +9,9 @@ Drives `protocol.workers.attendance`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Set
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import structlog
 
@@ -23,6 +23,7 @@ from restate_node.protocol.workers.releases import (
     application_named,
     applications,
     promote,
+    rehome,
 )
 from restate_node.roles.admin.registry import RegistryRefused
 from restate_node.roles.admin.releases.drain import Drain, KeeperMeans, audit
@@ -38,18 +39,26 @@ RETRY_S: Final = 5.0
 _Job: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 
+class _Change(NamedTuple):
+    """New calls go to another version: those of one service, or of all that it has."""
+
+    before: Application
+    version: str
+    service: str | None
+
+
 class ReleaseKeeper:
     """`run` is its task. Each application has jobs of its own, so none holds up another."""
 
     def __init__(
         self,
         means: KeeperMeans,
-        counts: Callable[[], Mapping[str, int]],
+        served: Callable[[], Mapping[str, Set[str]]],
         has_turn: Callable[[], bool],
         tasks: TaskCenter,
     ) -> None:
         self._means = means
-        self._counts = counts
+        self._served = served
         self._has_turn = has_turn
         self._tasks = tasks
         self._attendance = Attendance()
@@ -71,7 +80,7 @@ class ReleaseKeeper:
             return
         found = list(applications(self._means.registry.schema))
         versions = (version for one in found for version in one.versions.values())
-        self._attendance.note(versions, self._counts(), asyncio.get_running_loop().time())
+        self._attendance.note(versions, self._served(), asyncio.get_running_loop().time())
         self._jobs = {key: job for key, job in self._jobs.items() if not job.done()}
         self._drains = {
             one.name: self._drains.get(one.name) or Drain(one.name, self._means, self._attendance)
@@ -79,8 +88,8 @@ class ReleaseKeeper:
         }
         for application in found:
             name = application.name
-            if self._attendance.current(application) != application.current:
-                self._start("promotion", name, partial(self._promote, application))
+            if self._next_change(application) is not None:
+                self._start("promotion", name, partial(self._redirect, name))
             elif self._drains[name].has_work(application):
                 self._start("drain", name, self._drains[name].round)
 
@@ -93,32 +102,44 @@ class ReleaseKeeper:
             job.cancel()
         self._attendance, self._drains, self._jobs = Attendance(), {}, {}
 
-    async def _promote(self, known: Application) -> None:
-        stored, version = known, known.current
+    def _next_change(self, application: Application) -> _Change | None:
+        if (version := self._attendance.current(application)) != application.current:
+            return _Change(application, version, None)
+        homes = self._attendance.new_homes(application).items()
+        return next((_Change(application, version, service) for service, version in homes), None)
+
+    async def _redirect(self, name: str) -> None:
+        """Make the next change that is due."""
+        change: _Change | None = None
 
         def decide(schema: Schema) -> Registered | RegistrationRefusal:
-            nonlocal stored, version
-            if (found := application_named(schema, known.name)) is None:
+            nonlocal change
+            if (found := application_named(schema, name)) is None:
                 return RegistrationRefusal(RefusalKind.NOT_FOUND, "the application was removed")
-            stored, version = found, self._attendance.current(found)
+            change = self._next_change(found)
+            if change is not None and change.service is not None:
+                return rehome(schema, found.versions[change.version], change.service)
+            version = found.current if change is None else change.version
             return promote(schema, found, version, as_newest=False)
 
         try:
             await self._means.registry.change(decide)
         except (RegistryRefused, MetadataError, CodecError) as error:
-            logger.warning("current version not changed", application=known.name, reason=str(error))
+            logger.warning("current version not changed", application=name, reason=str(error))
             await asyncio.sleep(RETRY_S)
             return
-        if version != stored.current:
-            _report(stored, version)
+        if change is not None:
+            _report(*change)
 
 
-def _report(before: Application, version: str) -> None:
-    names = {"application": before.name, "version": version, "instead_of": before.current}
-    is_back = before.order.index(version) < before.order.index(before.current)
+def _report(before: Application, version: str, service: str | None) -> None:
+    details = {"instead_of": before.current}
+    if service is not None:
+        details = {"instead_of": before.homes[service], "service": service}
+    names = {"application": before.name, "version": version, **details}
+    is_back = before.is_older(version, details["instead_of"])
     if is_back:
         logger.warning("release rolled back", **names, reason="no newer version has a worker")
     else:
-        logger.info("newer version has returned", **names)
-    what = "roll_back" if is_back else "roll_forward"
-    audit(what, before.versions[version], instead_of=before.current)
+        logger.info("new calls return to a newer version", **names)
+    audit("roll_back" if is_back else "roll_forward", before.versions[version], **details)

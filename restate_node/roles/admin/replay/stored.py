@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Container
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, NamedTuple
@@ -44,7 +44,7 @@ PAUSED: Final = STAGES[Stage.PAUSED].text
 _AT_WORK: Final = tuple(text for text in _OPEN if text != PAUSED)
 _COUNTED: Final = ("status", "target_service_name", "pinned_deployment_id", "target_handler_name")
 _LISTED: Final = (*_COUNTED, "target_service_ty", "id", "created_at")
-_OF_PAUSE: Final = ("id", "status", "pinned_deployment_id", "last_operation", "last_operation_by")
+_OF_PAUSE: Final = ("status", "pinned_deployment_id", "last_operation", "last_operation_by")
 
 
 class JournalTooLarge(Exception):
@@ -117,21 +117,27 @@ class StoredInvocations:
                 request = None if page.after is None else following
         return counts
 
-    async def paused_by(self, operator: str, deployment: str) -> AsyncGenerator[list[str]]:
-        """Pages with the ids of the deployment's invocations that this operator has paused."""
+    async def paused_by(
+        self, operator: str, deployment: str, services: Container[str]
+    ) -> AsyncGenerator[list[str]]:
+        """Pages with the ids of what this operator has paused in these services of a deployment."""
         wanted = [PAUSED, deployment, NOTED[Control.PAUSE], operator]
         for partition in self.partitions:
             request: ReadRows | None = ReadRows(
                 partition,
                 SYS_INVOCATION.name,
                 rows_max=ROWS_MAX,
-                columns=_OF_PAUSE,
+                columns=("id", "target_service_name", *_OF_PAUSE),
                 reading=Reading.NEWEST_FIRST,
                 statuses=(PAUSED,),
             )
             while request is not None:
                 page = await self._rows(request)
-                yield [invocation for invocation, *pause in page.rows if pause == wanted]
+                yield [
+                    invocation
+                    for invocation, service, *pause in page.rows
+                    if pause == wanted and service in services
+                ]
                 request = None if page.after is None else replace(request, after=page.after)
 
     async def has_work(self, services: tuple[str, ...] | None) -> bool:
