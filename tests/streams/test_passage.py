@@ -44,3 +44,25 @@ def test_a_chunk_waits_for_a_tick_or_for_an_answer(answer_s: float) -> None:
 
     testing.run(write)
     assert len(node.waits_s) == 100 and max(node.waits_s) <= max(TICK_S, answer_s) + 0.005
+
+
+def test_chunks_leave_while_their_writer_blocks_the_loop() -> None:
+    """Goal: a client without `await` still streams. How: a clock that only the writer moves."""
+    node = SlowNode(0)
+
+    class Loop(asyncio.SelectorEventLoop):
+        now_s = 0.0
+
+        def time(self) -> float:
+            return self.now_s
+
+    async def write() -> None:
+        passage = Passage(node, "http://node/restate/streams/a/b", "answer", "17", 0)
+        for _ in range(100):
+            await passage.write(encode_chunk(Loop.now_s))
+            Loop.now_s += 0.02
+        await passage.end()
+
+    with asyncio.Runner(loop_factory=Loop) as runner:
+        runner.run(write())
+    assert len(node.waits_s) == 100 and max(node.waits_s) <= 2 * TICK_S + 0.02

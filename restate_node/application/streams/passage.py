@@ -87,7 +87,9 @@ class Passage:
         """The node may or may not have the last request, so no other can follow it."""
 
     async def write(self, chunk: bytes) -> None:
-        """Add a chunk. This waits for the first one, and while a full request cannot leave."""
+        """Add a chunk. This waits for the first one, while a full request cannot leave, and if
+        the writer has kept the loop from sending earlier ones.
+        """
         if (latest := _latest.get(self._key)) is not self:
             if latest is not None:
                 await latest.send_gathered()
@@ -96,14 +98,16 @@ class Passage:
             await self._flush()
         if self._error is not None:
             raise self._error
+        now_s = asyncio.get_running_loop().time()
         if not self._gathered:
-            now_s = asyncio.get_running_loop().time()
             self._due_s = now_s + TICK_S - now_s % TICK_S
         self._gathered.append(chunk)
         self._gathered_bytes += len(chunk)
         if not self._sequence and self._sending is None:
             await self._flush()
             self._raise_error()
+        elif now_s > self._due_s + TICK_S:  # A client without `await` may block between words.
+            await (self._flush() if self._sending is None else asyncio.sleep(0))
         elif self._tick is None and self._sending is None:
             self._set_tick()
 
