@@ -12,6 +12,7 @@ import asyncio
 import os
 import threading
 from collections.abc import Awaitable, Callable, Generator
+from concurrent.futures import CancelledError
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta, tzinfo
@@ -88,6 +89,8 @@ class BlockingNode:
         try:
             while (event := self._run(lambda _: anext(events, None))) is not None:
                 yield event
+        except CancelledError:  # The loop has ended while the reader waited to resume.
+            raise EmbeddingError(CLOSED) from None
         except GeneratorExit:
             with suppress(RuntimeError):  # The loop is closed, and has closed the events.
                 thread.link.loop.call_soon_threadsafe(lambda: thread.link.spawn(events.aclose()))

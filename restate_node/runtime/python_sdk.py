@@ -82,6 +82,8 @@ class _FollowedStep:
 
 
 _RUNNING: Final = ContextVar[_FollowedStep | None]("step", default=None)
+_ATTEMPT: Final = ContextVar[object]("attempt", default=None)
+"""The step numbers of the attempt that the code belongs to. They only identify it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +197,8 @@ def running_step(context: object) -> str | None:
     """
     if (followed := _followed_step(context)) is not None:
         return str(followed.handle)
+    if _RUNNING.get() is None and _carries_attempt(context):
+        return None
     for frame in _stack(inspect.currentframe()):
         if _is_frame_of(frame, "enter"):
             return None
@@ -211,6 +215,13 @@ def running_step(context: object) -> str | None:
         if "ctx" in step and step["ctx"].get(_PROBE) is probe:  # The context of its thread.
             return str(step["handle"])
     return ""
+
+
+def is_detached(context: object) -> bool:
+    """Whether the caller lacks the context variables of its attempt, as the thread of a pool does.
+    Nothing then tells which step it works for.
+    """
+    return _carries_attempt(context) is False
 
 
 def loop_of_steps(context: object) -> AbstractEventLoop | None:
@@ -253,6 +264,7 @@ def _follow_steps(machines: Any, contexts: Any) -> None:
         create(machine, *arguments, **named)
         if not named.get("explicit_recovery"):  # Such an attempt skips the steps of earlier ones.
             setattr(machine, _NUMBERS, {})
+            _ATTEMPT.set(getattr(machine, _NUMBERS))  # The handler runs in this task.
 
     @wraps(add_step)
     def add_counted(machine: object, *arguments: Any, **named: Any) -> Any:
@@ -276,6 +288,12 @@ def _follow_steps(machines: Any, contexts: Any) -> None:
 def _followed_step(context: object) -> _FollowedStep | None:
     step, machine = _RUNNING.get(), getattr(context, "vm", None)
     return step if step is not None and machine is not None and step.machine is machine else None
+
+
+def _carries_attempt(context: object) -> bool | None:
+    """None for an attempt that `follow_steps` has not seen begin, and for a session."""
+    numbers = getattr(getattr(context, "vm", None), _NUMBERS, None)
+    return None if numbers is None or not hasattr(context, "tasks") else _ATTEMPT.get() is numbers
 
 
 def _tasks_of(context: object) -> list[Any]:

@@ -141,6 +141,16 @@ async def outside_of_steps(script: Script) -> None:
     await script.ctx.sleep(timedelta(days=1))
 
 
+async def in_a_task_of_the_handler(script: Script) -> None:
+    async def note() -> None:
+        await asyncio.sleep(0.5)
+        async with restate_node.stream(script.ctx, "notes") as out:
+            await out.write("1")
+
+    await asyncio.gather(script.step("ask", ". a"), note())
+    await script.step("next", "!", "b")
+
+
 async def with_a_timeout(script: Script) -> None:
     async def ask() -> None:
         with suppress(TimeoutError):
@@ -195,6 +205,7 @@ TEXTS = {
     in_tasks_and_threads_side_by_side: {"answer": "a", "thread": "t"},
     beside_a_long_step: {"answer": "ab"},
     outside_of_steps: {"notes": "12", "answer": "a"},
+    in_a_task_of_the_handler: {"notes": "1", "answer": "ab"},
     with_a_timeout: {"answer": "a"},
     nested_blocks: {"answer": "abc def "},
     fallback: {"answer": "a", "fallback": "b"},

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Coroutine
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final
@@ -21,6 +22,10 @@ from restate_node.types.workers.link import CHECK_HEADER
 
 INTERRUPTED_S_MAX: Final = 2.0
 """For the rest of a block that was cancelled: its step may still get a result."""
+DETACHED: Final = (
+    "this thread or task does not know its step: open the block in the step and pass its writer "
+    "on, or run the function with contextvars.copy_context().run"
+)
 
 
 def stream(ctx: Any, part: str) -> StreamBlock:
@@ -45,7 +50,7 @@ class StreamWriter:
         """Add text, or any other JSON value. Raises StreamError, and TerminalError for a chunk that
         no retry could write.
         """
-        await self._block.add(self._block.checked(chunk))
+        await self._block.on_own_loop(self._block.add(self._block.checked(chunk)))
 
 
 class BlockingStreamWriter:
@@ -70,16 +75,18 @@ class StreamBlock:
         self._is_outside_steps = False
         self._lacks_address = False
         self._passage: Passage | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self.carrier: Carrier | None = None
 
     async def __aenter__(self) -> StreamWriter:
         self._open()
+        self._loop = python_sdk.loop_of_steps(self._ctx) or asyncio.get_running_loop()
         return StreamWriter(self)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, _: BaseException | None, __: TracebackType | None
     ) -> None:
-        await self._end(kind)
+        await self.on_own_loop(self._end(kind))
 
     def __enter__(self) -> BlockingStreamWriter:
         self._open()
@@ -103,11 +110,20 @@ class StreamBlock:
         if self._passage is not None:
             await self._passage.write(chunk)
 
+    async def on_own_loop(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run the work on the handler's loop, also for a thread that uses `asyncio.run`."""
+        if self._loop is None or self._loop is asyncio.get_running_loop():
+            await work
+        else:
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+
     def _open(self) -> None:
         headers, given = self._ctx.request().attempt_headers, CARRIER.get()
         if (address := headers.get(STREAM_HEADER)) is None:
             self._lacks_address = given is not None and CHECK_HEADER not in headers
             return
+        if python_sdk.is_detached(self._ctx):
+            raise StreamError(DETACHED)
         step = python_sdk.running_step(self._ctx)
         self._is_outside_steps = step is None
         self.carrier = given or HttpCarrier(address, python_sdk.loop_of_steps(self._ctx))
