@@ -135,7 +135,7 @@ class Destinations:
         """Destinations in `_schema`. The number of its handlers bounds them."""
 
     def find(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
-        """The destination in the pinned deployment, or else in the latest one."""
+        """The destination in the pinned deployment, or else in that of `Schema.home_of`."""
         schema, defaults = self._current.value, self._current_defaults.value
         if schema is not self._schema or defaults is not self._defaults:
             self._schema, self._defaults, self._found = schema, defaults, {}
@@ -148,8 +148,11 @@ class Destinations:
         return destination
 
     def _look_up(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
-        schema, wanted = self._schema, None if pinned is None else pinned.deployment
-        handler = schema.handler(target.service, target.handler, self._defaults, wanted)
+        schema, defaults = self._schema, self._defaults
+        if pinned is None:
+            handler = schema.accepted_handler(target.service, target.handler, defaults)
+        else:
+            handler = schema.handler(target.service, target.handler, defaults, pinned.deployment)
         deployment = None if handler is None else schema.deployment(handler.deployment)
         if handler is None or deployment is None:
             where = "" if pinned is None else f" in deployment {pinned.deployment}"

@@ -130,6 +130,11 @@ class WorkerPool:
             if needs_slot and service is not None and line:
                 yield WaitingAttempts(uri, service, len(line), line.waiting_s, line.has_workers)
 
+    def waiting_handlers(self, uri: str, service: str) -> set[str]:
+        """Those of the attempts that `waiting` counts, as `Order/run`."""
+        line = self._lines.get(Wanted(uri, service, needs_slot=True))
+        return {path.removeprefix(INVOKE) for path in line.paths} if line else set()
+
     def _all_groups(self) -> Iterator[WorkerGroup]:
         yield from self.local.groups
         for _, groups in self._presence.others() if self._presence else ():
@@ -222,7 +227,8 @@ class WorkerPool:
             now = await self._schema.until(lambda schema, known=before: schema is not known)
             uris = {deployment.uri for deployment in now.deployments.values()}
             for (uri, service, needs_slot), line in list(self._lines.items()):
-                has_moved = _latest_uri(now, service) not in (uri, _latest_uri(before, service))
+                latest = _latest(now, service)
+                has_moved = latest != _latest(before, service) and (latest and latest[0]) != uri
                 if needs_slot and (has_moved or uri not in uris):
                     line.dismiss(FailureCause.LEFT, "new calls go to another deployment")
             before = now
@@ -233,6 +239,7 @@ def _service_in(head: RequestHead) -> str | None:
     return head.path.split("/")[2] if head.path.startswith(INVOKE) else None
 
 
-def _latest_uri(schema: Schema, service: str | None) -> str | None:
+def _latest(schema: Schema, service: str | None) -> tuple[str, set[str]] | None:
+    """The address for new calls of the service, and its handlers there."""
     latest = schema.latest_deployment(service or "")
-    return latest and latest.uri
+    return latest and (latest.uri, set(latest.services[service or ""].handlers))

@@ -87,6 +87,11 @@ class WaitingLine:
         now_s = self._loop.time()
         return now_s - next((waiter.since_s for waiter in self._waiters.values()), now_s)
 
+    @property
+    def paths(self) -> set[str]:
+        """Those of the waiting requests."""
+        return {waiter.head.path for waiter in self._waiters.values()}
+
     def use(self, holders: Mapping[SlotHolder, int]) -> None:
         """From now on, these nodes have so many workers."""
         for holder in [holder for holder in self._sources if holder not in holders]:

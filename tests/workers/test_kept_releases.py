@@ -26,7 +26,7 @@ from restate_node.types.options.workers import WorkersOptions
 from restate_node.types.workers.embedding import APPLICATION_URI
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 from tests.waiting import until
-from tests.workers.shop_app import Steps
+from tests.workers.shop_app import ONE_ATTEMPT, Steps
 from tests.workers.worker_world import NAMES, WorkerProcess, WorkerWorld, run
 
 
@@ -126,11 +126,10 @@ class Shop:
         asked = reasons.explain_invocation(ExplainInvocationRequest(id=invocation))
         return (await self.world.run(name, asked)).chain[0]
 
-    async def findings(self) -> set[str]:
+    async def findings(self) -> dict[str, str]:
         name, node = next(iter(self.world.nodes.items()))
-        return {
-            one.code for one in judge(await self.world.run(name, node.doctor.collect())).findings
-        }
+        found = judge(await self.world.run(name, node.doctor.collect())).findings
+        return {one.code: one.summary for one in found}
 
     async def metric(self, name: str) -> float:
         """The sum over all nodes, each of which has the series."""
@@ -371,7 +370,52 @@ def test_a_dropped_service_keeps_its_version_while_it_is_needed(log: list[Any]) 
         await until(lambda: shop.versions == {"v2"}, 70)
 
     run(story)
-    assert [one["services"] for one in log if "is kept for" in one["event"]] == ["Mail"]
+    assert [one["handlers"] for one in log if "is kept for" in one["event"]] == ["Mail/post"]
+
+
+@pytest.mark.parametrize("rescue", ["v1", "v3"])
+def test_accepted_calls_of_a_dropped_handler_are_kept(rescue: str) -> None:
+    """Goal: they run on the old version, or wait for it, and `doctor` says why. How: an open
+    invocation and a schedule call it after the release; later the handler returns.
+    """
+    posted: list[tuple[str, str]] = []
+
+    def mail(version: str) -> list[restate.Service]:
+        service = restate.Service("Mail", invocation_retry_policy=ONE_ATTEMPT)
+
+        async def post(_: restate.Context, text: str) -> None:
+            posted.append((version, text))
+
+        @service.handler()
+        async def remind(ctx: restate.Context) -> None:
+            await asyncio.sleep(2)
+            await ctx.generic_call("Mail", "post", b'"called"')
+
+        if version != "v2":
+            service.handler()(post)
+        return [service]
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, workers=WorkersOptions(move_after_ms=1000))
+        old, node = await shop.release("v1", more=mail("v1")), shop.caller.node
+        await shop.request("/Mail/remind/send")
+        delayed = (await shop.request("/Mail/post/send?delay=15s", "delayed"))["invocationId"]
+        await shop.caller.run(node.schedule("news", "Mail/post", every="10s", arg="scheduled"))
+        await shop.release("v2", more=mail("v2"))
+        await until(lambda: ("v1", "called") in posted, 5)
+        with pytest.raises(restate.HttpError, match="404"):
+            await shop.request("/Mail/post", "new")
+        await old.stop()
+        await asyncio.sleep(20)
+        assert shop.versions == {"v1", "v2"}
+        assert "connect://shop/v1" in (await shop.why(delayed)).waits_for
+        assert (
+            "the release connect://shop/v2 lacks Mail/post" in (await shop.findings())["no-worker"]
+        )
+        await shop.release(rescue, more=mail(rescue))
+        await until(lambda: {(rescue, "delayed"), (rescue, "scheduled")} <= set(posted), 3)
+
+    run(story)
 
 
 def test_the_option_turns_it_off_and_an_operator_can_do_it() -> None:

@@ -192,7 +192,8 @@ class Code(Enum):
         "is a warning, or a note for an old version: workers may be starting, or the cluster is "
         "about to move the invocations.",
         "Start [a worker](workers.md). If one runs, its log says why it cannot connect. The "
-        "attempts use up no retries.",
+        "attempts use up no retries. If a release has dropped their handler, release it again, or "
+        "delete its schedules and cancel its calls.",
     )
     WORKERS_FULL = (
         "Attempts have waited for seconds, because no worker has room. After a minute this is a "

@@ -122,7 +122,13 @@ def _awaited_workers(group: Sequence[AwaitedWorkers]) -> Finding:
     if first.has_workers:
         code, cause = Code.WORKERS_FULL, "has room"
         action = "Add workers, raise their limit, or restart those that are stalled."
-    is_outage = not first.has_workers and any(one.is_latest for one in group)
+    elif dropped := {name: release for one in group for name, release in one.dropped.items()}:
+        cause += f", and the release {min(dropped.values())} lacks {listed(sorted(dropped))}"
+        action = (
+            "Start a worker of the old version, release the missing code again, or delete its "
+            "schedules and cancel its calls."
+        )
+    is_outage = not first.has_workers and any(one.is_latest or one.dropped for one in group)
     early, late = _OF_OUTAGE if is_outage else (Severity.NOTE, Severity.WARNING)
     return code.finding(
         late if first.for_ms >= WORKER_LONG_WAIT_MS else early,

@@ -103,7 +103,7 @@ def _code_of(successors: Mapping[str, Deployment]) -> object:
 
 
 def is_drained(use: DeploymentUse) -> bool:
-    """Calls and schedules of a service that no other version has still need this one."""
+    """Calls and schedules of a dropped service or handler still need this version."""
     return not (use.pinned or use.waiting or use.schedules)
 
 

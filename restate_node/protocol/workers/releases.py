@@ -171,6 +171,24 @@ def names_of(deployment: Deployment | None) -> tuple[str | None, str | None]:
     return deployment.metadata.get(APPLICATION_KEY), deployment.metadata.get(VERSION_KEY)
 
 
+def dropped_handlers(schema: Schema, version: Deployment) -> dict[str, str]:
+    """The handlers whose accepted calls need this version, as `Order/run`, each with the address of
+    the release that lacks it.
+    """
+    application = application_named(schema, names_of(version)[0] or "")
+    if application is None:
+        return {}
+    current, dropped = application.versions[application.current], dict[str, str]()
+    for name, service in version.services.items():
+        latest = schema.latest_deployment(name)
+        release = current if latest is None or latest is version else latest
+        kept = release.services[name].handlers if name in release.services else ()
+        for handler in service.handlers:
+            if handler not in kept and schema.home_of(name, handler) is version:
+                dropped[f"{name}/{handler}"] = release.uri
+    return dropped
+
+
 def unchecked_services(deployment: Deployment) -> set[str]:
     """Those whose open invocations must be checked before a worker gets their attempts."""
     return set(deployment.metadata.get(UNCHECKED_KEY, "").split())

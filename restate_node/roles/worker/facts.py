@@ -16,6 +16,8 @@ from restate_node.protocol.diagnosis.documents import replica_of
 from restate_node.protocol.diagnosis.trends import Trend
 from restate_node.protocol.invocation.hooks import hook_problems
 from restate_node.protocol.partition.rows.tables import CorruptTable
+from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.workers.releases import dropped_handlers
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.leader.waiting_work import FACTS_MAX, WaitingWork
 from restate_node.roles.worker.replica.processor import PartitionProcessor
@@ -101,9 +103,18 @@ class WorkerFacts:
         for uri, service, attempts, for_s, has_workers in sorted(lines, key=lambda o: -o.longest_s):
             latest = schema.latest_deployment(service)
             is_latest = latest is not None and latest.uri == uri
+            dropped = {} if has_workers else self._dropped(uri, service)
             yield AwaitedWorkers(
-                uri, service, attempts, round(for_s * 1000), has_workers, is_latest
+                uri, service, attempts, round(for_s * 1000), has_workers, is_latest, dropped
             )
+
+    def _dropped(self, uri: str, service: str) -> dict[str, str]:
+        pool, schema = self._context.services.pool, self._context.services.schema.value
+        if pool is None or (version := deployment_at(schema, uri)) is None:
+            return {}
+        dropped = dropped_handlers(schema, version)
+        waiting = sorted(dropped.keys() & pool.waiting_handlers(uri, service))
+        return {handler: dropped[handler] for handler in waiting[:FACTS_MAX]}
 
     def _with_address(self, failing: Failing) -> Failing:
         deployment = self._context.services.schema.value.deployment(failing.deployment)

@@ -108,6 +108,8 @@ class AwaitedWorkers(_Facts, frozen=True):
     has_workers: bool
     is_latest: bool = True
     """New calls of the service go to this version."""
+    dropped: dict[str, str] = {}
+    """The handlers of these attempts that a release lacks, each with its address."""
 
 
 class HeldKey(_Facts, frozen=True):

@@ -130,7 +130,8 @@ class CheckReport:
 
 class DeploymentUse(msgspec.Struct, frozen=True):
     """What needs a deployment. New calls of the services in `latest_for` go to it, and so do the
-    `waiting` invocations, which are not pinned yet, and the runs of `schedules`.
+    `waiting` invocations, which are not pinned yet, and the runs of `schedules`. An old version of
+    workers also gets those of the handlers that a release has dropped.
     """
 
     id: str

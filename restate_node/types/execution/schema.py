@@ -344,6 +344,33 @@ class Schema:
         """The deployment for new calls of a service."""
         return self._latest.get(service)
 
+    def home_of(self, service: str, handler: str) -> Deployment | None:
+        """The deployment for accepted calls that are not pinned. That is the latest one, unless a
+        release of workers has dropped the handler: then it is the last version that has it.
+        """
+        latest = self._latest.get(service)
+        if (
+            latest is None
+            or not latest.is_connected
+            or handler in latest.services[service].handlers
+        ):
+            return latest
+        having = (
+            one
+            for one in self.deployments.values()
+            if one.is_connected
+            and service in one.services
+            and handler in one.services[service].handlers
+        )
+        return max(having, key=lambda one: one.services[service].revision, default=latest)
+
+    def accepted_handler(
+        self, service: str, handler: str, defaults: HandlerDefaults
+    ) -> ResolvedHandler | None:
+        """As `handler`, in the deployment of `home_of`."""
+        home = self.home_of(service, handler)
+        return home and self.handler(service, handler, defaults, home.id)
+
     def service(self, name: str) -> Service | None:
         """The latest revision of a service."""
         deployment = self._latest.get(name)

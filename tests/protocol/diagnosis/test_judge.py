@@ -136,7 +136,7 @@ def copies(replication: int, nodeset: tuple[int, ...] = ALL) -> Change:
     return layout(log_replication=text, open_segments=(f.Copies(nodeset, text, (0, 1, 2), 1),))
 
 
-def awaited(for_ms: int, **facts: bool):
+def awaited(for_ms: int, **facts: object):
     return work(
         awaited_workers=(f.AwaitedWorkers("connect://shop/v1", "Shop", 2, for_ms, **facts),)
     )
@@ -296,6 +296,15 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([awaited(5000, has_workers=False)], "warning no-worker", "2 attempts of Shop"),
     ([awaited(90_000, has_workers=False)], "error no-worker", "connect://shop/v1 is connected"),
     ([awaited(20_000, has_workers=False, is_latest=False)], "note no-worker", "20 s"),
+    (
+        [
+            awaited(
+                5000, has_workers=False, is_latest=False, dropped={"Shop/a": "connect://shop/v2"}
+            )
+        ],
+        "warning no-worker",
+        "the release connect://shop/v2 lacks Shop/a",
+    ),
     ([awaited(5000, has_workers=True)], "note workers-full", "has room"),
     ([awaited(90_000, has_workers=True)], "warning workers-full", "90 s"),
     (

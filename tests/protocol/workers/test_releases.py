@@ -9,6 +9,7 @@ from restate_node.protocol.workers.releases import (
     Applicant,
     admit,
     application_named,
+    dropped_handlers,
     promote,
     uri_of,
 )
@@ -62,6 +63,19 @@ def test_one_version_has_one_set_of_handlers() -> None:
         offered(schema, "v1", changed, busy=True), RefusalKind.BUSY
     )
     assert set(offered(schema, "v1", changed).schema.service("S").handlers) == {"h", "new"}
+
+
+def test_accepted_calls_of_a_dropped_handler_go_to_its_last_version() -> None:
+    """Goal: only with workers, whose releases need no operator. How: both kinds of deployment."""
+    schema, wide = EMPTY, service("S", "h", "old")
+    for version, served in (("v1", wide), ("v2", wide), ("v3", service("S", "h"))):
+        schema = offered(schema, version, served).schema
+    assert [schema.home_of("S", name).uri[-2:] for name in ("h", "old", "x")] == ["v3", "v2", "v3"]
+    assert schema.handler("S", "old") is None
+    dropped = [dropped_handlers(schema, one) for one in schema.deployments.values()]
+    assert dropped == [{}, {"S/old": "connect://shop/v3"}, {}]
+    by_hand = registered(registered(EMPTY, deployment(1, wide)).schema, deployment(2)).schema
+    assert by_hand.home_of("S", "old") is by_hand.latest_deployment("S")
 
 
 def test_no_worker_takes_over_a_service() -> None:

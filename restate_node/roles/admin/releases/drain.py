@@ -24,7 +24,7 @@ from restate_node.access.audit import Change, audited
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.workers.attendance import Attendance
 from restate_node.protocol.workers.draining import Draining, Fate, is_drained, why_stranded
-from restate_node.protocol.workers.releases import Application, application_named
+from restate_node.protocol.workers.releases import Application, application_named, dropped_handlers
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.replay import misfits
@@ -173,10 +173,11 @@ class Drain:
                 audit("remove_version", old, services_removed=" ".join(use.latest_for) or None)
         elif not use.pinned and old.id not in self._needed:
             self._needed.add(old.id)
+            schema = self._means.registry.schema
             logger.warning(
-                "old version is kept for services that the current one lacks",
+                "old version is kept for handlers that the current one lacks",
                 uri=old.uri,
-                services=", ".join(use.latest_for),
+                handlers=", ".join(dropped_handlers(schema, schema.deployments.get(old.id, old))),
                 calls=use.waiting,
                 schedules=use.schedules,
                 remedy="start a worker with them, or cancel the calls and delete the schedules",

@@ -13,14 +13,16 @@ from restate_node.types.execution.schema import Deployment
 async def deployment_uses(checks: Checks) -> DeploymentUses:
     """What uses each deployment. Raises Unanswered."""
     schema = checks.schema.value
-    pinned, waiting = Counter[str](), Counter[str]()
-    for (service, _, deployment), count in (await checks.stored.count_open()).items():
-        if deployment is None:
-            waiting[service] += count
-        else:
+    pinned, waiting, scheduled = Counter[str](), Counter[str](), Counter[str]()
+    for (service, handler, deployment), count in (await checks.stored.count_open()).items():
+        if deployment is not None:
             pinned[deployment] += count
-    views = checks.schedules.all()
-    scheduled = Counter([one.target.split("/")[0] async for one in views if one.status != "ended"])
+        elif home := schema.home_of(service, handler):
+            waiting[home.id] += count
+    async for view in checks.schedules.all():
+        service, *_, handler = view.target.split("/")
+        if view.status != "ended" and (home := schema.home_of(service, handler)):
+            scheduled[home.id] += 1
 
     def use_of(known: Deployment) -> DeploymentUse:
         latest = [
@@ -31,9 +33,9 @@ async def deployment_uses(checks: Checks) -> DeploymentUses:
             without_credentials(known.uri),
             latest,
             pinned[known.id],
-            waiting=sum(waiting[name] for name in latest),
-            schedules=sum(scheduled[name] for name in latest),
-            removable=not latest and not pinned[known.id],
+            waiting[known.id],
+            scheduled[known.id],
+            removable=not (latest or pinned[known.id] or waiting[known.id] or scheduled[known.id]),
         )
 
     by_age = sorted(schema.deployments.values(), key=lambda one: (one.created_at_ms, one.id))

@@ -78,6 +78,8 @@ def look_up(
     `near`. Raises CommandRefused.
     """
     resolved = schema.handler(call.service, call.handler, defaults)
+    if resolved is None:  # An invocation of an old version may call what a release has dropped.
+        resolved = schema.accepted_handler(call.service, call.handler, defaults)
     if resolved is None:
         text = f"{call.service}/{call.handler} is called, and was not found: register a deployment"
         raise CommandRefused(f"{text} that has it", ErrorCode.UNKNOWN_CALLEE)

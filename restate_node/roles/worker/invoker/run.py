@@ -428,6 +428,8 @@ class InvocationRun:
         services = self._context.services
         schema, defaults = services.schema.value, services.defaults.value
         handler = schema.handler(target.service, target.handler, defaults, where)
+        if handler is None and pinned is None:
+            handler = schema.accepted_handler(target.service, target.handler, defaults)
         retry = defaults.retry if handler is None else handler.retry
         return RetryPolicy(
             retry.initial_interval_ms,

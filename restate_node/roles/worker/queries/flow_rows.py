@@ -122,8 +122,8 @@ def _waits_for(view: View, invocation: RawInvocationId, record: InvocationRecord
 def _awaited_worker(view: View, record: InvocationRecord, run: InvocationRun) -> str | None:
     """Without a worker, that is also the cause for a run that waits for its turn."""
     pool, schema, service = view.services.pool, view.services.schema.value, record.target.service
-    pinned = record.pinned
-    home = schema.deployment(pinned.deployment) if pinned else schema.latest_deployment(service)
+    pinned, handler = record.pinned, record.target.handler
+    home = schema.deployment(pinned.deployment) if pinned else schema.home_of(service, handler)
     if pool is None or home is None or not pool.serves(home.uri):
         return None
     if not pool.has_workers(home.uri, service):

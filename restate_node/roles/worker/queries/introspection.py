@@ -311,7 +311,7 @@ def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:
     notification = None if index is None else read_entry(view.store, invocation, index)
     callee = None if notification is None else journal_codec.invocation_id(notification)
     schema, defaults = view.services.schema.value, view.services.defaults.value
-    handler = schema.handler(call.service, call.handler, defaults)
+    handler = schema.accepted_handler(call.service, call.handler, defaults)
     return Called(
         None if callee is None else RawInvocationId(callee),
         None if handler is None else handler.kind,
