@@ -20,6 +20,7 @@ The link:
 The handlers:
 
     attempts         runs them within the limit, and ends them in order
+    late_attempts    drops those that the node has taken back while the loop was blocked
     loop_hooks       follows their threads and tasks
     step_threads     runs their plain steps, in the blocking form
     program_end      stops them at SIGTERM, and before Python closes its thread pools

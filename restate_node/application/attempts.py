@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from restate_node.application.errors import EmbeddingError
+from restate_node.application.late_attempts import LateAttempts
 from restate_node.application.loop_hooks import CURRENT, Attempt
 from restate_node.application.node_log import logger
 from restate_node.application.quiet_checks import quiet_if_check
@@ -87,7 +88,7 @@ class Attempts:
         unknown = sum(one.link is not link or one in self._lingering for one in self._in_slots)
         return self._limit - unknown
 
-    def accept(self, link: LinkConnection, stream: LinkStream) -> None:
+    def accept(self, link: LinkConnection, stream: LinkStream, late: LateAttempts | None) -> None:
         """Answer a request that is meant for the SDK."""
         if self._is_ending:
             stream.abort(LEFT)
@@ -97,7 +98,12 @@ class Attempts:
         attempt = Attempt(link, stream, invocation, self._threads, self._over)
         context = self._tasks.new_context()
         context.run(CURRENT.set, attempt)
-        self._running[attempt] = self._tasks.spawn(self._run(attempt, headers), context)
+        application = self._handlers.application
+        if late is not None:
+            application = late.guarded(application, stream)
+        self._running[attempt] = self._tasks.spawn(
+            self._run(attempt, application, headers), context
+        )
 
     @asynccontextmanager
     async def calling(self) -> AsyncGenerator[None]:
@@ -168,7 +174,9 @@ class Attempts:
         for attempt in list(self._running):
             await attempt.stream.ended()
 
-    async def _run(self, attempt: Attempt, headers: dict[str, str]) -> None:
+    async def _run(
+        self, attempt: Attempt, application: AsgiApplication, headers: dict[str, str]
+    ) -> None:
         stream = attempt.stream
         try:
             if attempt.invocation is None:
@@ -176,7 +184,7 @@ class Attempts:
             elif not await self._take_slot(attempt):
                 return
             continue_trace(headers)
-            await answer_with(self._handlers.application, request_scope(*stream.head), stream)
+            await answer_with(application, request_scope(*stream.head), stream)
         except Exception:
             logger.exception("the application has failed to answer %s", stream.head[1])
         except SystemExit as error:

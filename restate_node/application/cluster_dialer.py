@@ -44,6 +44,7 @@ class ClusterDialer:
     first_patience_s = 15.0
     """Nodes that start together with their workers are ready by then."""
     patience_s = 60.0
+    takes_attempts_back = True
 
     def __init__(self, access: ClusterAccess, application: str) -> None:
         self._access = access

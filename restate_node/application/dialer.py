@@ -29,6 +29,8 @@ class Dialer(Protocol):
     """How long the block tries to join before it raises."""
     patience_s: float
     """How long calls wait for a new link before they raise."""
+    takes_attempts_back: bool
+    """Whether its nodes do that when the loop is blocked."""
 
     @property
     def pause_s(self) -> float:

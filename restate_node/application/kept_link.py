@@ -20,6 +20,7 @@ from typing import Any, Final
 from restate_node.application.attempts import Attempts, Handlers
 from restate_node.application.dialer import Dialer, accepted, encoded
 from restate_node.application.errors import EmbeddingError, NotNow, StreamError
+from restate_node.application.late_attempts import LateAttempts
 from restate_node.application.node_log import logger
 from restate_node.application.streams.carriers import CARRIER, run_on
 from restate_node.runtime.link.connection import LinkConnection
@@ -75,7 +76,7 @@ class KeptLink:
         self._context = copy_context()
         self._context.run(CARRIER.set, self)
         self._state = Watch[LinkConnection | _Unlinked](_Unlinked())
-        self._links: dict[LinkConnection, None] = {}
+        self._links: dict[LinkConnection, LateAttempts | None] = {}
         """The open ones. A link from which the process has moved stays while its attempts run."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._attempts = handlers and Attempts(handlers, self, self._report_slots)
@@ -241,14 +242,18 @@ class KeptLink:
 
     async def _try_to_join(self) -> LinkConnection:
         link, pid = await self._dialer.join(self)
-        watching = self.spawn(self._dialer.watch(link))
+        watching, late = [self.spawn(self._dialer.watch(link))], None
+        if self._attempts is not None and self._dialer.takes_attempts_back:
+            late = LateAttempts(link)
+            watching.append(self.spawn(late.run()))
 
         def forget() -> None:
-            watching.cancel()
+            for task in watching:
+                task.cancel()
             self._links.pop(link, None)
             self._unlink(link)
 
-        self._links[link] = None
+        self._links[link] = late
         link.at_close.append(forget)
         try:
             with suppress(StreamBroken):
@@ -280,7 +285,7 @@ class KeptLink:
     def _on_request(self, link: LinkConnection, stream: LinkStream) -> None:
         path: str = stream.head[1]
         if self._attempts is not None and not path.startswith(OWN_PATHS):
-            self._attempts.accept(link, stream)
+            self._attempts.accept(link, stream, self._links.get(link))
             return
         if path == MOVE:
             self._unlink(link)

@@ -49,6 +49,7 @@ class LocalDialer:
     first_patience_s = patience_s = 90.0
     """Longer than a node takes to stop."""
     pause_s = 0.02
+    takes_attempts_back = False
 
     def __init__(self, directory: Path, options: EmbeddedOptions | None) -> None:
         self._directory = directory

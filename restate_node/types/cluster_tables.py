@@ -184,7 +184,7 @@ WORKERS = _table(
     connected_at:time  When it began to serve.
     slots:u32  How many attempts it takes at once. Null without a limit.
     running:u32  How many attempts it has.
-    is_stalled:bool  Whether it has blocked its loop, and gets no further attempts.
+    is_stalled:bool  Whether it has blocked its loop, or ended attempts hold all its slots.
     services:texts  The services that it serves.
     """,
 )

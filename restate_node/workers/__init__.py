@@ -9,6 +9,7 @@
     local_workers  the workers of this node, whose slots it hands out
     worker         one of them, and an exchange that holds a slot
     link_exchange  exchanges over a link
+    stalls         notices a blocked loop at the other end of a link
     presence       which node has which workers: soft state, never metadata
     relay          claims and exchanges through another node
     fabric_pipe    the bytes of a relay, as messages of the fabric

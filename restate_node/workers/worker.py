@@ -105,6 +105,11 @@ class Worker:
         return not self.is_stalled and (self.slots is None or self.taken < self.slots)
 
     @property
+    def is_stuck(self) -> bool:
+        """Whether it is stalled, or attempts that this node no longer has hold all its slots."""
+        return self.is_stalled or (self.slots is not None and self.slots <= 0)
+
+    @property
     def owes_answer(self) -> bool:
         return self.connection.owes_answer
 

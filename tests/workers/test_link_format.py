@@ -49,6 +49,7 @@ def test_words_of_release_0_5_0() -> None:
     )
     assert (format.MAGIC, format.LEFT, format.TICKET_BYTES) == (b"RSTL", "left", 26)
     assert (format.PING_S, format.SILENT_S_MAX, WINDOW_BYTES) == (3, 12, 262144)
+    assert (format.PROBE, format.TAKE_BACK_S) == ("link:probe", 2)
     joining = {"release": "0.5.0", "application": "shop", "host": "web-1", "pid": 7}
     assert joining.items() <= json.loads(encoded(Joining("0.5.0", "shop", "web-1", 7))).items()
     offer = {"version": "v1", "slots": 2, "stop_timeout_s": 5}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -30,6 +31,7 @@ from restate_node.types.diagnosis.facts import (
     ProviderFacts,
     RestoreFacts,
     SecurityFacts,
+    StalledWorker,
 )
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.gossip import NodeLiveness
@@ -37,6 +39,7 @@ from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk, without_secrets
 
 DISK_STEP_S: Final = 4.0
+STALLED_WORKERS_MAX: Final = 32
 
 
 class OwnFacts:
@@ -75,6 +78,7 @@ class OwnFacts:
             restore=self._restore(),
             provider=self.provider(),
             trace_problem=self._trace_problem(),
+            stalled_workers=self._stalled_workers(),
         )
         if running is None or me is None:
             return facts
@@ -99,6 +103,12 @@ class OwnFacts:
         if tracer is None and (options.services_endpoint or options.endpoint):
             return "tracing is off: the log of the node's start says why"
         return None if tracer is None else tracer.problem
+
+    def _stalled_workers(self) -> tuple[StalledWorker, ...]:
+        stuck = islice(
+            (one for one in self._node.workers.local if one.is_stuck), STALLED_WORKERS_MAX
+        )
+        return tuple(StalledWorker(one.uri, one.origin.name, one.is_stalled) for one in stuck)
 
     def _restore(self) -> RestoreFacts | None:
         node, forming = self._node, self._node.forming

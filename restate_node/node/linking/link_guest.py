@@ -24,6 +24,7 @@ from restate_node.types.cluster.access import AccessRole
 from restate_node.types.workers import link as paths
 from restate_node.types.workers.link import LEFT, SILENT_S_MAX, Accepted, Joined, Joining, Offer
 from restate_node.workers.link_exchange import LinkedProcess
+from restate_node.workers.stalls import StallWatch
 from restate_node.workers.worker import Worker, WorkerOrigin
 
 logger = structlog.get_logger(__name__)
@@ -44,8 +45,8 @@ class LinkGuest:
         self._joining: Joining | None = None
         self._has_asked = False
         self._session: LinkSession | None = None
-        self._unanswered: LinkStream | None = None
         self.link = LinkConnection(self._on_request)
+        self._stalls = StallWatch(self.link, port.node.workers.local.offer)
         self.link.payload_bytes_max = JOIN_BYTES_MAX
         self.link.at_close.append(lambda: port.forget(self))
         port.receive(self)
@@ -61,11 +62,12 @@ class LinkGuest:
         except NotAdmitted:
             self.close()
             return
-        if self.link.count_silence() >= SILENT_S_MAX or self.link.unsent_bytes > UNSENT_BYTES_MAX:
+        silent_s = self.link.count_silence()
+        if silent_s >= SILENT_S_MAX or self.link.unsent_bytes > UNSENT_BYTES_MAX:
             logger.warning("worker is silent, and disconnected", address=self._credentials.address)
             self.link.close(f"the worker has not answered for {SILENT_S_MAX} s")
-        elif (worker := self.worker) is not None and not worker.is_stalled:
-            self._watch_answers(worker)
+        elif (worker := self.worker) is not None and worker.is_in_pool:
+            self._stalls.tick(worker, is_heard=not silent_s)
 
     async def move(self) -> None:
         """See `Guest`. The process repeats its open calls on its next link."""
@@ -172,19 +174,3 @@ class LinkGuest:
             return None
         found = application_named(self._node.cache.schema.value, self._joining.application)
         return tuple(found.services if found else ())
-
-    # ------------------------------------------------------------ a blocked loop
-
-    def _watch_answers(self, worker: Worker) -> None:
-        """A worker whose oldest open head is the same at two ticks has blocked its loop."""
-        before = self._unanswered
-        waiting = (stream for stream in self.link.asked.values() if not stream.is_answered)
-        self._unanswered = next(waiting, None)
-        if before is not None and before is self._unanswered:
-            worker.is_stalled = True
-            self._node.tasks.spawn(TaskKind.CONNECTION, "stall", self._end_stall(worker, before))
-
-    async def _end_stall(self, worker: Worker, stream: LinkStream) -> None:
-        await stream.answered()
-        worker.is_stalled = False
-        self._node.workers.local.offer(worker)

@@ -119,7 +119,7 @@ def _connected_values(worker: Worker, deployment: Deployment | None) -> dict[str
         "connected_at": origin.since_ms,
         "slots": None if worker.slots is None else min(max(worker.slots, 0), SLOTS_MAX),
         "running": worker.taken,
-        "is_stalled": worker.is_stalled,
+        "is_stalled": worker.is_stuck,
         "services": sorted(worker.services),
     }
 

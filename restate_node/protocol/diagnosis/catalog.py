@@ -195,6 +195,11 @@ class Code(Enum):
         "attempts use up no retries. If a release has dropped their handler, release it again, or "
         "delete its schedules and cancel its calls.",
     )
+    WORKER_STALLED = (
+        "A worker is connected, but takes no attempts. A handler blocks its loop, or the threads "
+        "of ended attempts hold all its slots.",
+        "Restart the worker. Move blocking code into plain `def` steps, and give it a timeout.",
+    )
     WORKERS_FULL = (
         "Attempts have waited for seconds, because no worker has room. After a minute this is a "
         "warning.",

@@ -29,6 +29,10 @@ HOLDER_WARNING_MS: Final = 600_000
 OUTBOX_MS_MAX: Final = 15_000
 WORKER_WAIT_MS: Final = 3_000
 WORKER_LONG_WAIT_MS: Final = 60_000
+_STALLS: Final = {
+    True: "has blocked its loop",
+    False: "still runs steps: ended attempts hold all its slots",
+}
 _OF_OUTAGE: Final = Severity.WARNING, Severity.ERROR
 FINDINGS_MAX: Final = 5
 """Of one kind. The oldest come first."""
@@ -102,6 +106,20 @@ def deployments(situation: Situation) -> Iterator[Finding]:
             f"{by_number(count, 'waits', 'wait')}.",
             _examples(group),
             _inspect(first.example, "Start the service, or register its new address."),
+        )
+
+
+def stalled_workers(situation: Situation) -> Iterator[Finding]:
+    stalled = [one for answer in situation.present.values() for one in answer.stalled_workers]
+    for address in sorted({one.address for one in stalled})[:FINDINGS_MAX]:
+        group = [one for one in stalled if one.address == address]
+        yield Code.WORKER_STALLED.finding(
+            Severity.WARNING,
+            [address],
+            f"{counted(len(group), 'worker')} of {address} "
+            f"{by_number(group, 'is stalled, and takes', 'are stalled, and take')} no attempts.",
+            (f"{one.name} {_STALLS[one.is_blocked]}" for one in group),
+            Remedy("If that lasts, restart them. To see the workers, run", "restatectl workers"),
         )
 
 
@@ -313,6 +331,7 @@ def hooks(situation: Situation) -> Iterator[Finding]:
 RULES: Final = (
     hold,
     deployments,
+    stalled_workers,
     workers,
     stranded,
     mismatches,

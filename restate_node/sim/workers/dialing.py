@@ -44,6 +44,7 @@ class SimDialer:
 
     first_patience_s = patience_s = ClusterDialer.patience_s
     pause_s = 0.1
+    takes_attempts_back = True
 
     def __init__(
         self,

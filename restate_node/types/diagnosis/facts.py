@@ -112,6 +112,15 @@ class AwaitedWorkers(_Facts, frozen=True):
     """The handlers of these attempts that a release lacks, each with its address."""
 
 
+class StalledWorker(_Facts, frozen=True):
+    """A connected worker that takes no attempts."""
+
+    address: str
+    name: str
+    is_blocked: bool
+    """Its loop is. Otherwise ended attempts hold all its slots."""
+
+
 class HeldKey(_Facts, frozen=True):
     """A key of an object, for which calls wait."""
 
@@ -360,6 +369,8 @@ class NodeFacts(_Facts, frozen=True):
     provider: ProviderFacts | None = None
     trace_problem: str | None = None
     """Why spans do not reach their receiver."""
+    stalled_workers: tuple[StalledWorker, ...] = ()
+    """The first few of those that are connected to this node."""
 
 
 class Silence(_Facts, frozen=True):

@@ -25,6 +25,8 @@ MAGIC: Final = b"RSTL"
 PING_S: Final = 3.0
 SILENT_S_MAX: Final = 12
 """On TCP, the worker sends pings. Either side closes a link on which nothing arrives so long."""
+TAKE_BACK_S: Final = 2
+"""On TCP, the node may reset an attempt with `LEFT` that has had no answer for so long."""
 
 OWN_PATHS: Final = "link:"
 """Other paths are those of the ingress, or of an SDK."""
@@ -47,6 +49,8 @@ LOG: Final = "link:log"
 """The answer of an embedded node has no end: its log, as lines of JSON."""
 MOVE: Final = "link:move"
 """The node asks the process to join another one. The attempts on this link may still end."""
+PROBE: Final = "link:probe"
+"""From either side. Any answer, also 404, shows that the other's loop has read up to here."""
 
 NOT_NOW: Final = 503
 """The status of a reason that passes. Any other one needs a change."""
@@ -54,7 +58,7 @@ REFUSED: Final = 409
 LEFT: Final = "left"
 """The reason of a reset in an orderly stop. The request may be repeated, and has not failed."""
 WAITING: Final = "waiting"
-"""A note: the process has read the head of an attempt, which waits for an earlier one."""
+"""A note: the process has read the head of an attempt, which waits before it begins."""
 
 CHECK_HEADER: Final = "x-restate-replay-check"
 """That of `execution.replays`, whose imports an application must not load."""

@@ -7,7 +7,8 @@ import msgspec
 
 class ListedWorker(msgspec.Struct, frozen=True):
     """One connection. `slots` is null without a limit. The processes of an embedded node have no
-    `application` and no `version`. A worker that `is_stalled` has blocked its loop.
+    `application` and no `version`. A worker that `is_stalled` has blocked its loop, or ended
+    attempts hold all its slots.
     """
 
     node: str

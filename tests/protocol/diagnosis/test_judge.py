@@ -305,6 +305,11 @@ TABLE: list[tuple[list[Change], str, str]] = [
         "warning no-worker",
         "the release connect://shop/v2 lacks Shop/a",
     ),
+    (
+        [node(2, stalled_workers=(f.StalledWorker("connect://shop/v1", "web:7", True),))],
+        "warning worker-stalled",
+        "1 worker of connect://shop/v1 is stalled",
+    ),
     ([awaited(5000, has_workers=True)], "note workers-full", "has room"),
     ([awaited(90_000, has_workers=True)], "warning workers-full", "90 s"),
     (

@@ -56,8 +56,8 @@ async def list_workers(
 ) -> Report:
     """The versions of each application, and the workers of all nodes.
 
-    New calls go to the CURRENT version. A stalled worker has blocked its loop. `restatectl workers`
-    alone runs this command.
+    New calls go to the CURRENT version. A stalled worker has blocked its loop, or the threads of
+    ended attempts hold all its slots. `restatectl workers` alone runs this command.
 
     Examples:
       restatectl workers
