@@ -475,6 +475,41 @@ def test_the_first_worker_checks_what_an_embedded_node_has_left(step: str) -> No
     run(story)
 
 
+def test_changed_code_under_the_same_version_is_checked() -> None:
+    """Goal: it gets no attempt of a misfit. How: a step and a handler are renamed, and undone."""
+    steps: list[str] = []
+
+    def app(step: str) -> Any:
+        service = restate.Service("Mail")
+
+        @service.handler()
+        async def post(ctx: restate.Context) -> None:
+            await ctx.run_typed(step, note)
+            await ctx.awakeable()[1]
+
+        @service.handler(name=step)
+        async def other(_: restate.Context) -> None:
+            pass
+
+        return restate.app([service])
+
+    async def note() -> None:
+        steps.append("run")
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        worker = await world.connect(app("first"))
+        invocation = (await shop.request("/Mail/post/send"))["invocationId"]
+        await asyncio.sleep(1)
+        for step, paused in (("renamed", {invocation}), ("first", set())):
+            await worker.stop()
+            worker = await world.connect(app(step))
+            await shop.request(f"/Mail/{step}")
+            assert (await shop.paused(), steps) == (paused, ["run"])
+
+    run(story)
+
+
 def test_waiting_attempts_and_workers_are_visible() -> None:
     """Goal: list, metrics, `why` and `doctor` agree. How: more calls than the node has slots
     wait for no worker, and then for a busy one at another node.

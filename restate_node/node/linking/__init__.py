@@ -4,7 +4,7 @@
     session      one link after its join: passes requests on, and makes the process a worker
     discovering  asks a process for its services
     admission    who may connect, and the registration of what a worker serves
-    first_check  checks what an embedded node has left open, before a worker continues it
+    first_check  checks what other code has left open in a deployment, before a worker continues it
     port         the connections of that port: joins, silence, and the stop
     link_guest   one link on that port
     tunnel_guest one tunnel of an SDK on that port

@@ -119,10 +119,10 @@ class Admission:
         """A known version needs no metadata server, so its workers can return while none runs."""
         granted = caller.services or frozenset()
         applicant = Applicant(candidate.application, candidate.version, granted)
-        has_workers = self._node.workers.worker_counts()[candidate.uri] > 0
+        served = self._node.workers.served().get(candidate.uri, set())
 
         def decide(schema: Schema) -> Registered | RegistrationRefusal:
-            return admit(schema, found, applicant, has_workers=has_workers)
+            return admit(schema, found, applicant, served=served)
 
         known = self._registry.schema
         if isinstance(outcome := decide(known), Registered) and outcome.schema is known:

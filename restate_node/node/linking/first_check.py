@@ -1,8 +1,8 @@
-"""Checks the open invocations of an embedded application against the workers that continue it.
+"""Checks open invocations against workers whose code has replaced that of their deployment.
 
-Their code may have changed, and there is no old version to stay on. So misfits are paused, as the
-embedded node does it. The registry notes the services that still need this, so a check that breaks
-off is repeated.
+These continue an embedded application, or have changed a service under the same version. There is
+no old version to stay on. So misfits are paused, as the embedded node does it. The registry notes
+the services that still need this, so a check that breaks off is repeated.
 
 Invariant: a worker gets no attempt of such a service before the check has ended.
 """

@@ -32,7 +32,7 @@ PROMOTION_KEY: Final = "restate-node.promotion"
 ORDER_KEY: Final = "restate-node.versions"
 """A list in JSON, oldest first."""
 UNCHECKED_KEY: Final = "restate-node.unchecked"
-"""The services, between spaces, whose open invocations began with the code of an embedded node."""
+"""The services, between spaces, whose open invocations began with other code."""
 REMEMBERED_MAX: Final = 100
 """A version from before so many others counts as new, once it is removed."""
 
@@ -103,10 +103,10 @@ def application_named(schema: Schema, name: str) -> Application | None:
 
 
 def admit(
-    schema: Schema, found: Deployment, applicant: Applicant, *, has_workers: bool
+    schema: Schema, found: Deployment, applicant: Applicant, *, served: Set[str]
 ) -> Registered | RegistrationRefusal:
-    """Register what a worker serves. Only a new version becomes current. `has_workers` says whether
-    other workers of this version are connected.
+    """Register what a worker serves. Only a new version becomes current. `served` has the services
+    of the other connected workers of this version.
     """
     application = application_named(schema, applicant.application)
     known = application and application.versions.get(applicant.version)
@@ -114,7 +114,7 @@ def admit(
         return refusal
     if known is not None:
         assert application is not None
-        return _updated(schema, application, known, found, has_workers)
+        return _updated(schema, application, known, found, served)
     names = {APPLICATION_KEY: applicant.application, VERSION_KEY: applicant.version}
     found = replace(found, metadata=names)
     if application is not None and applicant.version in application.order:
@@ -230,9 +230,11 @@ def _updated(
     application: Application,
     known: Deployment,
     found: Deployment,
-    has_workers: bool,
+    served: Set[str],
 ) -> Registered | RegistrationRefusal:
-    """Workers of one version may serve different services, but not one service differently."""
+    """Workers of one version may serve different services, but not one service differently. A
+    service that changes while it has no worker needs a check.
+    """
     changed = {
         name: service
         for name, service in found.services.items()
@@ -242,7 +244,7 @@ def _updated(
         return Registered(schema, known, is_new=False)
     for name, service in changed.items():
         before = known.services.get(name)
-        if has_workers and before is not None and _shape(before) != _shape(service):
+        if name in served and before is not None and _shape(before) != _shape(service):
             text = (
                 f"other workers serve {known.uri} with other handlers in {name}: "
                 "give the changed code a version of its own"
@@ -250,6 +252,8 @@ def _updated(
             return RegistrationRefusal(RefusalKind.BUSY, text)
     merged = replace(found, id=known.id, metadata=known.metadata, services=known.services)
     merged = replace(merged, created_at_ms=known.created_at_ms)
+    replaced = (changed.keys() & known.services.keys()) - served
+    merged = _with_unchecked(merged, unchecked_services(known) | replaced)
     is_current = known is application.versions[application.current]
     return _stored(schema, merged, changed, is_current=is_current)
 

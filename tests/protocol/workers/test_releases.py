@@ -11,6 +11,7 @@ from restate_node.protocol.workers.releases import (
     application_named,
     dropped_handlers,
     promote,
+    unchecked_services,
     uri_of,
 )
 from restate_node.types.execution.schema import Schema, Service
@@ -23,7 +24,7 @@ _numbers = count(100)
 def offered(schema: Schema, version: str, *services: Service, busy: bool = False, **who: object):
     applicant = Applicant(**{"application": "shop", "version": version, **who})
     found = deployment(next(_numbers), *services, uri=uri_of(applicant.application, version))
-    return admit(schema, found, applicant, has_workers=busy)
+    return admit(schema, found, applicant, served={"S"} if busy else {"Other"})
 
 
 def after(schema: Schema, *versions: str) -> Schema:
@@ -62,7 +63,9 @@ def test_one_version_has_one_set_of_handlers() -> None:
     assert "a version of its own" in refused(
         offered(schema, "v1", changed, busy=True), RefusalKind.BUSY
     )
-    assert set(offered(schema, "v1", changed).schema.service("S").handlers) == {"h", "new"}
+    alone = offered(schema, "v1", changed, service("Added", "h"))
+    assert set(alone.schema.service("S").handlers) == {"h", "new"}
+    assert unchecked_services(alone.deployment) == {"S"}
 
 
 def test_accepted_calls_of_a_dropped_handler_go_to_its_last_version() -> None:
@@ -91,7 +94,7 @@ def test_no_worker_takes_over_a_service() -> None:
 def test_one_version_has_one_address() -> None:
     """Goal: a tunnel does not move the deployment of links. How: both choose one version."""
     found = deployment(1, uri="connect://v1")
-    outcome = admit(after(EMPTY, "v1"), found, Applicant("shop", "v1"), has_workers=False)
+    outcome = admit(after(EMPTY, "v1"), found, Applicant("shop", "v1"), served=set())
     assert "choose another name" in refused(outcome, RefusalKind.CONFLICT)
 
 
