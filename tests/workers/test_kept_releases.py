@@ -526,7 +526,7 @@ def test_waiting_attempts_and_workers_are_visible() -> None:
         assert await shop.metric("restate_worker_waiting_attempts") == 6
         assert {
             (one.status, one.attempts, one.waits_for) for one in [await shop.why(o) for o in orders]
-        } == {("ready", 0, "a worker of `connect://shop/v1`: none is connected")}
+        } == {("ready", 0, "a worker of `connect://shop/v1`: none with Orders is connected")}
         assert "no-worker" in await shop.findings()
 
         await shop.release("v1", "node-1", slots=1)

@@ -127,7 +127,7 @@ def _awaited_worker(view: View, record: InvocationRecord, run: InvocationRun) ->
     if pool is None or home is None or not pool.serves(home.uri):
         return None
     if not pool.has_workers(home.uri, service):
-        return f"a worker of `{home.uri}`: none is connected"
+        return f"a worker of `{home.uri}`: none with {service} is connected"
     return f"a worker of `{home.uri}`: none has room" if run.waits_for_worker else None
 
 
