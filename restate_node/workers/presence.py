@@ -27,7 +27,7 @@ Groups: TypeAlias = tuple[WorkerGroup, ...]
 
 
 class Presence:
-    """Who has workers."""
+    """Lets the leaders of each node find the workers that are connected to the others."""
 
     def __init__(
         self,
