@@ -295,6 +295,33 @@ def test_going_back_and_forward(log: list[Any]) -> None:
     assert sum(one["event"] == "release rolled back" for one in log) == 1
 
 
+@pytest.mark.parametrize(("is_started_again", "wait_s"), [(True, 3), (False, 15)])
+def test_an_overruled_release_returns(is_started_again: bool, wait_s: int, log: list[Any]) -> None:
+    """Goal: soon if it is released again, and never as a rollback. How: after `workers use`, the
+    chosen version stops, and later returns.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        old, new = await shop.release("v1"), await shop.release("v2")
+        await shop.admin("POST /workers/use", {"application": "shop", "version": "v1"})
+        if is_started_again:
+            await new.stop()
+            await asyncio.sleep(1)
+            await shop.release("v2")
+        assert await shop.serving() == "v1"
+        await old.stop()
+        stopped_s = world.loop.time()
+        assert await shop.serving() == "v2"
+        assert wait_s - 0.1 <= world.loop.time() - stopped_s < wait_s + 2
+        await shop.release("v1")
+        await asyncio.sleep(1)
+        assert await shop.serving() == "v1"
+
+    run(story)
+    assert not audited(log, "roll_back")
+
+
 @pytest.mark.parametrize("step", ["reserve", "renamed"])
 def test_a_service_moves_while_its_version_serves_another(step: str, log: list[Any]) -> None:
     """Goal: its invocations move, or are paused once, and the others stay. How: the old version

@@ -4,6 +4,7 @@ Workers of one version may serve different services. So each rule holds for each
 
     a newer version has a worker                         it gets the new calls at once
     only older ones have had workers for `ROLLBACK_S`    the newest of them gets the new calls
+    … and an overruled one was started again             the same, after `SETTLED_S`
     none has had a worker for so long                    new calls wait for the current version
     another version has had no worker for a while        its invocations follow the new calls
 
@@ -18,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Set
 from typing import Final, NamedTuple
 
-from restate_node.protocol.workers.releases import Application
+from restate_node.protocol.workers.releases import Application, promotion_of
 from restate_node.types.execution.schema import Deployment
 
 ROLLBACK_S: Final = 15.0
@@ -38,6 +39,8 @@ class Attendance:
 
     def __init__(self) -> None:
         self._spells: dict[tuple[str, str], _Spell] = {}
+        self._promoted_s: dict[tuple[str, int], float] = {}
+        """When each version was first seen with its present promotion."""
         self._now_s = 0.0
 
     def note(
@@ -45,7 +48,10 @@ class Attendance:
     ) -> None:
         """Take all registered versions, and the services that have workers at each address."""
         former, self._spells, self._now_s = self._spells, {}, now_s
+        promoted_s, self._promoted_s = self._promoted_s, {}
         for version in versions:
+            promotion = version.id, promotion_of(version)
+            self._promoted_s[promotion] = promoted_s.get(promotion, now_s)
             services = served.get(version.uri, ())
             for service in (_ANY, *version.services):
                 has_workers = bool(services) if service == _ANY else service in services
@@ -107,11 +113,19 @@ class Attendance:
             if version is None or not (service == _ANY or service in version.services):
                 continue
             if self._has_had(version, service, 0):
-                are_gone = all(self._has_lacked(one, service, ROLLBACK_S) for one in newer)
+                wait_s = SETTLED_S if self._is_released_again(application, name) else ROLLBACK_S
+                are_gone = all(self._has_lacked(one, service, wait_s) for one in newer)
                 may_go_back = are_gone and self._has_had(version, service, SETTLED_S)
                 return name if may_go_back or not application.is_older(name, present) else present
             newer.append(version)
         return present
+
+    def _is_released_again(self, application: Application, name: str) -> bool:
+        """Whether all workers of an overruled version have come after the operator's choice."""
+        choice = application.versions[application.current].id, application.promotion
+        spell = self._spell(application.versions[name], _ANY)
+        chosen_s = self._promoted_s.get(choice, self._now_s)
+        return name in application.overruled and spell is not None and spell.since_s > chosen_s
 
     def _has_had(self, version: Deployment, service: str, seconds: float) -> bool:
         spell = self._spell(version, service)

@@ -31,6 +31,8 @@ PROMOTION_KEY: Final = "restate-node.promotion"
 """A number. The version with the highest is current."""
 ORDER_KEY: Final = "restate-node.versions"
 """A list in JSON, oldest first."""
+OVERRULED_KEY: Final = "restate-node.overruled"
+"""Such a list of the later releases from which an operator has gone back."""
 UNCHECKED_KEY: Final = "restate-node.unchecked"
 """The services, between spaces, whose open invocations began with other code."""
 REMEMBERED_MAX: Final = 100
@@ -58,10 +60,12 @@ class Application:
     """Oldest first, with versions that were removed."""
     homes: Mapping[str, str]
     """The version that gets the new calls of each service, unless another deployment does."""
+    overruled: tuple[str, ...]
+    """Later releases that count as old, because an operator has gone back."""
 
     @property
     def promotion(self) -> int:
-        return _promotion(self.versions[self.current])
+        return promotion_of(self.versions[self.current])
 
     @property
     def services(self) -> list[str]:
@@ -85,8 +89,8 @@ def applications(schema: Schema) -> Iterator[Application]:
         if deployment.is_connected and APPLICATION_KEY in metadata and VERSION_KEY in metadata:
             found.setdefault(metadata[APPLICATION_KEY], {})[metadata[VERSION_KEY]] = deployment
     for name, versions in found.items():
-        current = max(versions.values(), key=_promotion)
-        listed = _order(current)
+        current = max(versions.values(), key=promotion_of)
+        listed = _listed(current, ORDER_KEY)
         unlisted = [version for version in versions if version not in listed]
         homes = {
             service: version
@@ -94,8 +98,8 @@ def applications(schema: Schema) -> Iterator[Application]:
             for service in deployment.services
             if schema.latest_deployment(service) is deployment
         }
-        order = (*unlisted, *listed)
-        yield Application(name, versions, current.metadata[VERSION_KEY], order, homes)
+        order, overruled = (*unlisted, *listed), _listed(current, OVERRULED_KEY)
+        yield Application(name, versions, current.metadata[VERSION_KEY], order, homes, overruled)
 
 
 def application_named(schema: Schema, name: str) -> Application | None:
@@ -124,7 +128,7 @@ def admit(
         found = replace(found, id=embedded.id, services={**embedded.services, **found.services})
         found = _with_unchecked(found, set(embedded.services))
     order = (*(application.order if application else ()), applicant.version)
-    return _promoted(schema, application, found, order)
+    return _promoted(schema, application, found, order, ())
 
 
 def promote(
@@ -133,12 +137,14 @@ def promote(
     """Send new calls to a registered version. With `as_newest`, it also moves to the end of the
     order, so that the workers of the other versions count as old.
     """
-    order = application.order
+    order, overruled = application.order, application.overruled
     if as_newest:
+        later = () if version in overruled else order[order.index(version) + 1 :]
+        overruled = tuple(one for one in order if one != version and one in (*overruled, *later))
         order = (*(other for other in order if other != version), version)
     if (version, order) == (application.current, application.order):
         return Registered(schema, application.versions[version], is_new=False)
-    return _promoted(schema, application, application.versions[version], order)
+    return _promoted(schema, application, application.versions[version], order, overruled)
 
 
 def rehome(schema: Schema, version: Deployment, service: str) -> Registered | RegistrationRefusal:
@@ -209,16 +215,25 @@ def _with_unchecked(deployment: Deployment, services: Set[str]) -> Deployment:
 
 
 def _promoted(
-    schema: Schema, application: Application | None, deployment: Deployment, order: Sequence[str]
+    schema: Schema,
+    application: Application | None,
+    deployment: Deployment,
+    order: Sequence[str],
+    overruled: Sequence[str],
 ) -> Registered | RegistrationRefusal:
     metadata = {
         **deployment.metadata,
         PROMOTION_KEY: str(1 if application is None else application.promotion + 1),
         ORDER_KEY: json.dumps(order[-REMEMBERED_MAX:]),
+        OVERRULED_KEY: json.dumps(overruled[-REMEMBERED_MAX:]),
     }
     if application is not None:
         former = application.versions[application.current]
-        kept = {key: value for key, value in former.metadata.items() if key != ORDER_KEY}
+        kept = {
+            key: value
+            for key, value in former.metadata.items()
+            if key not in (ORDER_KEY, OVERRULED_KEY)
+        }
         deployments = {**schema.deployments, former.id: replace(former, metadata=kept)}
         schema = replace(schema, deployments=deployments)
     promoted = replace(deployment, metadata=metadata)
@@ -320,13 +335,14 @@ def _shape(service: Service) -> object:
     return service.type, {name: handler.kind for name, handler in service.handlers.items()}
 
 
-def _promotion(deployment: Deployment) -> int:
+def promotion_of(deployment: Deployment) -> int:
+    """It grows each time that the version is made current or newest."""
     with suppress(KeyError, ValueError):
         return int(deployment.metadata[PROMOTION_KEY])
     return 0
 
 
-def _order(deployment: Deployment) -> list[str]:
+def _listed(deployment: Deployment, key: str) -> tuple[str, ...]:
     with suppress(KeyError, ValueError, TypeError):
-        return [str(version) for version in json.loads(deployment.metadata[ORDER_KEY])]
-    return []
+        return tuple(str(version) for version in json.loads(deployment.metadata[key]))
+    return ()

@@ -138,7 +138,12 @@ def _report(before: Application, version: str, service: str | None) -> None:
         details = {"instead_of": before.homes[service], "service": service}
     names = {"application": before.name, "version": version, **details}
     is_back = before.is_older(version, details["instead_of"])
-    if is_back:
+    if is_back and version in before.overruled:
+        is_back = False
+        logger.warning(
+            "overruled release runs again", **names, reason="the chosen one has no worker"
+        )
+    elif is_back:
         logger.warning("release rolled back", **names, reason="no newer version has a worker")
     else:
         logger.info("new calls return to a newer version", **names)
