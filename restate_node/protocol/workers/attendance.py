@@ -88,8 +88,8 @@ class Attendance:
     def successors(
         self, application: Application, version: Deployment, after_s: float
     ) -> dict[str, Deployment]:
-        """Where the invocations of each abandoned service of the version should go. The current
-        version stands in for a home without workers, also if it lacks the service: then none fits.
+        """Where the invocations of each abandoned service of the version should go. If its home
+        has no worker, that is the current version. If that lacks the service, none of them fits.
         """
         found: dict[str, Deployment] = {}
         for service in application.services:

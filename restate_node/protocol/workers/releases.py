@@ -247,8 +247,8 @@ def _updated(
     found: Deployment,
     served: Set[str],
 ) -> Registered | RegistrationRefusal:
-    """Workers of one version may serve different services, but not one service differently. A
-    service that changes while it has no worker needs a check.
+    """Workers of one version may serve different services, but not one service differently. If one
+    changes while it has no worker, the code has changed: all without a worker need a check.
     """
     changed = {
         name: service
@@ -267,8 +267,8 @@ def _updated(
             return RegistrationRefusal(RefusalKind.BUSY, text)
     merged = replace(found, id=known.id, metadata=known.metadata, services=known.services)
     merged = replace(merged, created_at_ms=known.created_at_ms)
-    replaced = (changed.keys() & known.services.keys()) - served
-    merged = _with_unchecked(merged, unchecked_services(known) | replaced)
+    if not (unserved := known.services.keys() - served).isdisjoint(changed):
+        merged = _with_unchecked(merged, unchecked_services(known) | unserved)
     is_current = known is application.versions[application.current]
     return _stored(schema, merged, changed, is_current=is_current)
 

@@ -9,6 +9,7 @@ from restate_node.protocol.workers.releases import (
     Applicant,
     admit,
     application_named,
+    checked,
     dropped_handlers,
     promote,
     unchecked_services,
@@ -66,6 +67,8 @@ def test_one_version_has_one_set_of_handlers() -> None:
     alone = offered(schema, "v1", changed, service("Added", "h"))
     assert set(alone.schema.service("S").handlers) == {"h", "new"}
     assert unchecked_services(alone.deployment) == {"S"}
+    again = offered(checked(alone.schema, alone.deployment, {"S"}).schema, "v1")
+    assert unchecked_services(again.deployment) == {"S", "Added"}
 
 
 def test_accepted_calls_of_a_dropped_handler_go_to_its_last_version() -> None:
