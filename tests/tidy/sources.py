@@ -1,27 +1,37 @@
-"""The project's own Python files, parsed once for all rules of this directory."""
+"""The project's own Python files, parsed and walked once for all rules of this directory.
+
+All syntax trees together make a full garbage collection take seconds, and simulations cause many
+of these. So a file is parsed only when a test needs its tree.
+"""
 
 from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
+from typing import TypeVar
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = "restate_node"
 GENERATED = ROOT / PACKAGE / "wire" / "pb"
 TREES = (PACKAGE, "tests", "benchmarks", "protos")
 
+Node = TypeVar("Node", bound=ast.AST)
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(frozen=True)
 class Source:
     """One Python file that a person wrote."""
 
     path: str
     """Below the root, with slashes."""
     text: str
-    tree: ast.Module
+
+    @cached_property
+    def tree(self) -> ast.Module:
+        return ast.parse(self.text)
 
     @property
     def lines(self) -> list[str]:
@@ -51,12 +61,17 @@ def of_package(*layers: str) -> list[Source]:
     return [source for source in mine if not layers or source.layer in layers]
 
 
+def nodes(tree: ast.AST, *kinds: type[Node]) -> list[Node]:
+    """The nodes of these classes, in the order of `ast.walk`."""
+    return [node for node in _walked(tree) if type(node) in kinds]
+
+
 def imported(tree: ast.AST) -> Iterator[tuple[ast.AST, str]]:
     """Every imported name in full: `random.Random` for `from random import Random`."""
-    for node in ast.walk(tree):
+    for node in nodes(tree, ast.Import, ast.ImportFrom):
         if isinstance(node, ast.Import):
             yield from ((node, alias.name) for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
+        else:
             yield from ((node, f"{node.module}.{alias.name}") for alias in node.names)
 
 
@@ -71,11 +86,19 @@ def dotted(node: ast.AST) -> str:
 
 def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
     """Every function and method, nested ones too."""
-    for node in ast.walk(tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node
+    return iter(nodes(tree, ast.FunctionDef, ast.AsyncFunctionDef))
+
+
+def forget() -> None:
+    """Free all files and their trees."""
+    everything.cache_clear()
+    _walked.cache_clear()
+
+
+@cache
+def _walked(tree: ast.AST) -> list[ast.AST]:
+    return list(ast.walk(tree))
 
 
 def _read(path: Path) -> Source:
-    text = path.read_text(encoding="utf-8")
-    return Source(path.relative_to(ROOT).as_posix(), text, ast.parse(text))
+    return Source(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))

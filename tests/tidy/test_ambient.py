@@ -8,7 +8,7 @@ from __future__ import annotations
 import ast
 import re
 
-from tests.tidy.sources import dotted, imported, of_package
+from tests.tidy.sources import dotted, imported, nodes, of_package
 
 TASK_STARTERS = re.compile(r"(^|\.)(create_task|ensure_future|run_in_executor|to_thread)$")
 TASK_EXCEPTIONS = {
@@ -114,8 +114,8 @@ def offences(pattern: re.Pattern[str], within_real: bool) -> dict[str, list[str]
         if source.path.startswith("restate_node/runtime/real/") and not within_real:
             continue
         in_order = _in_order(source.tree)
-        for node in ast.walk(source.tree):
-            if not isinstance(node, ast.Call) or not pattern.search(dotted(node.func)):
+        for node in nodes(source.tree, ast.Call):
+            if not pattern.search(dotted(node.func)):
                 continue
             if dotted(node.func).split(".")[0] not in in_order and not _is_seeded(node):
                 found.setdefault(source.path, []).append(f"{source.at(node)} {dotted(node.func)}")
@@ -124,11 +124,11 @@ def offences(pattern: re.Pattern[str], within_real: bool) -> dict[str, list[str]
 
 def _in_order(tree: ast.AST) -> set[str]:
     """Names that may: parameters, as a `random` that was handed in; groups that end their tasks."""
-    arguments = {node.arg for node in ast.walk(tree) if isinstance(node, ast.arg)} - {"self"}
+    arguments = {node.arg for node in nodes(tree, ast.arg)} - {"self"}
     return arguments | {
         ast.unparse(node.optional_vars)
-        for node in ast.walk(tree)
-        if isinstance(node, ast.withitem) and node.optional_vars is not None
+        for node in nodes(tree, ast.withitem)
+        if node.optional_vars is not None
         if ast.unparse(node.context_expr) in ("asyncio.TaskGroup()", "task_group()")
     }
 

@@ -30,7 +30,7 @@ from restate_node.runtime.real.sockets.front_address import AddressUnusable
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.execution.scopes import BadScope
 from tests.tidy.error_texts import LEFT_OUT, error_texts, text_of
-from tests.tidy.sources import ROOT, of_package
+from tests.tidy.sources import ROOT, nodes, of_package
 
 PAGE: Final = (ROOT / "docs/errors.md").read_text(encoding="utf-8")
 HTTP, START = PAGE.split("\n## Start errors\n")
@@ -107,8 +107,8 @@ def test_explained_errors_exist() -> None:
     literals = "\0".join(
         text
         for source in of_package()
-        for node in ast.walk(source.tree)
-        if isinstance(node, ast.Constant | ast.JoinedStr) and (text := text_of(node))
+        for node in nodes(source.tree, ast.Constant, ast.JoinedStr)
+        if (text := text_of(node))
     )
     texts = [row.text.strip(LEFT_OUT) for row in explained(PAGE)]
     assert [text for text in texts if not _pattern(text).search(literals)] == []

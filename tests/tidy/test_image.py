@@ -11,15 +11,15 @@ from pathlib import Path
 import aiobotocore.credentials
 import botocore.tokens
 
-from tests.tidy.sources import ROOT, dotted, of_package
+from tests.tidy.sources import ROOT, dotted, nodes, of_package
 
 CREATORS = re.compile(r"(^|\.)_?(create_client|create_nested_client|client_creator)$")
 
 
 def services(tree: ast.AST) -> Iterator[str]:
     """The services for which clients are created there."""
-    for call in ast.walk(tree):
-        if not isinstance(call, ast.Call) or not CREATORS.search(dotted(call.func)):
+    for call in nodes(tree, ast.Call):
+        if not CREATORS.search(dotted(call.func)):
             continue
         match call.args:  # the session may come first
             case [ast.Constant(str(service)), *_] | [_, ast.Constant(str(service)), *_]:

@@ -6,7 +6,7 @@ import ast
 from collections import Counter
 from collections.abc import Iterator
 
-from tests.tidy.sources import Source, of_package
+from tests.tidy.sources import Source, dotted, nodes, of_package
 
 LEVELS = ("debug", "info", "warning", "error", "exception", "critical")
 LOGGERS = frozenset({"log", *(f"{name}.{level}" for name in ("log", "logger") for level in LEVELS)})
@@ -49,11 +49,10 @@ def test_events_that_filters_of_0_2_0_match() -> None:
 
 def _events() -> Iterator[tuple[Source, ast.Call]]:
     for source in of_package():
-        if "logger = " not in "\n".join(source.lines):
+        if "logger = " not in source.text:
             continue  # `log` may be a logarithm
-        for node in ast.walk(source.tree):
-            is_call = isinstance(node, ast.Call) and isinstance(node.func, ast.Name | ast.Attribute)
-            if is_call and node.args and ast.unparse(node.func) in LOGGERS:
+        for node in nodes(source.tree, ast.Call):
+            if node.args and dotted(node.func) in LOGGERS:
                 yield source, node
 
 

@@ -4,7 +4,6 @@ reader of an option that a running node applies follows its changes.
 
 from __future__ import annotations
 
-import ast
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
@@ -133,6 +132,6 @@ class User:
     def use(self) -> None:
         return self.mine.limit
 """
-    source = Source("a.py", text, ast.parse(text))
+    source = Source("a.py", text)
     found = typed_reads([source])["a.py"]
     assert found == {("Outer", "inner"), ("User", "mine"), ("Inner", "limit")}

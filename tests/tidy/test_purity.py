@@ -6,7 +6,7 @@ import ast
 
 import pytest
 
-from tests.tidy.sources import Source, imported, of_package
+from tests.tidy.sources import Source, imported, nodes, of_package
 
 PURE_LAYERS = ("types", "wire", "protocol")
 BANNED = frozenset(
@@ -48,12 +48,10 @@ def impurities(source: Source) -> list[str]:
     ]
     found += [
         f"{source.at(node)} makes dice of its own"
-        for node in ast.walk(source.tree)
-        if isinstance(node, ast.Call) and ast.unparse(node.func).endswith("Random")
+        for node in nodes(source.tree, ast.Call)
+        if ast.unparse(node.func).endswith("Random")
     ]
-    return found + [
-        f"{source.at(node)} waits" for node in ast.walk(source.tree) if isinstance(node, AWAITING)
-    ]
+    return found + [f"{source.at(node)} waits" for node in nodes(source.tree, *AWAITING)]
 
 
 @pytest.mark.parametrize("layer", PURE_LAYERS)
@@ -78,10 +76,10 @@ def test_pure_layers_touch_nothing(layer: str) -> None:
 )
 def test_the_rule_notices(text: str) -> None:
     """Goal: the rule has teeth. How: one small sin each."""
-    assert len(impurities(Source("sin.py", text, ast.parse(text)))) == 1
+    assert len(impurities(Source("sin.py", text))) == 1
 
 
 def test_the_rule_lets_dice_be_an_argument() -> None:
     """Goal: `rng: Random` stays possible. How: the import that a type needs."""
     text = "from random import Random\ndef draw(rng: Random) -> float:\n    return rng.random()\n"
-    assert impurities(Source("fine.py", text, ast.parse(text))) == []
+    assert impurities(Source("fine.py", text)) == []

@@ -19,7 +19,7 @@ FOR_THE_TYPE_CHECKER = re.compile(r"\s+# (type|pyright): ignore.*")
 
 def depth(node: ast.AST) -> int:
     """Compound statements around the deepest statement; `elif` adds none, nor a function within."""
-    children = ast.iter_child_nodes(node)
+    children = (c for c in ast.iter_child_nodes(node) if not isinstance(c, ast.expr))
     within = [c for c in children if not isinstance(c, ast.FunctionDef | ast.AsyncFunctionDef)]
     if isinstance(node, ast.If) and len(node.orelse) == 1 and isinstance(node.orelse[0], ast.If):
         below = [depth(child) for child in within if child is not node.orelse[0]]
@@ -51,6 +51,7 @@ def test_lines_are_short() -> None:
         f"{source.path}:{number}"
         for source in everything()
         for number, line in enumerate(source.lines, 1)
+        if len(line) > LINE_CHARACTERS_MAX
         if len(FOR_THE_TYPE_CHECKER.sub("", line)) > LINE_CHARACTERS_MAX
     ]
     assert long == []

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from tests.tidy.sources import GENERATED, ROOT, everything, functions, of_package
+from tests.tidy.sources import GENERATED, ROOT, everything, functions, nodes, of_package
 
 DRAWERS = frozenset({"utils.py", "util.py", "helpers.py", "common.py", "misc.py"})
 UNFINISHED = re.compile(r"\b(TO" r"DO|FIX" r"ME|XX" r"X|Not" r"ImplementedError)\b")
@@ -105,8 +105,7 @@ def test_no_class_name_has_more_than_three_meanings() -> None:
     names = Counter(
         node.name.lstrip("_")
         for source in of_package()
-        for node in ast.walk(source.tree)
-        if isinstance(node, ast.ClassDef)
+        for node in nodes(source.tree, ast.ClassDef)
     )
     assert {name: count for name, count in names.items() if count > 3} == {}
 
@@ -151,7 +150,7 @@ def test_tests_say_how() -> None:
 
 def _names_of_things(tree: ast.AST) -> Iterator[str]:
     """The names of classes, arguments, and of variables and attributes that get a value."""
-    for node in ast.walk(tree):
+    for node in nodes(tree, ast.ClassDef, ast.arg, ast.Name, ast.Attribute):
         match node:
             case ast.ClassDef(name) | ast.arg(name) | ast.Name(name, ast.Store()):
                 yield name
@@ -189,10 +188,9 @@ def test_no_function_only_pretends() -> None:
     hollow = [
         f"{source.at(function)} {function.name}"
         for source in of_package()
-        for owner in ast.walk(source.tree)
-        if not (isinstance(owner, ast.ClassDef) and _is_protocol(owner))
-        for function in ast.iter_child_nodes(owner)
-        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef) and _is_hollow(function)
+        for function in functions(source.tree)
+        if _is_hollow(function)
+        if not any(function in c.body and _is_protocol(c) for c in nodes(source.tree, ast.ClassDef))
     ]
     assert hollow == []
 
@@ -203,7 +201,9 @@ def _is_protocol(owner: ast.ClassDef) -> bool:
 
 def _is_hollow(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
     """A deliberate nothing says so in its docstring; an overload and an abstract method may."""
+    if len(function.body) > 1:
+        return False
     marks = {ast.unparse(mark).rsplit(".", 1)[-1] for mark in function.decorator_list}
     only = function.body[-1]
     empty = isinstance(only, ast.Pass) or ast.unparse(only) == "..."
-    return len(function.body) == 1 and empty and not marks & {"overload", "abstractmethod"}
+    return empty and not marks & {"overload", "abstractmethod"}
