@@ -11,6 +11,25 @@ from playwright.sync_api import Browser, ViewportSize, sync_playwright
 PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
 DESKTOP = ViewportSize(width=1280, height=800)
 PHONE = ViewportSize(width=390, height=844)
+DISABLED_FEATURES = (
+    # Each window would render the popups of its address bar, for a second of processor time.
+    "WebUIOmniboxAimPopup",
+    "WebUIOmniboxFullPopup",
+    "WebUIOmniboxPopup",
+    # This list replaces Playwright's. These of its entries keep a page predictable,
+    "AvoidUnnecessaryBeforeUnloadCheckSync",
+    "DestroyProfileOnBrowserClose",
+    "HttpsFirstBalancedModeAutoEnable",
+    "HttpsUpgrades",
+    "PaintHolding",
+    # and these keep the browser from sending requests of its own.
+    "AimEnabled",
+    "LensOverlay",
+    "MediaRouter",
+    "NetworkTimeServiceQuerying",
+    "OptimizationHints",
+    "PreconnectToSearch",
+)
 
 
 @contextmanager
@@ -18,8 +37,9 @@ def chromium() -> Iterator[Browser]:
     """A browser that resolves no names, so it reaches only this machine."""
     assert PROGRAM is not None, "there is no chromium on PATH: install it"
     rules = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    features = f"--disable-features={','.join(DISABLED_FEATURES)}"
     with (
         sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=PROGRAM, args=[rules]) as browser,
+        playwright.chromium.launch(executable_path=PROGRAM, args=[rules, features]) as browser,
     ):
         yield browser
