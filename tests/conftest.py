@@ -6,6 +6,7 @@ import gc
 import signal
 
 from hypothesis import HealthCheck, settings
+from structlog.dev import ConsoleRenderer, plain_traceback
 
 from tests.process.node_processes import clean_environment
 
@@ -13,6 +14,7 @@ from tests.process.node_processes import clean_environment
 def pytest_configure() -> None:
     clean_environment()
     gc.set_threshold(100_000)  # With the default, collecting garbage takes longer than parsing.
+    ConsoleRenderer.get_active().exception_formatter = plain_traceback  # Those of rich are slow.
     patient = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
     settings.register_profile("patient", settings.default, **patient)
     settings.load_profile("patient")

@@ -21,8 +21,6 @@ from pathlib import Path
 from time import monotonic
 from typing import Final
 
-from restate_node.sim.simulators import SIMULATORS
-
 ROOT: Final = Path(__file__).parents[1]
 MUTANTS: Final = "tests/sim/test_mutants.py"
 SLOW_TESTS: Final = (sys.executable, "-m", "pytest", "-m", "slow")
@@ -44,6 +42,8 @@ class StepResult:
 
 def all_steps(seeds: int, minutes: float) -> dict[str, list[str]]:
     """The commands by the names of their steps. Real nodes get the machine to themselves."""
+    from restate_node.sim.simulators import SIMULATORS  # takes a second, and only this needs it
+
     pytest = [*SLOW_TESTS, "-o", f"faulthandler_timeout={TEST_S_MAX}"]
     marked = (path for path in ROOT.glob("tests/*/**/*.py") if "mark.slow" in path.read_text())
     folders = sorted({path.relative_to(ROOT).parts[1] for path in marked})
