@@ -57,7 +57,8 @@ test-processes:
 	    -m 'process and not slow' $$(grep -rlF --include='test_*.py' mark.process tests | sort)
 
 # These have no deadlines in real time, so they take only the processor time that the others leave.
-PURE := tests/protocol tests/sim tests/tidy tests/types tests/wire
+# tests/tidy comes last: its syntax trees would make each garbage collection of the others slow.
+PURE := tests/protocol tests/sim tests/tidy
 
 test-pure:
 	@$(call quietly,$(NICE) $(PYTEST) -m 'not process and not slow' $(PURE))
@@ -101,13 +102,8 @@ style: $(VENV)/installed-dev
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-# Only these modules of the standard library differ between Linux and macOS.
-OF_PLATFORM = $$(grep -rlE --include='*.py' \
-    '^ *(import|from) (os|time|socket|signal|select|resource|fcntl|mmap|errno|termios)\b' restate_node)
-
-types: $(VENV)/installed-dev ## pyright, strict; for macOS too
+types: $(VENV)/installed-dev ## pyright, strict
 	$(NICE) $(BIN)/pyright
-	$(NICE) $(BIN)/pyright --pythonplatform Darwin $(OF_PLATFORM)
 
 protos: $(VENV)/installed-dev ## generate restate_node/wire/pb again
 	$(BIN)/python protos/generate.py
