@@ -31,7 +31,7 @@ def start(nodes: list[NodeProcess]) -> list[list[str]]:
     ]
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_a_start_has_few_lines(tmp_path: Path, count: int) -> None:
     """Goal: people see version, configuration file and data directory first, and little else."""
     nodes = trio(tmp_path) if count == 3 else [NodeProcess(tmp_path, "alone")]

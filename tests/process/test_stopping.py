@@ -80,7 +80,7 @@ def register(node: NodeProcess) -> None:
     eventually(lambda: http(f"{node.admin}/deployments", body)[0] == 201, 60, "registered", [node])
 
 
-@pytest.mark.parametrize("members", [1, 2])
+@pytest.mark.parametrize("members", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_open_calls_end_before_the_node(tmp_path: Path, members: int) -> None:
     """Goal: a call gets its result; one that goes on gets its id, and the node ends in time.
     How: two open calls at SIGTERM; one is released when the port has closed.

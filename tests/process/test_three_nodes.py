@@ -142,6 +142,7 @@ def test_a_killed_leader_is_replaced_and_comes_back(nodes: list[NodeProcess]) ->
     assert [(s.code, s.seconds < STOPPED_WITHIN_S) for s in stopped] == [(0, True)] * 3, stopped
 
 
+@pytest.mark.slow
 def test_a_log_server_that_lost_its_data(nodes: list[NodeProcess]) -> None:
     """Goal: readers never rely on lost copies. How: wipe the log store of a stopped node.
 

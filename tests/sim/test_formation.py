@@ -88,7 +88,10 @@ def test_one_cluster_comes_of_it(case: str) -> None:
     assert form(CASES[case], 1) == []
 
 
-@pytest.mark.parametrize("seed", [*range(30), 72, 200, 259, 331, 397, 491])
+FURTHER_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(10, 30)]
+
+
+@pytest.mark.parametrize("seed", [*range(10), *FURTHER_SEEDS, 72, 200, 259, 331, 397, 491])
 def test_one_cluster_whatever_the_addresses(seed: int) -> None:
     """Goal: nodes find each other and are one cluster. How: the formation of the seed. The last
     seeds made two clusters while a node that had founded one was down; 331 ended a node, because

@@ -13,7 +13,7 @@ SHORT = Budget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
 
 
 @pytest.mark.parametrize(
-    "seed", [1, 2, 3, *(pytest.param(n, marks=pytest.mark.slow) for n in (4, 5, 6))]
+    "seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 7))]
 )
 def test_short_troubles(seed: int) -> None:
     """Goal: all invariants hold. How: a few seconds of faults, per seed other ones."""

@@ -43,7 +43,7 @@ def test_all_kinds_of_invocations_end_on_a_calm_day() -> None:
     assert report.answered > 30
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_invocations_survive_troubles(seed: int) -> None:
     """Goal: all invariants hold while nodes and services come and go. How: a short run."""
     load = Load(ALL, pause_seconds=0.08, services=ROUGH, outages_max=2)

@@ -71,6 +71,7 @@ class Jobs:
         return [(moment - self.start) // HOUR for moment in self.moments]
 
 
+@pytest.mark.slow
 async def test_a_year(restate: Cluster) -> None:
     """Goal: one run on each day, also when clocks change. How: 02:30 in Berlin for a year."""
     jobs = await Jobs(restate).register()

@@ -136,7 +136,9 @@ async def write_as_before(disk: Disk, rng: Random) -> None:
     await rows.close()
 
 
-@pytest.fixture(params=range(12))
+@pytest.fixture(
+    params=[*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 12))]
+)
 def seed(request, monkeypatch) -> int:
     """With odd seeds, most running invocations do not fit into the memory of the index."""
     if request.param % 2:
