@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, assert_never
+from typing import Final, TypeAlias, assert_never
 
 import msgspec
 import structlog
@@ -40,7 +40,7 @@ from restate_node.types.backoff import jittered
 from restate_node.types.ids import PlainNodeId, loglet_text
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletTail, TailState
 from restate_node.types.messages.fabric import RpcFailure
-from restate_node.types.messages.log import AppendStatus, LogletHeader, Store, StoredRun
+from restate_node.types.messages.log import AppendStatus, LogletHeader, Store
 from restate_node.types.monitoring import metrics
 
 logger = structlog.get_logger(__name__)
@@ -49,7 +49,8 @@ STORE_TIMEOUT_S: Final = 2.0
 BACK_OFF_MS: Final = 50
 GRAYLIST_PENALTY_MS: Final = 1000
 
-OnEnded = Callable[[StoreGroup[OnAppended], AppendStatus], None]
+Group: TypeAlias = StoreGroup[OnAppended]
+OnEnded: TypeAlias = Callable[[Group, AppendStatus], None]
 """Called with OK when the group is committed. After SEALED and RECONFIGURE the loglet accepts no
 more records.
 """
@@ -80,31 +81,19 @@ class GroupStore:
     __slots__ = ("_began_s", "_context", "_group", "_on_ended", "_store", "_wave")
 
     def __init__(
-        self, context: SequencerContext, group: StoreGroup[OnAppended], on_ended: OnEnded
+        self, context: SequencerContext, group: Group, store: Store, on_ended: OnEnded
     ) -> None:
         """`on_ended` is called once, or never if the loglet is sealed for another reason before."""
-        params = context.nodes.params
         self._context = context
         self._group = group
         self._on_ended = on_ended
         self._began_s = context.clock.monotonic()
         self._wave = AppendWave(context.nodes.checker, context.rng, context.graylist, BACK_OFF_MS)
-        self._store = Store(
-            params.loglet_id,
-            params.sequencer,
-            context.known_tail.value.offset,
-            group.first_offset,
-            group.batch.count,
-            group.batch.body,
-        )
+        self._store = store
 
     def start(self) -> None:
         """Send the first wave."""
-        store, now_s = self._store, self._began_s
-        self._context.cache.add(
-            store.loglet, StoredRun(store.first_offset, store.count, store.body)
-        )
-        self._run(self._wave.next_wave(int(now_s * 1000)), now_s)
+        self._run(self._wave.next_wave(int(self._began_s * 1000)), self._began_s)
 
     def _next_wave(self) -> None:
         tail, now_s = self._context.known_tail.value, self._context.clock.monotonic()

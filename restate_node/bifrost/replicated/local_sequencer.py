@@ -18,13 +18,13 @@ import asyncio
 from typing import Final
 
 from restate_node.bifrost.loglet import AppendResult, OnAppended
-from restate_node.bifrost.replicated.group_store import GroupStore, SequencerContext
-from restate_node.protocol.log.sequencer import Sequencer, SequencerOptions, StoreGroup
+from restate_node.bifrost.replicated.group_store import Group, GroupStore, SequencerContext
+from restate_node.bifrost.replicated.own_store import OwnStore
+from restate_node.protocol.log.sequencer import Sequencer, SequencerOptions
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.log.chains import ReplicatedParams
 from restate_node.types.log.offsets import LogletTail, TailState
 from restate_node.types.log.records import RecordBatch
-from restate_node.types.messages.log import AppendStatus, TailNotice
+from restate_node.types.messages.log import AppendStatus, Store, StoredRun, TailNotice
 
 ANNOUNCE_AFTER_S: Final = 0.005
 ANNOUNCE_ALONE_AFTER_S: Final = 0.05
@@ -36,18 +36,17 @@ class LocalSequencer:
 
     def __init__(self, context: SequencerContext, options: SequencerOptions) -> None:
         self.known_tail = context.known_tail
+        self.params = params = context.nodes.params
         self._context = context
         self._sequencer: Sequencer[OnAppended] = Sequencer(options)
         self._release: asyncio.TimerHandle | None = None
-        is_alone = len(self.params.nodeset) == 1
+        is_alone = len(params.nodeset) == 1
+        is_own = is_alone and params.sequencer.id in params.nodeset
+        self._own = OwnStore(context, self._ended) if is_own else None
         self._announce_after_s = ANNOUNCE_ALONE_AFTER_S if is_alone else ANNOUNCE_AFTER_S
         self._carried_tail = 0
         """The global tail in the last store."""
         self._end = AppendStatus.SEALED
-
-    @property
-    def params(self) -> ReplicatedParams:
-        return self._context.nodes.params
 
     @property
     def is_sealed(self) -> bool:
@@ -88,10 +87,17 @@ class LocalSequencer:
 
     def _pump(self) -> None:
         while (group := self._sequencer.next_group()) is not None:
-            self._carried_tail = self.known_tail.value.offset
-            GroupStore(self._context, group, self._ended).start()
+            context, params = self._context, self.params
+            run = group.first_offset, group.batch.count, group.batch.body
+            self._carried_tail = tail = self._sequencer.known_global_tail
+            store = Store(params.loglet_id, params.sequencer, tail, *run)
+            context.cache.add(params.loglet_id, StoredRun(*run))
+            if self._own is not None and context.nodes.checker.flood:
+                self._own.start(group, store)
+            else:
+                GroupStore(context, group, store, self._ended).start()
 
-    def _ended(self, group: StoreGroup[OnAppended], status: AppendStatus) -> None:
+    def _ended(self, group: Group, status: AppendStatus) -> None:
         if status is not AppendStatus.OK:
             self.seal(status)
             return
