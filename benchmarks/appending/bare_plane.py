@@ -83,7 +83,7 @@ class BarePlane:
         data_plane = DataPlane()
         self.fabric = Fabric(data_plane, self._cache, self.tasks, rng)
         store = LogStore.open(RealDisk(directory))
-        self._log_server = LogServer(store, self.fabric, self._clock, self.tasks)
+        self._log_server = LogServer(store, self.fabric, self.tasks)
         address = ListenAddress(HOST, ports[node - 1])
         self._front = Front(address, data_plane.accept_connection, refuse)
 

@@ -210,42 +210,37 @@ class Appender:
         while self._unsent and (segment := self._segment) is not None:
             if self._outstanding and not segment.loglet.keeps_order:
                 return
-            if not self._submit(segment, self._joinable()):
+            joined = self._take_joinable()
+            self._was_joined = is_joined = len(joined) > 1
+            batch = join([pending.batch for pending in joined]) if is_joined else joined[0].batch
+            if not segment.loglet.append(batch, partial(self._ended, segment, joined)):
+                self._put_back(joined)
                 return
+            self._outstanding += 1
+            self._sent.append(joined)
 
-    def _submit(self, segment: OpenSegment, joined: list[_Pending]) -> bool:
-        """Return False if the loglet's window is full. The next acknowledgement then retries."""
-        is_joined = len(joined) > 1
-        batch = join([pending.batch for pending in joined]) if is_joined else joined[0].batch
-        taken = segment.loglet.append(batch, partial(self._ended, segment, joined))
-        if not taken:
-            if self._outstanding == 0 and self._retry_send is None:
-                self._retry_send = self._loop.call_later(WINDOW_PAUSE_S, self._send_again)
-            return False
-        self._outstanding += 1
-        self._was_joined = is_joined
-        self._sent.append(joined)
-        if len(joined) == len(self._unsent):
-            self._unsent.clear()
-        else:
-            for _ in joined:
-                self._unsent.popleft()
-        return True
+    def _put_back(self, joined: list[_Pending]) -> None:
+        """The loglet's window is full. The next acknowledgement retries."""
+        self._unsent.extendleft(reversed(joined))
+        if self._outstanding == 0 and self._retry_send is None:
+            self._retry_send = self._loop.call_later(WINDOW_PAUSE_S, self._send_again)
 
     def _send_again(self) -> None:
         self._retry_send = None
         self._send()
 
-    def _joinable(self) -> list[_Pending]:
+    def _take_joinable(self) -> list[_Pending]:
+        unsent = self._unsent
         if self._bytes <= JOINED_BYTES_MAX:  # With their overhead, these are few enough, too.
-            return list(self._unsent)
-        joined: list[_Pending] = []
-        size = 0
-        for pending in self._unsent:
-            size += len(pending.batch.body)
-            if joined and (size > JOINED_BYTES_MAX or len(joined) == JOINED_BATCHES_MAX):
+            joined = list(unsent)
+            unsent.clear()
+            return joined
+        joined = [unsent.popleft()]
+        size = len(joined[0].batch.body)
+        while unsent and len(joined) < JOINED_BATCHES_MAX:
+            if (size := size + len(unsent[0].batch.body)) > JOINED_BYTES_MAX:
                 break
-            joined.append(pending)
+            joined.append(unsent.popleft())
         return joined
 
     # ------------------------------------------------------------ ends of submissions

@@ -38,7 +38,7 @@ from restate_node.protocol.log.read_cursor import (
     RecordRun,
     TrimGap,
 )
-from restate_node.runtime.watch import Watch, first_change, next_change, revisions
+from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.backoff import jittered
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.log.chains import Chain, InMemorySegment, ReplicatedSegment, Segment
@@ -120,7 +120,7 @@ class LogReader:
                 cursor, base, loglet = self._at_tail
                 offset, tail = LogletOffset(cursor.position - base + 1), loglet.known_tail
                 if tail.value.offset == offset and not tail.value.is_sealed:
-                    await next_change(tail, self._latest)
+                    await tail.next_change(self._latest)
                 if self._latest.value is self._chain and (batch := loglet.read_newest(offset)):
                     return (cursor.received_newest(batch),)
             return await self._next(bytes_max)
@@ -184,7 +184,7 @@ class LogReader:
             return
         chain = self._latest
         if loglet.tells_tail:
-            await next_change(loglet.known_tail, chain)
+            await loglet.known_tail.next_change(chain)
         else:
             # The answer to an append of this node has the tail before any log server knows it.
             await _unless_changed(loglet.wait_for_tail(step.offset), chain, loglet.known_tail)

@@ -93,7 +93,7 @@ async def open_log_server(node: BareNode) -> OpenLogServer | None:
     repairable = node.options.log_server.repair_after_data_loss
     mode = await prepare(store, node.cache, node.client, clock, generations, repairable=repairable)
     await record_generation(generations, node.cache, node.client, clock)
-    server = LogServer(store, node.fabric, clock, node.tasks)
+    server = LogServer(store, node.fabric, node.tasks)
     node.closing.push_async_callback(server.close)
     server.start(mode)
     deleting = delete_dropped_segments(node.cache.logs, store, server.delete)

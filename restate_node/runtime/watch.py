@@ -46,6 +46,18 @@ class Watch(Generic[T]):
         await first_change((self, since))
         return self.value
 
+    async def next_change(self, other: Watch[Any]) -> None:
+        """Return once this or the other has changed. It costs a third of `first_change`.
+        Cancellation-safe.
+        """
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters[waiter] = other._waiters[waiter] = None
+        try:
+            await waiter
+        finally:
+            self._waiters.pop(waiter, None)
+            other._waiters.pop(waiter, None)
+
     async def until(self, condition: Callable[[T], bool]) -> T:
         """Return the first value seen that satisfies the condition; at once when it holds."""
         while True:
@@ -85,15 +97,3 @@ async def first_change(*seen: tuple[Watch[Any], int]) -> None:
     finally:
         for watch, _ in seen:
             watch.leave(waiter)
-
-
-async def next_change(one: Watch[Any], other: Watch[Any]) -> None:
-    """Return once either has changed. It costs half of `first_change`. Cancellation-safe."""
-    waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    one.join(waiter)
-    other.join(waiter)
-    try:
-        await waiter
-    finally:
-        one.leave(waiter)
-        other.leave(waiter)

@@ -129,7 +129,7 @@ class Host:
         self.clock = SimClock(world.loop)
         store = LogStore.open(SimDisk(world.medium(self.id), self.process))
         self.log_store = store
-        self.log_server = LogServer(store, self.fabric, self.clock, self.tasks)
+        self.log_server = LogServer(store, self.fabric, self.tasks)
         self.log_server.start(self.mode)
         metadata = cast(MetadataClient, world.table)
         self.repaired = RepairedLogServer(self.log_server, store, self.cache, metadata, self.clock)

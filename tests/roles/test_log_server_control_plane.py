@@ -14,7 +14,6 @@ from restate_node.roles.log_server.control_plane import LogServerSvc
 from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.service import LogServer
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
@@ -44,7 +43,7 @@ def with_log_server(scenario: Scenario) -> None:
         transport = network.transport(incarnation, "http://node-1:5122/")
         fabric = Fabric(transport, MetadataCache("test"), tasks, random.Random(0))
         disk = SimDisk(SimMedium("node-1", random.Random(0)), incarnation)
-        server = LogServer(LogStore.open(disk), fabric, SimClock(loop), tasks)
+        server = LogServer(LogStore.open(disk), fabric, tasks)
         server.start()
 
         async def send(message: msgspec.Struct) -> object:

@@ -12,7 +12,7 @@ are already dropped when a quarter of the limit is used.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import deque
+from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -71,8 +71,9 @@ class RecordCache:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
+        self._quarter_bytes = bytes_max // 4
         self._bytes = 0
-        self._loglets: dict[LogletId, _Runs] = {}
+        self._loglets = defaultdict[LogletId, _Runs](_Runs)
         self._order: deque[_Runs] = deque()
 
     @property
@@ -82,17 +83,17 @@ class RecordCache:
     def add(self, loglet: LogletId, run: StoredRun) -> None:
         """Cache a run. The runs of one loglet MUST come in offset order."""
         size_bytes = cost(run)
-        if size_bytes > self._bytes_max // 4:
+        if size_bytes > self._quarter_bytes:
             self.forget(loglet)
             return
-        runs = self._loglets.get(loglet)
-        if runs is None:
-            runs = self._loglets[loglet] = _Runs()
+        runs = self._loglets[loglet]
         runs.runs.append(run)
         runs.offsets.append(run.first_offset)
         self._order.append(runs)
         self._bytes += size_bytes
-        while self._bytes > self._bytes_max // (4 if self._order[0].oldest_was_read else 1):
+        while self._bytes > self._quarter_bytes and (
+            self._bytes > self._bytes_max or self._order[0].oldest_was_read
+        ):
             self._bytes -= self._order.popleft().drop_first()
 
     def read(

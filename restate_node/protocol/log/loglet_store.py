@@ -55,6 +55,7 @@ from restate_node.types.messages.log import (
 )
 
 _NOTHING_TRIMMED = LogletOffset(0)
+_TAIL_MAX = OFFSET_MAX + 1
 
 
 class PersistedLoglet(msgspec.Struct, frozen=True):
@@ -182,14 +183,16 @@ class LogletState:
 
     # ------------------------------------------------------------ stores
 
-    def admit(self, store: Store, sender: GenerationalNodeId, now_ms: int) -> StoreDecision:
+    def admit(self, store: Store, sender: GenerationalNodeId) -> StoreDecision:
         """Decide what to do with a store. After `Admit` the records count as staged."""
         self.release(store.known_global_tail)
-        refusal = self._refusal(store, sender, now_ms)
-        if refusal is not None:
+        first = store.first_offset
+        tail = LogletOffset(first + store.count)
+        if first < OLDEST_OFFSET or not first < tail <= _TAIL_MAX:
+            return Reject(Status.MALFORMED)
+        if (refusal := self._refusal(store, sender)) is not None:
             return Reject(refusal)
-        tail = LogletOffset(store.first_offset + store.count)
-        if self._is_covered(store.first_offset, tail):
+        if tail <= self.staged_tail and self._is_covered(first, tail):
             return AlreadyDurable() if tail <= self.local_tail else WaitInFlight(tail)
         if self._seal_pending:
             return Reject(Status.SEALING) if store.repair else WaitForSeal()
@@ -214,46 +217,39 @@ class LogletState:
         """Accept no more records until the process restarts, because the disk has failed."""
         self.disabled = True
 
-    def _refusal(self, store: Store, sender: GenerationalNodeId, now_ms: int) -> Status | None:
+    def _refusal(self, store: Store, sender: GenerationalNodeId) -> Status | None:
         """Check the rules in order of precedence. Returns None if the store is acceptable."""
-        first = store.first_offset
-        frontier = max(self.staged_tail, self.known_global_tail)
-        if first < OLDEST_OFFSET or store.count < 1 or first + store.count - 1 > OFFSET_MAX:
-            return Status.MALFORMED
         if self.sealed and not store.repair:
             return Status.SEALED
         if self.disabled:
             return Status.DISABLED
         if self.sequencer is not None and self.sequencer != store.sequencer:
             return Status.SEQUENCER_MISMATCH
-        if first < frontier and not store.repair and sender != store.sequencer:
-            return Status.SEQUENCER_MISMATCH
-        if first > frontier and not store.repair:
-            return Status.OUT_OF_BOUNDS
-        if 0 < store.expires_at_ms <= now_ms:
-            return Status.DROPPED
+        ahead = store.first_offset - max(self.staged_tail, self.known_global_tail)
+        if ahead and not store.repair:
+            if ahead > 0:
+                return Status.OUT_OF_BOUNDS
+            if sender != store.sequencer:
+                return Status.SEQUENCER_MISMATCH
         return None
 
     def _is_covered(self, first: LogletOffset, tail: LogletOffset) -> bool:
-        """Whether all offsets are trimmed, or certainly stored or staged."""
-        return tail <= self.trim_point + 1 or self.unbroken_from <= first < tail <= self.staged_tail
+        """Whether all these offsets below the staged tail are trimmed, stored or staged."""
+        return tail <= self.trim_point + 1 or self.unbroken_from <= first
 
     def _stage(self, store: Store, tail: LogletOffset) -> Admit:
-        persist = self._adopt(store.sequencer)
+        persist = self._adopt(store.sequencer) if self.sequencer is None else None
         first = store.first_offset
         if first > self.staged_tail:  # a jump
             self.unbroken_from = first
         if first < self.unbroken_from:
             self.staged_tail = max(self.staged_tail, tail)
             return Admit(first, tail, backfill=True, persist=persist)
-        skip = self.staged_tail - first if first < self.staged_tail else 0
-        self.staged_tail = tail
-        return Admit(LogletOffset(first + skip), tail, skip, persist=persist)
+        new, self.staged_tail = max(first, self.staged_tail), tail
+        return Admit(new, tail, new - first, persist=persist)
 
-    def _adopt(self, sequencer: GenerationalNodeId) -> PersistedLoglet | None:
+    def _adopt(self, sequencer: GenerationalNodeId) -> PersistedLoglet:
         """Record the loglet's sequencer on first contact. It never changes."""
-        if self.sequencer is not None:
-            return None
         self.sequencer = sequencer
         return self.persisted()
 

@@ -91,13 +91,10 @@ class StoreGroup(msgspec.Struct, Generic[Token], frozen=True):
     """Batches that are stored together."""
 
     first_offset: LogletOffset
+    tail: LogletOffset
+    """The offset after the last record."""
     batch: RecordBatch
     appends: tuple[Placed[Token], ...]
-
-    @property
-    def tail(self) -> LogletOffset:
-        """The offset after the last record."""
-        return LogletOffset(self.first_offset + self.batch.count)
 
 
 class TailAdvance(msgspec.Struct, Generic[Token], frozen=True):
@@ -143,7 +140,7 @@ class Sequencer(Generic[Token]):
         self._groups: deque[StoreGroup[Token]] = deque()
         """Groups that were sent and not released, in the order of their offsets."""
         self._committed: set[LogletOffset] = set()
-        """The first offsets of those groups that have a write quorum."""
+        """The first offsets of those groups that have a write quorum, behind one that has none."""
         self._window_bytes = 0
         """Of all waiting batches and groups."""
         self.known_global_tail = tail
@@ -162,12 +159,18 @@ class Sequencer(Generic[Token]):
 
     def submit(self, batch: RecordBatch, token: Token) -> AppendRefused | None:
         """Assign offsets to the batch and queue it for a group. Returns None if it is accepted."""
-        status = self._refusal(batch)
-        if status is not None:
-            return AppendRefused(status)
         first = self._next_offset
-        self._waiting.append(StoreGroup(first, batch, (Placed(token, first),)))
-        self._next_offset = LogletOffset(first + batch.count)
+        tail = LogletOffset(first + batch.count)
+        if tail <= first:
+            return AppendRefused(AppendStatus.MALFORMED)
+        if self.phase is not SequencerPhase.OPEN:
+            return AppendRefused(AppendStatus.SEALED)
+        if tail - 1 > OFFSET_MAX:
+            return AppendRefused(AppendStatus.RECONFIGURE)
+        if first > self.known_global_tail and self._overflows(batch):
+            return AppendRefused(AppendStatus.OVERLOADED)
+        self._waiting.append(StoreGroup(first, tail, batch, (Placed(token, first),)))
+        self._next_offset = tail
         self._window_bytes += len(batch.body)
         return None
 
@@ -183,10 +186,14 @@ class Sequencer(Generic[Token]):
         """Record that a write quorum has the group. Repeated calls, and calls after a seal, have no
         effect.
         """
-        if self.phase is not SequencerPhase.SEALED and group.first_offset >= self.known_global_tail:
+        if self.phase is SequencerPhase.SEALED or group.first_offset < self.known_global_tail:
+            return TailAdvance((), self.known_global_tail)
+        if group.first_offset > self.known_global_tail:
             self._committed.add(group.first_offset)
-        answerable: tuple[Placed[Token], ...] = ()
+            return TailAdvance((), self.known_global_tail)
+        answerable = self._release()
         while self.known_global_tail in self._committed:
+            self._committed.remove(self.known_global_tail)
             answerable += self._release()
         return TailAdvance(answerable, self.known_global_tail)
 
@@ -203,17 +210,6 @@ class Sequencer(Generic[Token]):
         self._window_bytes = 0
         return Unresolved(sent, unsent)
 
-    def _refusal(self, batch: RecordBatch) -> AppendStatus | None:
-        if batch.count < 1:
-            return AppendStatus.MALFORMED
-        if self.phase is not SequencerPhase.OPEN:
-            return AppendStatus.SEALED
-        if self._next_offset + batch.count - 1 > OFFSET_MAX:
-            return AppendStatus.RECONFIGURE
-        if self._next_offset > self.known_global_tail and self._overflows(batch):
-            return AppendStatus.OVERLOADED
-        return None
-
     def _overflows(self, batch: RecordBatch) -> bool:
         return (
             self.window_records + batch.count > self._options.window_records_max
@@ -229,13 +225,13 @@ class Sequencer(Generic[Token]):
             room -= len(waiting[0].batch.body)
             joined.append(waiting.popleft())
         batch = join([one.batch for one in joined])
-        return StoreGroup(joined[0].first_offset, batch, tuple([one.appends[0] for one in joined]))
+        appends = tuple([one.appends[0] for one in joined])
+        return StoreGroup(joined[0].first_offset, joined[-1].tail, batch, appends)
 
     def _release(self) -> tuple[Placed[Token], ...]:
         """Move the global tail past the oldest group."""
         group = self._groups.popleft()
         assert group.first_offset == self.known_global_tail, "the released groups have a gap"
-        self._committed.discard(group.first_offset)
         self.known_global_tail = group.tail
         self._window_bytes -= len(group.batch.body)
         return group.appends

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 
 import msgspec
 import xxhash
@@ -46,7 +46,7 @@ from restate_node.types.ids import (
 )
 from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
 from restate_node.types.log.storage_marker import RESTORE_ADVICE
-from restate_node.types.messages.log import StoredRun
+from restate_node.types.messages.log import Store, StoredRun
 from restate_node.types.texts.decoding import UNDECODABLE
 
 DATA: Final = "data"
@@ -111,6 +111,7 @@ class DeleteRange(msgspec.Struct, frozen=True):
     family: str
     start: bytes
     end: bytes
+    size_bytes: ClassVar[int] = 0
 
 
 Change: TypeAlias = Put | DeleteRange
@@ -134,7 +135,7 @@ def tail_of_row(key: bytes, value: bytes) -> int | None:
         return None
 
 
-def run_row(loglet: LogletId, run: StoredRun, known_global_tail: LogletOffset) -> Put:
+def run_row(loglet: LogletId, run: StoredRun | Store, known_global_tail: LogletOffset) -> Put:
     """The row of a run."""
     key = _DATA_KEY.pack(loglet, run.first_offset)
     head = _VALUE_HEAD.pack(known_global_tail, run.count)

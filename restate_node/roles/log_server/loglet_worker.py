@@ -125,16 +125,16 @@ class LogletWorker:
 
     # ------------------------------------------------------------ writes
 
-    def handle_store(
-        self, store: Store, sender: GenerationalNodeId, now_ms: int, reply: Reply
-    ) -> None:
+    def handle_store(self, store: Store, sender: GenerationalNodeId, reply: Reply) -> None:
         """Store records. The answer comes when they are durable, or at once if the store is
         rejected.
         """
-        if self._writer.is_full or not self._can_read(store):
+        # If it may fill a gap, the rows that are read for it must include the staged ones.
+        may_fill = store.first_offset < self.state.unbroken_from
+        if self._writer.is_full or (may_fill and not self._writer.settle()):
             reply(self.state.header(Status.DROPPED))
             return
-        decision = self.state.admit(store, sender, now_ms)
+        decision = self.state.admit(store, sender)
         match decision:
             case Admit():
                 self._stage(store, decision, reply)
@@ -148,7 +148,8 @@ class LogletWorker:
                 reply(self.state.header(status))
             case _:
                 assert_never(decision)
-        self._wake_tail_waiters()
+        if self._tail_waiters:
+            self._wake_tail_waiters()
 
     def handle_tail_notice(self, message: TailNotice) -> None:
         """The global tail has advanced."""
@@ -290,8 +291,7 @@ class LogletWorker:
 
     def _stage(self, store: Store, admit: Admit, reply: Reply) -> None:
         if not admit.backfill and admit.skip == 0:
-            run = StoredRun(store.first_offset, store.count, store.body)
-            rows: list[Change] = [run_row(self.state.loglet, run, self.state.known_global_tail)]
+            rows: list[Change] = [run_row(store.loglet, store, self.state.known_global_tail)]
         else:
             try:
                 rows = self._missing_rows(store, admit)
@@ -302,9 +302,9 @@ class LogletWorker:
                 return
         if admit.persist is not None:
             rows.append(persisted_row(self.state.loglet, admit.persist))
-        doubt = Span(admit.first_offset, admit.tail) if admit.backfill else None
-        if doubt is not None:
-            self._doubtful.append(doubt)
+        doubt = None
+        if admit.backfill:
+            self._doubtful.append(doubt := Span(admit.first_offset, admit.tail))
         self._writes += 1
         self._writer.stage(rows, partial(self._store_written, admit.tail, doubt, reply))
 
@@ -315,12 +315,6 @@ class LogletWorker:
     def _written(self, on_durable: OnDurable, done: bool) -> None:
         self._writes -= 1
         on_durable(done)
-
-    def _can_read(self, store: Store) -> bool:
-        """Whether stored rows can be read for this store. If it may fill a gap, they must include
-        the staged rows.
-        """
-        return store.first_offset >= self.state.unbroken_from or self._writer.settle()
 
     def _missing_rows(self, store: Store, admit: Admit) -> list[Change]:
         loglet, known = self.state.loglet, self.state.known_global_tail
@@ -342,12 +336,11 @@ class LogletWorker:
             self._doubtful.remove(doubt)
         self.state.durable(tail)
         reply(self.state.header())
-        self._wake_in_flight_waiters()
-        self._wake_tail_waiters()
+        if self._in_flight_waiters or self._tail_waiters:
+            self._wake_in_flight_waiters()
+            self._wake_tail_waiters()
 
     def _wake_in_flight_waiters(self) -> None:
-        if not self._in_flight_waiters:
-            return
         waiting, self._in_flight_waiters = self._in_flight_waiters, []
         for tail, reply in waiting:
             if tail <= self.state.local_tail:
@@ -394,8 +387,6 @@ class LogletWorker:
             waiters.append((awaited, reply))
 
     def _wake_tail_waiters(self) -> None:
-        if not self._tail_waiters:
-            return
         waiting, self._tail_waiters = self._tail_waiters, []
         for waiter in waiting:
             if self._is_due(waiter):

@@ -29,7 +29,7 @@ from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.roles.log_server.reclaim import Reclaim
 from restate_node.roles.log_server.start import StartMode
 from restate_node.roles.log_server.writer import Writer
-from restate_node.runtime.ports import Clock, StoreError
+from restate_node.runtime.ports import StoreError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.ids import LogId, LogletId, SegmentIndex
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
@@ -79,11 +79,10 @@ class LogServerState(Enum):
 class LogServer:
     """Serves the messages of `types.messages.log` that go to log servers."""
 
-    def __init__(self, store: LogStore, fabric: Fabric, clock: Clock, tasks: TaskCenter) -> None:
+    def __init__(self, store: LogStore, fabric: Fabric, tasks: TaskCenter) -> None:
         self.state = LogServerState.STARTING_UP
         self._store = store
         self._fabric = fabric
-        self._clock = clock
         self._tasks = tasks
         self.damage = store.damage
         self.writer = Writer(store.store, self._disk_failed, store.damage.note_files)
@@ -187,7 +186,7 @@ class LogServer:
         if self.state is LogServerState.STARTING_UP and not store.repair:
             reply(worker.state.header(Status.DISABLED))
             return
-        worker.handle_store(store, peer.node, self._clock.unix_ms(), reply)
+        worker.handle_store(store, peer.node, reply)
 
     def _on_tail_notice(self, _: Peer, notice: TailNotice, reply: Reply) -> None:
         self.worker(notice.loglet).handle_tail_notice(notice)

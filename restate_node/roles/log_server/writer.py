@@ -104,8 +104,7 @@ class Writer:
             return
         size_bytes = 0
         for row in rows:
-            if isinstance(row, Put):
-                size_bytes += row.size_bytes
+            size_bytes += row.size_bytes
         self._staged.append(Staged(rows, size_bytes, on_durable))
         self._bytes += size_bytes
         self._gathered_bytes += size_bytes

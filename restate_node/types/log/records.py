@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
+from itertools import islice
 
 import msgspec
 
@@ -24,6 +25,7 @@ RECORD_BYTES_MAX_AT_FIRST = 32 * 1024 * 1024
 """The limit of nodes with format 1 (`protocol.cluster_format`), and the default limit."""
 
 _LENGTH = struct.Struct("<I")
+_LENGTH_BYTES, _read_length = _LENGTH.size, _LENGTH.unpack_from
 
 
 class MalformedBatch(ValueError):
@@ -72,7 +74,9 @@ def iterate(body: bytes | memoryview) -> Iterator[memoryview]:
     view = memoryview(body)
     position, end = 0, len(view)
     while position < end:
-        start, position = _bounds(view, position, end)
+        start = position + _LENGTH_BYTES
+        if start > end or (position := start + _read_length(view, position)[0]) > end:
+            raise MalformedBatch("a record is incomplete")
         yield view[start:position]
 
 
@@ -80,9 +84,8 @@ def cut(batch: RecordBatch, skip: int, take: int) -> RecordBatch:
     """The records `[skip, skip + take)` of a batch, as far as they exist."""
     view = memoryview(batch.body)
     take = max(0, min(take, batch.count - skip))
-    start = _advance(view, 0, skip)
-    stop = _advance(view, start, take)
-    return RecordBatch(take, bytes(view[start:stop]))
+    rest = view[_size_of_first(view, skip) :]
+    return RecordBatch(take, bytes(rest[: _size_of_first(rest, take)]))
 
 
 def check(batch: RecordBatch) -> bool:
@@ -93,18 +96,8 @@ def check(batch: RecordBatch) -> bool:
         return False
 
 
-def _advance(view: memoryview, position: int, records: int) -> int:
-    end = len(view)
-    for _ in range(records):
-        _, position = _bounds(view, position, end)
-    return position
-
-
-def _bounds(view: memoryview, position: int, end: int) -> tuple[int, int]:
-    start = position + _LENGTH.size
-    if start > end:
-        raise MalformedBatch("a record length is incomplete")
-    stop = start + _LENGTH.unpack_from(view, position)[0]
-    if stop > end:
-        raise MalformedBatch("a record is incomplete")
-    return start, stop
+def _size_of_first(body: memoryview, count: int) -> int:
+    sizes = list(map(len, islice(iterate(body), count)))
+    if len(sizes) < count:
+        raise MalformedBatch("a record is missing")
+    return sum(sizes) + count * _LENGTH_BYTES

@@ -101,7 +101,7 @@ class Server:
         def reply(status: Status = Status.OK) -> None:
             answer(self.state.header(status))
 
-        match self.state.admit(message, sender, 0):
+        match self.state.admit(message, sender):
             case Admit() as admitted:
                 self._write(message, admitted, reply)
             case AlreadyDurable():

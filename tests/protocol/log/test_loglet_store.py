@@ -55,19 +55,18 @@ def store(
     count: int,
     known: int = 1,
     sequencer: GenerationalNodeId = SEQUENCER,
-    expires_at_ms: int = 0,
     repair: bool = False,
 ) -> Store:
-    return Store(LOGLET, sequencer, offset(known), offset(first), count, b"", expires_at_ms, repair)
+    return Store(LOGLET, sequencer, offset(known), offset(first), count, b"", repair=repair)
 
 
 def loglet(stored: int = 4, staged: int = 2) -> LogletState:
     """A loglet with `stored` durable and `staged` further records."""
     state = LogletState(LOGLET)
-    state.admit(store(1, stored), SEQUENCER, 0)
+    state.admit(store(1, stored), SEQUENCER)
     state.durable(offset(stored + 1))
     if staged:
-        state.admit(store(stored + 1, staged), SEQUENCER, 0)
+        state.admit(store(stored + 1, staged), SEQUENCER)
     return state
 
 
@@ -103,8 +102,6 @@ OPEN = [
     ("in flight", store(5, 2), SEQUENCER, WaitInFlight(offset(7))),
     ("durable and in flight", store(1, 6), SEQUENCER, WaitInFlight(offset(7))),
     ("overlap", store(5, 4), SEQUENCER, Admit(offset(7), offset(9), skip=2)),
-    ("expired", store(7, 2, expires_at_ms=100), SEQUENCER, Reject(Status.DROPPED)),
-    ("not yet expired", store(7, 2, expires_at_ms=101), SEQUENCER, Admit(offset(7), offset(9))),
 ]
 
 
@@ -114,7 +111,7 @@ def test_admission_on_an_open_loglet(
 ) -> None:
     """Goal: each admission rule. How: one store against 4 durable and 2 staged records."""
     state = loglet()
-    assert state.admit(message, sender, 100) == expected
+    assert state.admit(message, sender) == expected
     if not isinstance(expected, Admit):
         assert (state.local_tail, state.staged_tail) == (5, 7), "a refusal changed the tails"
 
@@ -135,32 +132,32 @@ def test_admission_on_a_sealed_loglet(name: str, message: Store, expected: objec
 
     Even a durable record is refused: it may have come by a repair.
     """
-    assert sealed().admit(message, SEQUENCER, 0) == expected
+    assert sealed().admit(message, SEQUENCER) == expected
 
 
 def test_the_first_store_fixes_the_sequencer() -> None:
     """Goal: the sequencer is persisted with the first records. How: two stores, a recovery."""
     state = LogletState(LOGLET)
-    first = state.admit(store(1, 1), SEQUENCER, 0)
-    second = state.admit(store(2, 1), SEQUENCER, 0)
+    first = state.admit(store(1, 1), SEQUENCER)
+    second = state.admit(store(2, 1), SEQUENCER)
     assert first == Admit(offset(1), offset(2), persist=PersistedLoglet(SEQUENCER))
     assert second == Admit(offset(2), offset(3))
     assert isinstance(first, Admit)
     again = LogletState(LOGLET, first.persist, offset(2), offset(1))
-    assert again.admit(store(2, 1, sequencer=OTHER), OTHER, 0) == Reject(Status.SEQUENCER_MISMATCH)
+    assert again.admit(store(2, 1, sequencer=OTHER), OTHER) == Reject(Status.SEQUENCER_MISMATCH)
 
 
 def test_fail_safe_takes_nothing_but_tells_a_seal() -> None:
     """Goal: DISABLED after a disk error. How: every kind of write before and after a seal."""
     state = loglet(staged=0)
     state.fail_safe()
-    assert state.admit(store(5, 1), SEQUENCER, 0) == Reject(Status.DISABLED)
+    assert state.admit(store(5, 1), SEQUENCER) == Reject(Status.DISABLED)
     assert state.begin_seal(Seal(LOGLET, SEQUENCER)) == Reject(Status.DISABLED)
     assert state.trim(TrimLoglet(LOGLET, offset(2), offset(5))) == Reject(Status.DISABLED)
     assert state.info().header.status is Status.DISABLED
     closed = sealed()
     closed.fail_safe()
-    assert closed.admit(store(5, 1), SEQUENCER, 0) == Reject(Status.SEALED)
+    assert closed.admit(store(5, 1), SEQUENCER) == Reject(Status.SEALED)
     assert closed.begin_seal(Seal(LOGLET, SEQUENCER)) == AlreadySealed()
 
 
@@ -170,14 +167,14 @@ def test_a_hole_is_never_taken_for_stored() -> None:
     A duplicate of the backfill is written again, because the first may not be durable yet.
     """
     state = loglet(stored=4, staged=0)
-    state.admit(store(8, 2, known=8), SEQUENCER, 0)
+    state.admit(store(8, 2, known=8), SEQUENCER)
     state.durable(offset(10))
     assert state.unbroken_from == 8
     backfill = Admit(offset(5), offset(8), backfill=True)
-    assert state.admit(store(5, 3, repair=True), OTHER, 0) == backfill
-    assert state.admit(store(5, 3, repair=True), OTHER, 0) == backfill
-    assert state.admit(store(8, 2), SEQUENCER, 0) == AlreadyDurable()
-    longer = state.admit(store(7, 6, repair=True), OTHER, 0)
+    assert state.admit(store(5, 3, repair=True), OTHER) == backfill
+    assert state.admit(store(5, 3, repair=True), OTHER) == backfill
+    assert state.admit(store(8, 2), SEQUENCER) == AlreadyDurable()
+    longer = state.admit(store(7, 6, repair=True), OTHER)
     assert longer == Admit(offset(7), offset(13), backfill=True)
     assert (state.staged_tail, state.local_tail) == (13, 10)
 
@@ -186,15 +183,15 @@ def test_a_recovered_loglet_looks_before_it_promises() -> None:
     """Goal: nothing is taken for stored after a restart. How: recover, offer the old records."""
     kept = PersistedLoglet(SEQUENCER, known_global_tail=offset(3))
     state = LogletState(LOGLET, kept, local_tail=offset(5))
-    assert state.admit(store(3, 2), SEQUENCER, 0) == Admit(offset(3), offset(5), backfill=True)
+    assert state.admit(store(3, 2), SEQUENCER) == Admit(offset(3), offset(5), backfill=True)
     loaded = LogletState(LOGLET, kept, local_tail=offset(5), unbroken_from=offset(1))
-    assert loaded.admit(store(3, 2), SEQUENCER, 0) == AlreadyDurable()
+    assert loaded.admit(store(3, 2), SEQUENCER) == AlreadyDurable()
 
 
 def test_the_known_global_tail_only_rises() -> None:
     """Goal: late messages do no harm. How: rising and falling values, one in a refusal."""
     state = loglet(staged=0)
-    state.admit(store(20, 1, known=9), SEQUENCER, 0)
+    state.admit(store(20, 1, known=9), SEQUENCER)
     state.release(offset(6))
     assert state.header().known_global_tail == 9
 
@@ -206,9 +203,9 @@ def test_seal_waits_for_what_is_staged() -> None:
     written = state.begin_seal(Seal(LOGLET, SEQUENCER))
     assert written == PersistSeal(PersistedLoglet(SEQUENCER, sealed=True))
     assert state.begin_seal(Seal(LOGLET, SEQUENCER)) == WaitForSeal()
-    assert state.admit(store(7, 1), SEQUENCER, 0) == WaitForSeal()
-    assert state.admit(store(7, 1, repair=True), OTHER, 0) == Reject(Status.SEALING)
-    assert state.admit(store(5, 2), SEQUENCER, 0) == WaitInFlight(offset(7))
+    assert state.admit(store(7, 1), SEQUENCER) == WaitForSeal()
+    assert state.admit(store(7, 1, repair=True), OTHER) == Reject(Status.SEALING)
+    assert state.admit(store(5, 2), SEQUENCER) == WaitInFlight(offset(7))
     assert not state.header().sealed
     with pytest.raises(AssertionError, match="overtook"):
         state.seal_durable()
@@ -255,7 +252,7 @@ def test_a_trim_passes_the_local_tail() -> None:
     assert state.header().local_tail == 5, "answers contain only durable facts"
     state.durable(offset(10))
     assert state.header().local_tail == LogletState(LOGLET, state.persisted()).local_tail == 10
-    assert state.admit(store(10, 2), SEQUENCER, 0) == Admit(offset(10), offset(12))
+    assert state.admit(store(10, 2), SEQUENCER) == Admit(offset(10), offset(12))
 
 
 def test_a_trim_does_not_move_the_tail_behind_a_seal() -> None:
@@ -271,7 +268,7 @@ def test_trimmed_records_count_as_stored() -> None:
     """Goal: no store brings trimmed records back. How: trim, then offer them."""
     state = loglet(staged=0)
     state.trim(TrimLoglet(LOGLET, offset(3), offset(5)))
-    assert state.admit(store(1, 3, repair=True), OTHER, 0) == AlreadyDurable()
+    assert state.admit(store(1, 3, repair=True), OTHER) == AlreadyDurable()
     assert LogletState(LOGLET, state.persisted()).local_tail == 4, "the tail follows the trim point"
 
 

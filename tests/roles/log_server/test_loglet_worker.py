@@ -101,7 +101,7 @@ class Server:
 
         match message:
             case Store():
-                self.worker.handle_store(message, SEQUENCER, 0, reply)
+                self.worker.handle_store(message, SEQUENCER, reply)
             case Seal():
                 self.worker.handle_seal(message, reply)
             case TrimLoglet():
