@@ -21,7 +21,7 @@ with a default, and belong to a new format (`types.data_format`).
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar, Final, TypeAlias
+from typing import Annotated, ClassVar, Final, TypeAlias
 
 import msgspec
 
@@ -46,7 +46,8 @@ from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId,
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.ingestion import OffsetCall
 from restate_node.types.messages.invocations import Control
-from restate_node.types.partitions import KeyRange
+from restate_node.types.partitions import PARTITIONS_MAX, KeyRange
+from restate_node.types.texts.decoding import UNSIGNED, exactly
 
 PRODUCER_ID_BYTES: Final = 16
 
@@ -54,22 +55,22 @@ PRODUCER_ID_BYTES: Final = 16
 class SelfProposal(msgspec.Struct, frozen=True, array_like=True, tag="self"):
     """Record number `sequence` of the leader of this epoch. Its announcement has number 0."""
 
-    epoch: LeaderEpoch
-    sequence: int
+    epoch: Annotated[LeaderEpoch, UNSIGNED]
+    sequence: Annotated[int, UNSIGNED]
 
 
 class IngressProducer(msgspec.Struct, frozen=True, array_like=True, tag="ingress"):
     """Record number `sequence` of a writer with a random id of 16 bytes."""
 
-    producer: bytes
-    sequence: int
+    producer: Annotated[bytes, exactly(PRODUCER_ID_BYTES)]
+    sequence: Annotated[int, UNSIGNED]
 
 
 class PartitionProducer(msgspec.Struct, frozen=True, array_like=True, tag="partition"):
     """Message number `sequence` from another partition."""
 
-    partition: PartitionId
-    sequence: int
+    partition: Annotated[PartitionId, msgspec.Meta(ge=0, le=PARTITIONS_MAX)]
+    sequence: Annotated[int, UNSIGNED]
 
 
 Dedup: TypeAlias = SelfProposal | IngressProducer | PartitionProducer
@@ -124,8 +125,8 @@ class PatchStateInTurn(PatchState, frozen=True, tag="patch-state-in-turn"):
 class UpdateDurability(Whole, frozen=True, tag="update-partition-durability"):
     """Recovery no longer needs records up to this LSN. `unix_ms` is the leader's time."""
 
-    durable_point: Lsn
-    unix_ms: int
+    durable_point: Annotated[Lsn, UNSIGNED]
+    unix_ms: Annotated[int, UNSIGNED]
 
 
 class CompareRows(Whole, frozen=True, tag="compare-rows"):
@@ -583,9 +584,9 @@ class Envelope(Whole, frozen=True):
     """One record of the log."""
 
     dedup: Dedup | None
-    partition_key: int
+    partition_key: Annotated[int, UNSIGNED]
     command: Command
-    at_ms: int = 0
+    at_ms: Annotated[int, UNSIGNED] = 0
     """When the record was written, by the clock of its writer. Replicas use this as current time.
     """
 

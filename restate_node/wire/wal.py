@@ -13,6 +13,7 @@ why. The reason tells damage from a newer release.
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any, Final, get_args
 
 import msgspec
@@ -23,11 +24,9 @@ from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, Sig
 from restate_node.types.execution.kept_parts import KeptText
 from restate_node.types.execution.schedules import Update
 from restate_node.types.messages.invocations import Control
-from restate_node.types.partitions import PARTITIONS_MAX
 from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
     COUNTS,
-    PRODUCER_ID_BYTES,
     AdvanceSchedule,
     AttemptProgress,
     AttemptProgressWithHook,
@@ -37,16 +36,12 @@ from restate_node.types.wal import (
     ChangeSchedule,
     Command,
     ContinueWorkflow,
-    Dedup,
     Envelope,
-    IngressProducer,
     Invoke,
     Notify,
     Operate,
-    SelfProposal,
     Terminate,
     Unreadable,
-    UpdateDurability,
 )
 from restate_node.wire.service_notifications import signal
 
@@ -57,8 +52,11 @@ Release 0.1.0 can read smaller ones, so most clusters can go back to it.
 TAGS: Final = frozenset(str(kind.__struct_config__.tag) for kind in get_args(Command))
 
 _DAMAGED: Final = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
-_COMPLETE_PROMISE: Final = int(MessageType.COMPLETE_PROMISE_COMMAND)
-_SEND_SIGNAL: Final = int(MessageType.SEND_SIGNAL_COMMAND)
+_FEATURE_OF_ENTRY: Final[dict[int, Feature]] = {
+    MessageType.SEND_SIGNAL_COMMAND: Feature.STOPS,
+    MessageType.COMPLETE_PROMISE_COMMAND: Feature.RESTARTS,  # It notes the time of the completion.
+}
+_KIND: Final = attrgetter("kind")
 _CANCELLATION: Final = signal(SignalIndex(CANCEL_SIGNAL), None)
 _KEY_MAX: Final = (1 << 64) - 1
 _NEWER: Final = "it was written by a newer release of restate-node: start that one, or a newer one"
@@ -81,19 +79,15 @@ def encode_record(envelope: Envelope, known: int = Format.FIRST) -> bytes:
 
 def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:
     """The features that change what the command does. A record uses those that all nodes know."""
-    if type(command) is Invoke:
-        is_short = 0 < command.invocation.retention.outcome_ms < ANSWER_KEPT_MS
-        return [Feature.SHORT_RETENTION] if is_short else []
     if not isinstance(command, AttemptProgress):
+        if type(command) is Invoke:
+            is_short = 0 < command.invocation.retention.outcome_ms < ANSWER_KEPT_MS
+            return [Feature.SHORT_RETENTION] if is_short else []
         return [Feature.STOPS] if _may_stop_or_restart(command) else []
     found = [Feature.LARGE_RESULTS] if size_bytes > LARGE_BYTES else []
     if type(command) is AttemptProgressWithHook:
         found.append(Feature.PASSED_EVENTS)
-    for entry in command.entries:
-        if entry.kind == _SEND_SIGNAL:
-            found.append(Feature.STOPS)
-        elif entry.kind == _COMPLETE_PROMISE and type(command) is AttemptProgress:
-            found.append(Feature.RESTARTS)  # Format 4 notes when a promise was completed.
+    found += filter(None, map(_FEATURE_OF_ENTRY.get, map(_KIND, command.entries)))
     return found
 
 
@@ -146,10 +140,9 @@ def decode_record(record: bytes | memoryview) -> Envelope | Unreadable:
         return _without_known_format(record)
     payload = memoryview(record)[1:]
     try:
-        envelope = _decoder.decode(payload)
+        return _decoder.decode(payload)
     except _DAMAGED as error:
         return _unreadable(payload, error)
-    return _checked(envelope)
 
 
 def _without_known_format(record: bytes | memoryview) -> Unreadable:
@@ -158,32 +151,6 @@ def _without_known_format(record: bytes | memoryview) -> Unreadable:
     if (reason := objection(record[0])) is not None:
         return Unreadable(f"the record has {reason}", is_newer=True)
     return Unreadable("the record is damaged: it has no format")
-
-
-def _checked(envelope: Envelope) -> Envelope | Unreadable:
-    if not 0 <= envelope.partition_key <= _KEY_MAX:
-        return Unreadable("the record is damaged: its partition key is not one of 64 bits")
-    if envelope.dedup is not None and not _is_sound(envelope.dedup):
-        return Unreadable("the record is damaged: its dedup is not a producer and its number")
-    if not 0 <= envelope.at_ms <= _KEY_MAX:
-        return Unreadable("the record is damaged: its time is not one")
-    if type(envelope.command) is UpdateDurability and not _is_point(envelope.command):
-        return Unreadable("the record is damaged: its durable point is not an LSN and a time")
-    return envelope
-
-
-def _is_point(command: UpdateDurability) -> bool:
-    return 0 <= command.durable_point <= _KEY_MAX and 0 <= command.unix_ms <= _KEY_MAX
-
-
-def _is_sound(dedup: Dedup) -> bool:
-    if not 0 <= dedup.sequence <= _KEY_MAX:
-        return False
-    if isinstance(dedup, SelfProposal):
-        return 0 <= dedup.epoch <= _KEY_MAX
-    if isinstance(dedup, IngressProducer):
-        return len(dedup.producer) == PRODUCER_ID_BYTES
-    return 0 <= dedup.partition <= PARTITIONS_MAX
 
 
 def _unreadable(payload: memoryview, error: Exception) -> Unreadable:

@@ -14,7 +14,14 @@ UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """msgspec raises other exceptions for invalid UTF-8 and for deeply nested values than for other
 malformed data.
 """
+UNSIGNED: Final = msgspec.Meta(ge=0)
+"""Annotates a number of 64 bits in msgpack, which has no higher ones."""
 _WRONG_CHOICE: Final = re.compile(r"Invalid (?:enum )?value .* - at `\$.*\.(\w+)`", re.DOTALL)
+
+
+def exactly(length: int) -> msgspec.Meta:
+    """Annotates bytes of this length."""
+    return msgspec.Meta(min_length=length, max_length=length)
 
 
 def is_json(content_type: str) -> bool:
