@@ -205,7 +205,7 @@ class Split:
                 yield
             count += 1
         if count:
-            self._into[child].put([tables.write_large_values(child, count)])
+            self._into[child].count_large_values(child, count)
 
     def _held_values(self, child: PartitionId) -> Iterator[tuple[LargeValue, int]]:
         for reference, holders in self._holders[child].items():

@@ -6,7 +6,7 @@ because everything that must survive is in the tables.
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -187,4 +187,5 @@ RareEffect: TypeAlias = (
     | StreamGrew
 )
 Effect: TypeAlias = Accepted | RunInvocation | Stored | TimerSet | Ended | RareEffect
-"""Each call has the first five."""
+OF_EACH_CALL: Final = frozenset((Accepted, RunInvocation, Stored, TimerSet, Ended))
+"""Only a leader reacts to these."""

@@ -163,8 +163,8 @@ class Machine:
 
     def count_large_values(self, added: int) -> None:
         """A large value was added (1) or deleted (-1)."""
-        self.large_values = self.rows.large_values = self.large_values + added
-        self.put(tables.write_large_values(self.partition.id, self.large_values))
+        self.large_values += added
+        self.rows.count_large_values(self.partition.id, self.large_values)
 
     def send(self, partition_key: int, command: Command) -> None:
         """Send a command to the partition that owns the key."""

@@ -13,6 +13,7 @@ record. A store without a log loses everything since its last flush.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -57,6 +58,10 @@ class SimBatch:
 
     def put(self, family: str, key: bytes, value: bytes) -> None:
         self.changes.append(Put(family, bytes(key), bytes(value)))
+
+    def put_all(self, family: str, rows: Mapping[bytes, bytes]) -> None:
+        for key, value in rows.items():
+            self.put(family, key, value)
 
     def delete(self, family: str, key: bytes) -> None:
         self.changes.append(Delete(family, bytes(key)))

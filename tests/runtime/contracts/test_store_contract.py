@@ -27,8 +27,7 @@ async def store(machine: Machine, options: StoreOptions) -> AsyncIterator[KeyVal
 
 def fill(store: KeyValueStore, family: str, rows: dict[bytes, bytes]) -> None:
     batch = store.batch()
-    for key, value in rows.items():
-        batch.put(family, key, value)
+    batch.put_all(family, rows)
     store.write(batch)
 
 

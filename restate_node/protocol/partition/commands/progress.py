@@ -77,8 +77,8 @@ def progress(machine: Machine, command: AttemptProgress) -> None:
         if command.entries or not command.events or command.events[0].kind != COUNTS:
             update(machine, invocation, record)
         new = tuple(notifications)
-        counts = record.entries, record.commands
-        machine.effects.append(Stored(invocation, record.run, *counts, new, True))
+        stored = Stored(invocation, record.run, record.entries, record.commands, new, True)
+        machine.effects.append(stored)
     else:
         _end(machine, command, record, command.end)
 

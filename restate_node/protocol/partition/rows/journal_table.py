@@ -70,8 +70,7 @@ _event_decoder = msgspec.msgpack.Decoder(CountedEvent)
 
 def write_entry(invocation: RawInvocationId, index: int, entry: Entry, at_ms: int) -> Mutation:
     """Put an entry at its index."""
-    value = _HEAD.pack(entry.kind, at_ms) + entry.payload
-    return Mutation(_entry_key(invocation, index), value)
+    return Mutation(_entry_key(invocation, index), _HEAD.pack(entry.kind, at_ms) + entry.payload)
 
 
 def read_entry(tables: TableReader, invocation: RawInvocationId, index: int) -> Entry | None:

@@ -25,7 +25,7 @@ from restate_node.types.execution.invocations import RawInvocationId, Success, i
 
 RESULT: Final = b"xr"
 INLINE_BYTES_MAX: Final = 4096
-_MARK: Final = b"\xc1"
+SPLIT_MARK: Final = b"\xc1"
 
 
 def result_key(key: bytes) -> bytes:
@@ -42,17 +42,17 @@ def split(key: bytes, row: bytes) -> tuple[bytes, bytes | None]:
         return row, None
     head = write_invocation(invocation, record.with_(outcome=Success(b""))).value
     assert head is not None
-    return _MARK + head, outcome.value
+    return SPLIT_MARK + head, outcome.value
 
 
 def is_split(key: bytes, row: bytes) -> bool:
     """Whether the result is missing in a row as it is stored."""
-    return row[:1] == _MARK and key.startswith(INVOCATION)
+    return row[:1] == SPLIT_MARK and key.startswith(INVOCATION)
 
 
 def without_result(key: bytes, row: bytes) -> bytes:
     """A record that can be decoded, from a row as it is stored."""
-    return row[len(_MARK) :] if is_split(key, row) else row
+    return row[len(SPLIT_MARK) :] if is_split(key, row) else row
 
 
 def joined(key: bytes, row: bytes, result: bytes | None) -> bytes:

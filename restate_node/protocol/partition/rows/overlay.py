@@ -23,17 +23,15 @@ class Scan(Protocol):
 
 
 class Overlay:
-    """The owner adds to `changes` and to `size_bytes`. It MUST NOT remove a key."""
+    """The owner adds to `changes`. It MUST NOT remove a key."""
 
-    __slots__ = ("_ordered", "changes", "cleared", "size_bytes")
+    __slots__ = ("_ordered", "changes", "cleared")
 
     def __init__(self) -> None:
         self.changes: dict[bytes, bytes | None] = {}
         """None deletes a row."""
         self.cleared: list[tuple[bytes, bytes]] = []
         """Ranges whose stored rows are deleted. `changes` lie over them."""
-        self.size_bytes: int = 0
-        """Includes rows that were overwritten later."""
         self._ordered: list[bytes] = []
         """The keys as of the last scan. Most overlays are never scanned."""
 

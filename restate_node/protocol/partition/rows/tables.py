@@ -144,10 +144,7 @@ def read_highest(tables: TableReader, partition: PartitionId, producer: Producer
     if raw is None:
         return None
     try:
-        if producer is SELF:
-            epoch, sequence = _U64_PAIR.unpack(raw)
-            return epoch, sequence
-        return 0, _U64.unpack(raw)[0]
+        return _U64_PAIR.unpack(raw) if producer is SELF else (0, _U64.unpack(raw)[0])
     except struct.error:
         raise CorruptTable(f"partition {partition}: malformed dedup row") from None
 

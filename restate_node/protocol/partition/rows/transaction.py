@@ -7,9 +7,16 @@ store gets only the result.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 
 from restate_node.protocol.partition.rows.overlay import Overlay
-from restate_node.protocol.partition.rows.tables import Mutation, TableReader, rows_between
+from restate_node.protocol.partition.rows.tables import (
+    Mutation,
+    TableReader,
+    rows_between,
+    write_large_values,
+)
+from restate_node.types.ids import PartitionId
 
 
 class Transaction(Overlay):
@@ -17,18 +24,26 @@ class Transaction(Overlay):
 
     __slots__ = ("_base", "large_values")
 
-    def __init__(self, base: TableReader) -> None:
+    def __init__(self, base: TableReader, large_values: int | None = None) -> None:
         Overlay.__init__(self)
         self._base = base
-        self.large_values: int | None = None
-        """Their number, which each record needs. `Machine` reads it once, and keeps it here."""
+        self.large_values = large_values
+        """Their number, which each record needs. If it is None, `Machine` reads it."""
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the changed keys and their values. It is counted anew each time."""
+        return sum(map(len, chain(self.changes, filter(None, self.changes.values()))))
 
     def put(self, mutations: Iterable[Mutation]) -> None:
         """Change rows; visible to reads at once."""
         for mutation in mutations:
-            key, value = mutation.key, mutation.value
-            self.changes[key] = value
-            self.size_bytes += len(key) + len(value) if value else len(key)
+            self.changes[mutation.key] = mutation.value
+
+    def count_large_values(self, partition: PartitionId, count: int) -> None:
+        """Set their number."""
+        self.large_values = count
+        self.put([write_large_values(partition, count)])
 
     def mutations(self) -> list[Mutation]:
         """One mutation per changed row, in key order. This reads all rows of deleted ranges."""

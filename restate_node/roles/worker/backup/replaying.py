@@ -11,14 +11,13 @@ from typing import Final
 
 import msgspec
 
-from restate_node.roles.worker.backup.offline_store import BYTES_PER_TURN_MAX, opened
+from restate_node.roles.worker.backup.offline_store import opened
 from restate_node.roles.worker.backup.spool import SpooledRecords
 from restate_node.roles.worker.store_jobs import Report
 from restate_node.runtime.ports import Disk
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import Partition
 
-RECORDS_PER_COMMIT: Final = 256
 """Most calls begin and end within one transaction, so their rows are written once."""
 RECORDS_PER_REPORT: Final = 4096
 
@@ -49,8 +48,7 @@ class Replay(msgspec.Struct, frozen=True, array_like=True, tag="replay"):
             records = spool.between(self.partition.id, offline.applied, self.last)
             for count, (lsn, envelope, written) in enumerate(records, 1):
                 offline.apply(envelope, written, lsn)
-                if count % RECORDS_PER_COMMIT == 0 or offline.rows.size_bytes >= BYTES_PER_TURN_MAX:
-                    await offline.commit()
+                await offline.pace()
                 if count % RECORDS_PER_REPORT == 0:
                     report(RECORDS_PER_REPORT)
             return Replayed(offline.applied)

@@ -83,7 +83,12 @@ class LeaderDuty:
                 await self._campaign(replay)
 
     def applied(self, effects: list[Effect]) -> None:
-        """React to the effects of applied records."""
+        """Pass the effects of applied records to the leader's work, after `follow`."""
+        if self._work is not None:
+            self._work.applied(effects)
+
+    def follow(self, effects: list[Effect]) -> None:
+        """React to those effects of applied records that concern the leadership."""
         for effect in effects:
             if type(effect) is LeaderAnnounced:
                 self._announced(PartitionLeader(effect.node, effect.epoch))
@@ -96,8 +101,6 @@ class LeaderDuty:
                     expected=effect.expected,
                     found=effect.found,
                 )
-        if self._work is not None:
-            self._work.applied(effects)
 
     @property
     def work(self) -> LeaderWork:

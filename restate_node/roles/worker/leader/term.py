@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.protocol.log.record_limit import RecordLimit
@@ -56,7 +57,7 @@ class Term:
     def announce(self, number: wal.SelfProposal, key: int, command: wal.AnnounceLeader) -> None:
         """Write the announcement, the first record of the term."""
         assert number == wal.SelfProposal(self.epoch, 0), "an announcement is record 0"
-        self._submit(number, key, command, self._own_committed)
+        self._submit(number, key, command, partial(self._own_committed, None))
 
     def propose(
         self, key: int, command: wal.Command, written: Callable[[], None] | None = None
@@ -64,15 +65,9 @@ class Term:
         """Write a record of the leader's own. `written` is called once, later, also if it is not
         written after all. Raises RecordTooLarge.
         """
-
-        def committed(result: Lsn | AppendFailed) -> None:
-            self._own_committed(result)
-            if written is not None:
-                written()
-
         number = wal.SelfProposal(self.epoch, self._own_sequence + 1)
-        self._submit(number, key, command, committed)
-        self._own_sequence += 1
+        self._submit(number, key, command, partial(self._own_committed, written))
+        self._own_sequence = number.sequence
 
     def take(self, key: int, command: wal.Command, on_committed: OnCommitted) -> None:
         """Write a record of a client; the callback comes once, later. Raises RecordTooLarge."""
@@ -87,12 +82,17 @@ class Term:
     def _submit(
         self, number: wal.Dedup, key: int, command: wal.Command, on_committed: OnCommitted
     ) -> None:
-        record = self.encode(wal.Envelope(number, key, command, self._clock.unix_ms()))
+        envelope = wal.Envelope(number, key, command, self._clock.unix_ms())
+        record = encode_record(envelope, self._limit.cluster_format())
         self._limit.check(len(record))
         self.appender.submit(pack([record]), on_committed)
 
-    def _own_committed(self, result: Lsn | AppendFailed) -> None:
+    def _own_committed(
+        self, written: Callable[[], None] | None, result: Lsn | AppendFailed
+    ) -> None:
         if isinstance(result, AppendFailed):
             self.over.set()
         else:
             self.last_written = result
+        if written is not None:
+            written()

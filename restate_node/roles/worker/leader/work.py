@@ -154,12 +154,12 @@ class LeaderWork:
         """React to the effects of applied records."""
         for effect in effects:
             # Each call has these effects, and a class pattern is much slower.
-            if type(effect) is Accepted:
+            if type(effect) is Stored:
+                self.invoker.stored(effect)
+            elif type(effect) is Accepted:
                 self.requests.accepted(effect)
             elif type(effect) is RunInvocation:
                 self.invoker.run(effect)
-            elif type(effect) is Stored:
-                self.invoker.stored(effect)
             elif type(effect) is TimerSet:
                 self._timers.set(effect.at_ms, effect.kind)
             elif type(effect) is Ended:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Final
 
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
@@ -39,25 +39,19 @@ SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
 class BufferedRows:
     """A TableReader, and the only writer of its database. Reads and writes raise StoreError."""
 
-    __slots__ = ("_recent", "_store", "_unwritten", "damage")
+    __slots__ = ("_recent", "_store", "_unwritten", "_unwritten_bytes", "damage", "is_full")
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
         self.damage: Watch[StoreDamaged | None] = Watch(None)
         """What a read has found. Readers such as queries only report it to their callers."""
         self._unwritten = Overlay()
+        self._unwritten_bytes = 0
+        """Includes rows that were overwritten later."""
+        self.is_full = False
+        """Whether the owner must call `write` before it changes more."""
         self._recent: dict[bytes, bytes | None] = dict(rows_of(self, MACHINE))
         """Rows as they are in the database, the oldest first."""
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the owner must call `write` before it changes more."""
-        unwritten = self._unwritten
-        return (
-            len(unwritten.changes) >= UNWRITTEN_ROWS_MAX
-            or unwritten.size_bytes >= UNWRITTEN_BYTES_MAX
-            or bool(unwritten.cleared)
-        )
 
     def get(self, key: bytes) -> bytes | None:
         if key in self._unwritten.changes:
@@ -99,12 +93,16 @@ class BufferedRows:
         """Put rows, or delete them with None. Reads see that at once. The caller may omit the size
         of rows that are all small.
         """
-        self._unwritten.changes.update(rows)
-        self._unwritten.size_bytes += size_bytes
+        changes = self._unwritten.changes
+        changes.update(rows)
+        self._unwritten_bytes += size_bytes
+        if len(changes) >= UNWRITTEN_ROWS_MAX or self._unwritten_bytes >= UNWRITTEN_BYTES_MAX:
+            self.is_full = True
 
     def clear(self, start: bytes, end: bytes) -> None:
         """Delete the rows of `[start, end)`. Reads see that at once."""
         self._unwritten.clear(start, end)
+        self.is_full = True
         self._recent = {key: row for key, row in self._recent.items() if not start <= key < end}
 
     def write(self) -> None:
@@ -115,13 +113,13 @@ class BufferedRows:
         batch = self._store.batch()
         for start, end in cleared:
             batch.delete_range(FAMILY, start, end)
-        for key in sorted(changes):  # RocksDB inserts neighbours faster
-            if (row := changes[key]) is not None:
-                batch.put(FAMILY, key, row)
-            elif self._may_be_stored(key):
-                batch.delete(FAMILY, key)
+        keys = sorted(changes)  # RocksDB inserts neighbours faster
+        rows = {key: row for key in keys if (row := changes[key]) is not None}
+        batch.put_all(FAMILY, rows)
+        for key in filter(self._may_be_stored, filterfalse(rows.__contains__, keys)):
+            batch.delete(FAMILY, key)
         self._store.write(batch)
-        self._unwritten = Overlay()
+        self._unwritten, self._unwritten_bytes, self.is_full = Overlay(), 0, False
         known = list(filter(self._recent.__contains__, changes))
         for key in known:
             del self._recent[key]

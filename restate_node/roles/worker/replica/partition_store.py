@@ -23,6 +23,7 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION
 from restate_node.protocol.partition.rows.large_results import (
     INLINE_BYTES_MAX,
+    SPLIT_MARK,
     is_split,
     joined,
     result_key,
@@ -110,11 +111,14 @@ class PartitionStore:
         """Called after each commit, for readers that copy rows over several turns of the loop."""
         if (reason := objection(self.format)) is not None:
             raise NewerFormat(f"the database of partition {partition} has {reason}")
-        self._applied = tables.read_applied(self, partition)
-        self._durable = self._applied
-        self._unflushed_bytes = 0
-        self._index = InvocationIndex(self.summaries, self._applied)
-        self._indexed = self._applied
+        self.applied = tables.read_applied(self, partition)
+        """The last record whose consequences are visible."""
+        self._durable = self.applied
+        self.unflushed_bytes = 0
+        self._large_values: int | None = None
+        """As the last transaction has left their number."""
+        self._index = InvocationIndex(self.summaries, self.applied)
+        self._indexed = self.applied
         self._as_indexed: dict[bytes, bytes | None] = {}
         """The former rows of the invocations that have changed since the LSN `_indexed`."""
         self._index_is_unflushed = False
@@ -137,11 +141,6 @@ class PartitionStore:
         return self._partition
 
     @property
-    def applied(self) -> Lsn:
-        """The last record whose consequences are visible."""
-        return self._applied
-
-    @property
     def durable(self) -> Lsn:
         """The last record that survives a crash for certain."""
         return self._durable
@@ -150,10 +149,6 @@ class PartitionStore:
     def format(self) -> int:
         """The newest format that its rows may have."""
         return tables.read_format(self, self._partition)
-
-    @property
-    def unflushed_bytes(self) -> int:
-        return self._unflushed_bytes
 
     @property
     def is_full(self) -> bool:
@@ -168,7 +163,9 @@ class PartitionStore:
 
     def get(self, key: bytes) -> bytes | None:
         row = self._rows.get(key)
-        return self._whole(key, row) if row and is_split(key, row) else row
+        if row and row.startswith(SPLIT_MARK) and is_split(key, row):
+            return self._whole(key, row)
+        return row
 
     def scan(self, start: bytes, end: bytes, *, rows_max: int) -> list[tuple[bytes, bytes]]:
         is_inbox = start[:KIND_BYTES] == INBOX == end[:KIND_BYTES]
@@ -186,21 +183,22 @@ class PartitionStore:
 
     def begin(self) -> Transaction:
         """A transaction over the present rows; one at a time."""
-        return Transaction(self)
+        return Transaction(self, self._large_values)
 
     def commit(self, transaction: Transaction) -> None:
         """Make it visible at once and whole. Raises StoreBusy (nothing has changed; try again) and
         other StoreErrors (unknown; open the store anew).
         """
         applied = tables.read_applied(transaction, self._partition)
-        assert applied > self._applied, f"applied LSN would move from {self._applied} to {applied}"
+        assert applied > self.applied, f"applied LSN would move from {self.applied} to {applied}"
         if self._rows.is_full:
             self.write()
         beside: dict[bytes, bytes | None] = {}
         cached: list[tuple[bytes, bytes | None]] = []
-        for key, row in transaction.changes.items():
+        for key in (changes := transaction.changes):
             if not key.startswith(_WATCHED):
                 continue
+            row = changes[key]
             if key.startswith(_CACHED):
                 cached.append((key, row))
                 continue
@@ -209,20 +207,21 @@ class PartitionStore:
             is_large = row is None or len(row) > INLINE_BYTES_MAX
             if is_large and self.format >= Feature.LARGE_RESULTS.since:
                 beside[key], beside[result_key(key)] = split(key, row) if row else (None, None)
-        changes = transaction.changes | beside if beside else transaction.changes
         for start, end in transaction.cleared:
             self._rows.clear(start, end)
             if start[:KIND_BYTES] in _CACHED:
                 self._states.clear()
                 self._inboxes.clear()
-        self._rows.change(changes, transaction.size_bytes)
+        self._rows.change(
+            changes | beside if beside else changes, size_bytes := transaction.size_bytes
+        )
         for key, row in cached:
             if key[:KIND_BYTES] == INBOX:
                 self._inboxes.changed(INBOX, key, row)
             else:
                 self._states.changed(tables.owner_prefix_in(key), key, row)
-        self._applied = applied
-        self._unflushed_bytes += transaction.size_bytes
+        self.applied, self._large_values = applied, transaction.large_values
+        self.unflushed_bytes += size_bytes
         for listener in self.commit_listeners:
             listener(transaction)
 
@@ -232,11 +231,11 @@ class PartitionStore:
         self._rows.write()
 
     def _update_index(self) -> None:
-        if self._indexed == self._applied or not self._keeps_index:
+        if self._indexed == self.applied or not self._keeps_index:
             return
         changed = [Mutation(key, self.summaries.get(key)) for key in self._as_indexed]
-        self._change_index(self._index.change(changed, self._as_indexed.get, self._applied))
-        self._indexed, self._as_indexed = self._applied, {}
+        self._change_index(self._index.change(changed, self._as_indexed.get, self.applied))
+        self._indexed, self._as_indexed = self.applied, {}
 
     def _change_index(self, change: Change) -> None:
         self._rows.change({row.key: row.value for row in change.mutations})
@@ -254,12 +253,12 @@ class PartitionStore:
             return
         if not self._index.has_begun:
             self._rows.clear(tables.INDEX, tables.successor(tables.INDEX))
-        self._change_index(self._index.build(self.summaries, rows_max, self._applied))
+        self._change_index(self._index.build(self.summaries, rows_max, self.applied))
         self._index_is_unflushed = True
 
     async def flush(self) -> None:
         """Make what is applied durable. Raises StoreError. Cancellation-safe."""
-        applied, flushed_bytes = self._applied, self._unflushed_bytes
+        applied, flushed_bytes = self.applied, self.unflushed_bytes
         if applied == self._durable and not self._index_is_unflushed:
             return
         while True:
@@ -271,13 +270,13 @@ class PartitionStore:
         self._index_is_unflushed = False
         await self._store.flush()
         self._durable = max(self._durable, applied)
-        self._unflushed_bytes = max(0, self._unflushed_bytes - flushed_bytes)
+        self.unflushed_bytes = max(0, self.unflushed_bytes - flushed_bytes)
 
     async def export(self, path: str) -> Lsn:
         """Write a copy to a directory of the same disk; it holds all records up to the LSN that is
         returned, and perhaps some more. Raises StoreError.
         """
-        applied = self._applied
+        applied = self.applied
         await self.flush()
         await self._store.checkpoint(path)
         return applied

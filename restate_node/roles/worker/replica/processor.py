@@ -24,7 +24,7 @@ import structlog
 from restate_node.protocol.comparison.verdict import Verdict
 from restate_node.protocol.leadership import RunState
 from restate_node.protocol.log.durability import TrimQueue
-from restate_node.protocol.partition.effects import DurabilityAdvanced, Effect
+from restate_node.protocol.partition.effects import OF_EACH_CALL, DurabilityAdvanced, Effect
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.store_sources import is_sound
 from restate_node.roles.worker.comparison.comparer import Comparer
@@ -161,9 +161,11 @@ class ProcessorLife:
             await asyncio.sleep(interval_ms / 1000)
 
     def _applied(self, effects: list[Effect]) -> None:
-        for effect in effects:
-            if type(effect) is DurabilityAdvanced:
-                self.trims.note(effect.point, effect.unix_ms)
+        if not OF_EACH_CALL.issuperset(map(type, effects)):
+            for effect in effects:
+                if type(effect) is DurabilityAdvanced:
+                    self.trims.note(effect.point, effect.unix_ms)
+            self.duty.follow(effects)
         self.duty.applied(effects)
 
     def _is_leader(self) -> bool:

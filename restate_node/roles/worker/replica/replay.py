@@ -13,14 +13,13 @@ amount of replay keeps the loop from its heartbeats.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
 import structlog
 
 from restate_node.bifrost.errors import LogUnavailable, UnknownLog
-from restate_node.bifrost.reader import Delivery
 from restate_node.protocol.log.read_cursor import RecordRun
 from restate_node.protocol.partition.apply import apply, raise_format
 from restate_node.protocol.partition.effects import ComparisonReached, Effect
@@ -83,6 +82,10 @@ class Replay:
         self._context = context
         self._on_effects = on_effects
         self._is_leader = is_leader
+        self._now_s = context.clock.monotonic
+        self._summaries = context.services.meters.summaries
+        self._format: int = Format.FIRST
+        """The highest of the records so far. A transaction is dropped only with its `Replay`."""
         self._began_at = store.applied
         self._reader = context.log.reader(partition.log_id, Lsn(store.applied + 1))
         self._flush_early = asyncio.Event()
@@ -116,35 +119,33 @@ class Replay:
     async def run(self) -> None:
         """Apply records until cancelled between transactions. Raises CannotProceed, StoreError."""
         while True:
-            await self._apply(await self._reader.next(READ_BYTES_MAX))
-
-    async def _apply(self, deliveries: Sequence[Delivery]) -> None:
-        """Only this call refers to the records, so large ones are freed before the next read."""
-        for delivery in deliveries:
-            if not isinstance(delivery, RecordRun):
-                raise TrimGapEncountered(delivery.last)
-            await self._apply_run(delivery)
+            for delivery in await self._reader.next(READ_BYTES_MAX):
+                if not isinstance(delivery, RecordRun):
+                    raise TrimGapEncountered(delivery.last)
+                await self._apply_run(delivery)
+                del delivery  # Large records are freed before the next read.
 
     async def _apply_run(self, run: RecordRun) -> None:
         """Cancellation while the store is busy drops a transaction: the log has its records."""
-        store, clock, budget = self._store, self._context.clock, self._context.turn_budget
+        store, budget = self._store, self._context.turn_budget
         assert run.first == store.applied + 1, f"LSN {run.first} does not follow {store.applied}"
         rest, left = enumerate(records.iterate(run.batch.body), run.first), run.batch.count
         while left > 0:
             await budget.room_for(SLICE_S_MAX)
-            began_s, transaction = clock.monotonic(), store.begin()
+            began_s, transaction = self._now_s(), store.begin()
             count, effects = self._apply_slice(rest, transaction, began_s)
             try:
                 store.commit(transaction)
             except StoreBusy:
                 began_s = await self._commit_later(transaction)
-            self.applied_at_ms = clock.unix_ms()
+            self.applied_at_ms = self._context.clock.unix_ms()
             if store.unflushed_bytes >= FLUSH_BYTES:
                 self._flush_early.set()
-            self._note_progress()
+            if not self.has_caught_up.is_set():
+                self._note_progress()
             self._on_effects(effects)  # even if empty: the leader waits for its fired timers
             left -= count
-            budget.spend(clock.monotonic() - began_s)
+            budget.spend(self._now_s() - began_s)
             if effects and type(effects[-1]) is ComparisonReached and self.has_caught_up.is_set():
                 await self._copy_rows()
             if store.is_full:
@@ -159,52 +160,53 @@ class Replay:
             await asyncio.sleep(jittered(BUSY_PAUSE_S, self._context.rng))
             self.blocked_s += BUSY_PAUSE_S
             with suppress(StoreBusy):
-                began_s = self._context.clock.monotonic()
+                began_s = self._now_s()
                 self._store.commit(transaction)
                 self.blocked_s = 0.0
                 return began_s
 
     def _note_progress(self) -> None:
-        if not self.has_caught_up.is_set() and self.status is ReplayStatus.ACTIVE:
+        if self.status is ReplayStatus.ACTIVE:
             self.has_caught_up.set()
 
     async def _write(self) -> None:
         """Write the store's buffer. That is the longest step, so it needs most of a turn."""
-        clock, budget = self._context.clock, self._context.turn_budget
+        budget = self._context.turn_budget
         await budget.room_for(WRITE_S)
-        began_s = clock.monotonic()
+        began_s = self._now_s()
         with suppress(StoreBusy):  # the next commit or flush has to wait
             self._store.write()
-        budget.spend(clock.monotonic() - began_s)
+        budget.spend(self._now_s() - began_s)
 
     def _apply_slice(
         self, rest: Iterator[tuple[int, memoryview]], transaction: Transaction, now_s: float
     ) -> tuple[int, list[Effect]]:
         """Apply records up to a limit, at least one. Returns their count and effects."""
         effects: list[Effect] = []
-        context, partition, leader = self._context, self._partition, int(self._is_leader())
-        clock, options = context.clock, context.options
-        summaries = context.services.meters.summaries
-        count, size_bytes, due_s, known_format = 0, 0, now_s + SLICE_S_MAX, Format.FIRST
+        partition, options, leader = self._partition, self._context.options, int(self._is_leader())
+        count, size_bytes, due_s = 0, 0, now_s + SLICE_S_MAX
         for lsn, record in rest:
             envelope = decode_record(record)
             if not isinstance(envelope, Envelope):
                 raise self._unreadable(Lsn(lsn), envelope)
-            if (written := format_of_record(record)) > known_format:
+            if (written := format_of_record(record)) > self._format:
                 raise_format(partition.id, written, transaction)
-                known_format = written
+                self._format = written
             try:
                 effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
             except (StoreError, NewerFormat):
                 raise
             except Exception as error:
                 raise RecordNotApplied(Lsn(lsn), envelope.command, error) from error
-            began_s, now_s, command = now_s, clock.monotonic(), type(envelope.command).__name__
-            summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
+            began_s, now_s, command = now_s, self._now_s(), type(envelope.command).__name__
+            self._summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
             count += 1
             size_bytes += len(record)
-            is_full = count >= options.command_batch_records_max or now_s >= due_s
-            if is_full or size_bytes >= options.command_batch_bytes_max:
+            if (
+                now_s >= due_s
+                or count >= options.command_batch_records_max
+                or size_bytes >= options.command_batch_bytes_max
+            ):
                 self._full_slices += 1
                 break
             if effects and type(effects[-1]) is ComparisonReached:

@@ -53,11 +53,14 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from collections.abc import Awaitable, Callable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from itertools import repeat
 from pathlib import Path, PurePath
+from typing import TypeAlias
 
 import structlog
 from rocksdict import Checkpoint, Rdict
@@ -74,7 +77,6 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.real.file_pieces import sync_directory
 from restate_node.runtime.real.rocksdb.blobs import BlobCollector
-from restate_node.runtime.real.rocksdb.empty_ranges import EmptyRanges
 from restate_node.runtime.real.rocksdb.family import DELETIONS_PER_SWEEP, Family
 from restate_node.runtime.real.rocksdb.files import (
     check_files,
@@ -125,6 +127,10 @@ def store_error(error: Exception, doing: str) -> StoreError:
             return StoreError(f"{doing}: {text}")
 
 
+_Changes: TypeAlias = defaultdict[str, list[tuple[bytes, bool]]]
+"""By family: each changed key, and whether it has a row now."""
+
+
 class RocksBatch:
     """A `WriteBatch` of RocksDB. Only the store that made it can write it."""
 
@@ -132,18 +138,25 @@ class RocksBatch:
 
     def __init__(self, families: dict[str, Family]) -> None:
         self._families = families
-        self._changes: list[tuple[EmptyRanges, bytes, bool]] = []
+        self._changes: _Changes = defaultdict(list)
         self.raw = RawBatch(raw_mode=True)
 
     def put(self, family: str, key: bytes, value: bytes) -> None:
         home = self._families[family]
         self.raw.put(home.prefix + key, value, home.column)
-        self._changes.append((home.empty, key, True))
+        self._changes[family].append((key, True))
+
+    def put_all(self, family: str, rows: Mapping[bytes, bytes]) -> None:
+        home = self._families[family]
+        put, prefix, column = self.raw.put, home.prefix, home.column
+        for key, value in rows.items():
+            put(prefix + key, value, column)
+        self._changes[family] += zip(rows, repeat(True))
 
     def delete(self, family: str, key: bytes) -> None:
         home = self._families[family]
         self.raw.delete(home.prefix + key, home.column)
-        self._changes.append((home.empty, key, False))
+        self._changes[family].append((key, False))
         home.deletions += 1
         home.last_deleted = key
 
@@ -154,22 +167,19 @@ class RocksBatch:
 
     def large_family(self) -> Family | None:
         """The family of a large batch whose rows all belong to one family, or None."""
-        if self.raw.size_in_bytes() < UNLOGGED_BYTES or len(self._changes) != self.raw.len():
+        if self.raw.size_in_bytes() < UNLOGGED_BYTES or len(self._changes) != 1:
             return None
-        ranges = {id(empty) for empty, _, _ in self._changes}
-        homes = [home for home in self._families.values() if id(home.empty) in ranges]
-        return homes[0] if len(homes) == 1 else None
+        [(family, changes)] = self._changes.items()
+        return self._families[family] if len(changes) == self.raw.len() else None
 
     def written(self) -> None:
         """The rows are visible now: tell the families' empty ranges."""
-        has_ranges = False
-        for home in self._families.values():
+        for family, changes in self._changes.items():
+            home = self._families[family]
             home.exhausted = None
-            has_ranges |= bool(home.empty)
-        if has_ranges:
-            for empty, key, has_row in self._changes:
-                empty.note(key, has_row=has_row)
-        for home in self._families.values():
+            if home.empty:
+                for key, has_row in changes:
+                    home.empty.note(key, has_row=has_row)
             if home.deletions >= DELETIONS_PER_SWEEP:
                 with suppress(Exception):  # the write has succeeded, and readers report damage
                     home.sweep()
