@@ -52,8 +52,7 @@ class SocketPipe:
         def ping() -> None:
             while not self._closed.wait(seconds):
                 with self._lock, suppress(OSError, RuntimeError):  # The loop reports the loss.
-                    self._unsent += PING_FRAME
-                    if not self._send():
+                    if not self._send(PING_FRAME):
                         self._loop.call_soon_threadsafe(self.write, b"")
 
         threading.Thread(target=ping, name="restate_node pings", daemon=True).start()
@@ -63,8 +62,7 @@ class SocketPipe:
             return
         try:
             with self._lock:
-                self._unsent += data
-                is_sent = self._send()
+                is_sent = self._send(data)
         except OSError:
             # The node's last answer may still be unread. The next read then reports the loss.
             is_sent = True
@@ -91,11 +89,13 @@ class SocketPipe:
     def get_write_buffer_size(self) -> int:
         return len(self._unsent)
 
-    def _send(self) -> bool:
+    def _send(self, data: bytes) -> bool:
         """Send what the socket takes. True if nothing is left. Raises OSError."""
+        unsent = self._unsent
+        unsent += data
         try:
-            while self._unsent:
-                del self._unsent[: self._socket.send(self._unsent)]
+            while unsent:
+                del unsent[: self._socket.send(unsent)]
         except _NOT_READY:
             return False
         return True

@@ -50,9 +50,7 @@ def request_scope(method: str, target: str, headers: Iterable[tuple[str, str]]) 
     }
 
 
-def response_headers(start: Message) -> tuple[tuple[str, str], ...]:
+def response_headers(start: Message) -> list[tuple[str, str]]:
     """The headers of `http.response.start`, with names in lower case."""
-    return tuple(
-        (bytes(name).decode("latin-1").lower(), bytes(value).decode("latin-1"))
-        for name, value in start.get("headers", ())
-    )
+    fields = start.get("headers", ())
+    return [(str(name, "latin-1").lower(), str(value, "latin-1")) for name, value in fields]

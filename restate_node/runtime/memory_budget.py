@@ -139,12 +139,12 @@ class Share:
 
     def hold_now(self, payload_bytes: int) -> bool:
         """Like `hold`, but returns False and changes nothing instead of waiting."""
-        missing_bytes = payload_bytes * COPIES - self.size_bytes
-        is_held = payload_bytes <= SMALL_BYTES or missing_bytes <= 0
-        if is_held or self._budget.take_now(self, missing_bytes):
-            self.payload_bytes = max(self.payload_bytes, payload_bytes)
-            return True
-        return False
+        if payload_bytes > SMALL_BYTES:
+            missing_bytes = payload_bytes * COPIES - self.size_bytes
+            if missing_bytes > 0 and not self._budget.take_now(self, missing_bytes):
+                return False
+        self.payload_bytes = max(self.payload_bytes, payload_bytes)
+        return True
 
     def reuse(self, payload_bytes: int) -> None:
         """Note that these bytes were freed. The share keeps their room for the next ones."""

@@ -140,7 +140,7 @@ class AsgiRequest:
                 pass
 
     def _start(self, message: Message) -> None:
-        headers = response_headers(message)
+        headers = tuple(response_headers(message))
         if not dict(headers).get("content-type", "").startswith(INVOCATION):
             self.shift = None
         self._call.start(message["status"], headers)

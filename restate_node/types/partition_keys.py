@@ -14,11 +14,15 @@ The caller chooses a random bucket from 0..511.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 import xxhash
 
 SERVICE_BUCKETS = 512
 """Number of partition keys over which the calls of an unkeyed service are spread."""
 
+_BUCKET_KEYS_MAX = 256
+"""Calls in a row often have the same bucket."""
 _UNSCOPED_SERVICE = "unscoped/service"
 
 
@@ -37,6 +41,7 @@ def partition_key_of_idempotency_key(service: str, idempotency_key: str) -> int:
     return partition_key_of_bucket(service, _hash(idempotency_key) % SERVICE_BUCKETS)
 
 
+@lru_cache(maxsize=_BUCKET_KEYS_MAX)
 def partition_key_of_bucket(service: str, bucket: int) -> int:
     """The partition key of a call to an unkeyed service without an idempotency key."""
     assert 0 <= bucket < SERVICE_BUCKETS, f"bucket {bucket} is not below {SERVICE_BUCKETS}"

@@ -60,6 +60,7 @@ _SCOPE_SINCE = 7
 
 HINT_BYTES_MAX = 16
 HINTS_MAX = 1024
+ACKS_MAX = 256
 _COMPLETION_ID = bytes([pb.ProposeRunCompletionAckMessage.COMPLETION_ID_FIELD_NUMBER << 3])
 
 frame_reader = FrameDecoder
@@ -106,6 +107,7 @@ def command_ack_frame(command_index: int) -> bytes:
     return encode_frame(MessageType.COMMAND_ACK, message.SerializeToString())
 
 
+@lru_cache(maxsize=ACKS_MAX)
 def run_ack_frame(completion: int) -> bytes:
     """The frame that confirms the stored result of a run (version 7)."""
     payload = _COMPLETION_ID + varint(completion) if completion else b""

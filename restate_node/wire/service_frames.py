@@ -53,9 +53,16 @@ class FrameDecoder:
         """The rest of the frame that is arriving, or of its header."""
         return self._needed_bytes - len(self._pending)
 
+    def take_incomplete(self) -> bytes:
+        """Remove and return the beginning of the frame that is arriving."""
+        if not self._pending:
+            return b""
+        incomplete, self._pending, self._needed_bytes = self._pending, bytearray(), HEADER_BYTES
+        return bytes(incomplete)
+
     def receive(self, data: bytes) -> Iterator[ServiceFrame]:
         """Yield the frames that `data` completes. Raises MessageTooLarge on reaching such a frame.
-        The caller must exhaust the iterator before it calls again.
+        A caller that has not exhausted the iterator MUST NOT call again.
         """
         if self._is_broken:
             raise MalformedMessage("an earlier frame of the stream was malformed")
@@ -74,9 +81,10 @@ class FrameDecoder:
                     f"a message of type {kind:#06x} and {length} bytes: "
                     f"at most {self._message_bytes_max} are taken"
                 )
-            if payload_start + length > end:
+            if (frame_end := payload_start + length) > end:
                 self._needed_bytes += length
                 break
-            start = payload_start + length
+            start = frame_end
             yield ServiceFrame(kind, flags, data[payload_start:start])
-        self._pending += data[start:]
+        if start < end:
+            self._pending += data[start:]

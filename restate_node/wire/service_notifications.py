@@ -36,9 +36,10 @@ from restate_node.wire.service_values import (
     write_failure,
 )
 
-_VARINT_GOES_ON = 0x80
 _VALUE = tag_of(pb.NotificationTemplate.VALUE_FIELD_NUMBER)
 _COMPLETION_ID = bytes([pb.NotificationTemplate.COMPLETION_ID_FIELD_NUMBER << 3])
+_SMALL_IDS = {_COMPLETION_ID + varint(number): CompletionId(number) for number in range(128)}
+"""By the first two bytes of their notifications."""
 
 
 def completion(kind: MessageType, completion: int, outcome: Outcome | None) -> Entry:
@@ -78,9 +79,8 @@ def signal(signal: SignalIndex | SignalName, outcome: Outcome | None) -> Entry:
 
 def notification_id(entry: Entry) -> NotificationId:
     """The id of a notification. Raises MalformedMessage."""
-    payload = entry.payload
-    if payload[:1] == _COMPLETION_ID and len(payload) > 1 and payload[1] < _VARINT_GOES_ON:
-        return CompletionId(payload[1])  # without a copy of the value
+    if (known := _SMALL_IDS.get(entry.payload[:2])) is not None:
+        return known  # without a copy of the value
     message = _read(entry)
     match message.WhichOneof("id"):
         case "completion_id":

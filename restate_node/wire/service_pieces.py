@@ -92,13 +92,11 @@ class ValueCutter:
         return bytes(self._pending) if self._cutting is None else self._cutting.head[:HEADER_BYTES]
 
     def is_needless_for(self, data: bytes) -> bool:
-        """Whether the next bytes are small, whole frames. The caller may skip `receive` then."""
-        if self._pending or self._passing_bytes or self._cutting or len(data) > INLINE_BYTES_MAX:
-            return False
-        end = 0
-        while end + HEADER_BYTES <= len(data):
-            end += HEADER_BYTES + decode_head(data, end)[2]
-        return end == len(data)
+        """Whether the next bytes begin a frame, and are too few for a large value. Then `receive`
+        needs only an incomplete frame at their end.
+        """
+        is_within = self._pending or self._passing_bytes or self._cutting
+        return not is_within and len(data) <= INLINE_BYTES_MAX
 
     def receive(self, data: bytes) -> Iterator[bytes | Piece]:
         """The stream with references. The pieces of a value come right before its frame."""

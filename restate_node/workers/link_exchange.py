@@ -66,8 +66,7 @@ class LinkExchange:
             status, headers = await self._stream.started()
         except StreamBroken:
             raise self._broken() from None
-        pairs = tuple((name, value) for name, value in headers)
-        return ResponseHead(status, pairs, HttpVersion.HTTP_2)
+        return ResponseHead(status, tuple(map(tuple, headers)), HttpVersion.HTTP_2)
 
     async def receive(self) -> bytes:
         try:

@@ -47,6 +47,17 @@ def test_a_stream_that_stops_within_a_frame_is_noticed(missing: int) -> None:
     assert not decoder.is_between_frames
 
 
+@given(FRAMES, st.integers(0, 400))
+def test_an_incomplete_frame_can_be_taken_back(frames: list[ServiceFrame], cut: int) -> None:
+    """Goal: the cutter of values gets each frame from its start. How: stop at a drawn place."""
+    stream = b"".join(encode_frame(frame.kind, frame.payload, frame.flags) for frame in frames)
+    decoder = FrameDecoder(40)
+    found = list(decoder.receive(stream[:cut]))
+    rest = decoder.take_incomplete() + stream[cut:]
+    assert decoder.is_between_frames
+    assert [*found, *decoder.receive(rest)] == frames
+
+
 def test_an_announced_length_is_refused_before_it_is_there() -> None:
     """Goal: a number fills no memory. How: a header only, behind a good frame; then more bytes."""
     decoder = FrameDecoder(5)

@@ -133,12 +133,12 @@ def test_an_incomplete_frame_is_withheld(length: int) -> None:
     assert cut.frames == END and cut.withheld
 
 
-def test_only_small_whole_frames_may_skip_the_cutter() -> None:
+def test_only_few_bytes_between_frames_may_skip_the_cutter() -> None:
     """Goal: the cutter never loses its place. How: ask at each position of a stream."""
     small, large = frame(T.OUTPUT_COMMAND, b"ok"), frame(T.OUTPUT_COMMAND, CONTENT)
     stream = small + large
     for position in range(1, len(stream) + 1):
         cutter = ValueCutter(1000, lambda: new_reference(Random(1), 0))
-        assert cutter.is_needless_for(stream[:position]) == (position == len(small))
+        assert cutter.is_needless_for(stream[:position]) == (position <= 100)
         list(cutter.receive(stream[:position]))
         assert cutter.is_needless_for(END) == (position in (len(small), len(stream)))

@@ -99,6 +99,8 @@ class FrameReader(Protocol):
 
     def receive(self, data: bytes) -> Iterator[ServiceFrame]: ...
 
+    def take_incomplete(self) -> bytes: ...
+
     @property
     def is_between_frames(self) -> bool: ...
 
@@ -154,6 +156,8 @@ class Session:
         self._codec = codec
         self._options = options or SessionOptions()
         self._reader = codec.frame_reader(self._options.message_bytes_max)
+        self.take_incomplete = self._reader.take_incomplete
+        """Removes and returns the bytes behind the last whole message."""
         self.may_send = False
         """Whether `notify` and `acknowledge` reach the SDK."""
         self.is_over = False
@@ -190,11 +194,11 @@ class Session:
         batch, last = EntriesProposed([], []), None
         try:
             for frame in self._reader.receive(data):
-                if not self.is_over:
-                    last = self._take(frame, batch)  # an entry makes an earlier hint obsolete
+                last = self._take(frame, batch)  # an entry makes an earlier hint obsolete
+                if self.is_over:
+                    break
         except MalformedMessage as error:
-            if not self.is_over:
-                last = self._end(AttemptFailed(violation(error)))
+            last = self._end(AttemptFailed(violation(error)))
         events: list[SessionEvent] = [batch] if batch.entries else []
         if last is not None:
             events.append(last)
@@ -270,30 +274,28 @@ class Session:
     def _take(self, frame: ServiceFrame, batch: EntriesProposed) -> SessionEvent | None:
         """Add the frame's entry to the batch, or return its event."""
         kind = frame.kind
-        if kind == MessageType.END:
-            return self._end(AttemptEnded())
-        if is_command(kind):
+        if kind in _SDK_COMMANDS or kind >= FIRST_CUSTOM:
             return self._take_command(frame, batch)
         if kind == MessageType.PROPOSE_RUN_COMPLETION:
             return self._take_run_proposal(frame, batch)
         if kind == MessageType.AWAITING_ON and self._version >= _AWAITING_SINCE:
             return Awaiting(self._codec.read_awaiting_on(frame.payload))
+        if kind == MessageType.END:
+            return self._end(AttemptEnded())
         if kind == MessageType.SUSPENSION:
             return self._end(self._suspension(frame.payload))
         if kind == MessageType.ERROR:
             return self._end(AttemptFailed(self._codec.read_error(frame.payload)))
-        raise MalformedMessage(f"an SDK does not send messages of type {kind:#06x}")
+        what = "commands" if is_command(kind) else "messages"
+        raise MalformedMessage(f"an SDK does not send {what} of type {kind:#06x}")
 
     def _take_command(self, frame: ServiceFrame, batch: EntriesProposed) -> None:
-        kind = frame.kind
-        if kind < FIRST_CUSTOM and kind not in _SDK_COMMANDS:
-            raise MalformedMessage(f"an SDK does not send commands of type {kind:#06x}")
-        entry = Entry(kind, frame.payload)
+        entry = Entry(frame.kind, frame.payload)
         self._codec.check_command(entry)
-        if self._codec.wants_ack(frame):
+        if frame.flags and self._codec.wants_ack(frame):
             batch.acknowledge.append(self._commands)
         self._commands += 1
-        if kind in _STEP_KINDS:
+        if entry.kind in _STEP_KINDS:
             self._steps.append(entry)
         batch.entries.append(entry)
 

@@ -11,15 +11,15 @@ from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.types.messages.grpc_status import StatusCode
 
 SEND_TIMEOUT_S: Final = 60.0
-_CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
+_CONTENT_TYPES: Final = frozenset(
+    ((b"content-type", b"application/grpc"), (b"content-type", b"application/grpc+proto"))
+)
 _HEADERS: Final = ((b"content-type", b"application/grpc"), (b"grpc-accept-encoding", b"identity"))
 
 
 def is_grpc(scope: Scope) -> bool:
     """Whether a request is a gRPC call."""
-    return scope.get("http_version") == "2" and any(
-        name == b"content-type" and value in _CONTENT_TYPES for name, value in scope["headers"]
-    )
+    return scope.get("http_version") == "2" and not _CONTENT_TYPES.isdisjoint(scope["headers"])
 
 
 class GrpcCall:

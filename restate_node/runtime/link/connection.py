@@ -23,6 +23,7 @@ from restate_node.runtime.link.stream import FrameKind, LinkStream
 
 FRAME_HEAD: Final = Struct("<BqI")
 HEAD_BYTES: Final = FRAME_HEAD.size
+_read_head, _write_head = FRAME_HEAD.unpack_from, FRAME_HEAD.pack
 PAYLOAD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Only heads can be larger than a window."""
 PING_FRAME: Final = FRAME_HEAD.pack(FrameKind.PING, 0, 0)
@@ -58,7 +59,6 @@ class LinkConnection(asyncio.Protocol):
         """When `count_silence` has last found that something has arrived. Without it, the kernel
         reports a loss at once.
         """
-        self._owes_pong = False
         self.payload_bytes_max = PAYLOAD_BYTES_MAX
         self.asked: dict[int, LinkStream] = {}
         """The streams that this side has opened, oldest first."""
@@ -117,20 +117,19 @@ class LinkConnection(asyncio.Protocol):
     def _write(self, number: int, kind: int, payload: bytes) -> None:
         if not self._outgoing:
             self._loop.call_soon(self._flush)
-        self._outgoing += FRAME_HEAD.pack(kind, number, len(payload)), payload
+        self._outgoing += _write_head(kind, number, len(payload)), payload
 
     def _flush(self) -> None:
-        outgoing, self._outgoing, self._owes_pong = self._outgoing, [], False
-        if outgoing and self._pipe is not None and not self._pipe.is_closing():
-            self._pipe.write(b"".join(outgoing))
+        outgoing, self._outgoing, pipe = self._outgoing, [], self._pipe
+        if outgoing and pipe and not pipe.is_closing():
+            pipe.write(b"".join(outgoing))
 
     def _take_without_stream(self, kind: int, number: int, payload: bytes) -> None:
-        if kind == FrameKind.HEAD and number < 0:
+        if kind == FrameKind.HEAD and number < 0 and self.is_open:
             stream = self._add(number, self.served)
             stream.take(kind, payload)
             self._serve(self, stream)
-        elif kind == FrameKind.PING and not self._owes_pong:
-            self._owes_pong = True
+        elif kind == FrameKind.PING and not self._outgoing:  # Any frame ends a silence.
             self._write(0, FrameKind.PONG, b"")
 
     # ------------------------------------------------------------ asyncio.Protocol
@@ -142,19 +141,19 @@ class LinkConnection(asyncio.Protocol):
         data, position, self._silences = self._incomplete + data, 0, 0
         size_bytes = len(data)
         try:
-            while (start := position + HEAD_BYTES) <= size_bytes and self.is_open:
-                kind, number, length = FRAME_HEAD.unpack_from(data, position)
+            while (start := position + HEAD_BYTES) <= size_bytes:
+                kind, number, length = _read_head(data, position)
                 if kind >= KINDS_MAX or length > self.payload_bytes_max:
                     raise ValueError("the other side speaks another protocol")
-                if start + length > size_bytes:
+                if (end := start + length) > size_bytes:
                     break
-                position = start + length
+                position = end
                 if stream := (self.asked if number < 0 else self.served).get(-number):
                     stream.take(kind, data[start:position])
                 else:
                     self._take_without_stream(kind, -number, data[start:position])
         except (ValueError, RecursionError):
-            self.is_foreign = True
+            self.is_foreign |= self.is_open
             self.close()
         self._incomplete = data[position:] if self.is_open else b""
 

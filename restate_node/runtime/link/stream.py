@@ -22,6 +22,7 @@ from restate_node.runtime.waiters import Waiters
 
 WINDOW_BYTES: Final = 256 * 1024
 REASON_BYTES_MAX: Final = 1024
+_HALF_WINDOW_BYTES: Final = WINDOW_BYTES // 2
 
 
 class FrameKind(IntEnum):
@@ -75,15 +76,14 @@ class LinkStream:
         """If False, the stream stays after the end of both bodies, until a side aborts it."""
         self.on_note: Callable[[str], None] | None = None
         self.on_end: Callable[[], None] | None = None
-        self._unread: list[bytes] = []
-        self._room_bytes = WINDOW_BYTES
-        self._owed_bytes = 0
-        self._has_all = False
-        self._unsent = deque[memoryview]()
         self.unsent_bytes = 0
-        self._credit_bytes = WINDOW_BYTES
         self.is_finished = False
+        self._credit_bytes = WINDOW_BYTES
         self._has_sent_all = False
+        self._room_bytes = WINDOW_BYTES
+        self._has_all = False
+        self._unread: list[bytes] = []
+        self._unsent = deque[memoryview]()
 
     # ------------------------------------------------------------ sending
 
@@ -99,15 +99,15 @@ class LinkStream:
 
     def send(self, data: bytes, *, is_last: bool = False) -> None:
         """Queue bytes of the body. After the end of this direction they vanish."""
-        if self.is_finished or self.is_over or not (data or is_last):
+        if self.is_finished or self.is_over:
             return
-        self.is_finished = is_last
-        if not self._unsent and len(data) <= self._credit_bytes:
-            self._put(data, is_last)
-            return
-        self._unsent.append(memoryview(data))
-        self.unsent_bytes += len(data)
-        self._send_unsent()
+        if self._unsent or (credit_bytes := self._credit_bytes - len(data)) < 0:
+            self._queue(data, is_last)
+        elif is_last:
+            self._put_last(data)
+        elif data:
+            self._credit_bytes = credit_bytes
+            self._write(_DATA, data)
 
     def finish(self) -> None:
         """End the body. Idempotent."""
@@ -125,6 +125,13 @@ class LinkStream:
             self.is_aborted = True
             self.end(reason)
 
+    def _queue(self, data: bytes, is_last: bool) -> None:
+        self.is_finished = is_last
+        if data:
+            self._unsent.append(memoryview(data))
+            self.unsent_bytes += len(data)
+            self._send_unsent()
+
     def _send_unsent(self) -> None:
         while self._unsent and self._credit_bytes:
             first = self._unsent.popleft()
@@ -132,13 +139,16 @@ class LinkStream:
             if rest:
                 self._unsent.appendleft(rest)
             self.unsent_bytes -= len(piece)
-            self._put(bytes(piece), self.is_finished and not self._unsent)
+            self._credit_bytes -= len(piece)
+            if self.is_finished and not self._unsent:
+                self._put_last(bytes(piece))
+            else:
+                self._write(_DATA, bytes(piece))
 
-    def _put(self, data: bytes, is_last: bool) -> None:
-        self._credit_bytes -= len(data)
-        self._write(_LAST if is_last else _DATA, data)
-        self._has_sent_all = is_last
-        if is_last and self._has_all and self.ends_by_itself:
+    def _put_last(self, data: bytes) -> None:
+        self._write(_LAST, data)
+        self.is_finished = self._has_sent_all = True
+        if self._has_all and self.ends_by_itself:
             self.end()
 
     # ------------------------------------------------------------ receiving
@@ -174,11 +184,9 @@ class LinkStream:
                 raise StreamBroken
             await self._changes.wait()
         data, self._unread = b"".join(self._unread), []
-        self._owed_bytes += len(data)
-        if self._owed_bytes >= WINDOW_BYTES // 2 and not (self._has_all or self.is_over):
-            self._write(FrameKind.CREDIT, self._owed_bytes.to_bytes(4))
-            self._room_bytes += self._owed_bytes
-            self._owed_bytes = 0
+        if self._room_bytes <= _HALF_WINDOW_BYTES and not (self._has_all or self.is_over):
+            self._write(FrameKind.CREDIT, (WINDOW_BYTES - self._room_bytes).to_bytes(4))
+            self._room_bytes = WINDOW_BYTES
         return data
 
     async def receive_all(self, bytes_max: float = inf) -> bytes:
@@ -202,14 +210,15 @@ class LinkStream:
     def take(self, kind: int, payload: bytes) -> None:
         """Apply a frame of the other side. Raises ValueError if it is malformed."""
         if kind in _BODY_KINDS:
-            self._room_bytes -= len(payload)
-            if self._room_bytes < 0:
+            self._room_bytes = room_bytes = self._room_bytes - len(payload)
+            if room_bytes < 0:
                 raise ValueError("the other side ignores the window")
             if payload:
                 self._unread.append(payload)
-            self._has_all = kind == _LAST
-            if self._has_all and self._has_sent_all and self.ends_by_itself:
-                self.end()
+            if kind == _LAST:
+                self._has_all = True
+                if self._has_sent_all and self.ends_by_itself:
+                    self.end()
         else:
             self._take_other(kind, payload)
         self._changes.wake()

@@ -88,6 +88,10 @@ UNSERVED_PAUSE_MS: Final = 10_000
 READ_BYTES_MAX: Final = 32 * 1024
 PARSED_BYTES_MAX: Final = 2 * 1024
 """In one turn of the loop: bytes of a large message, and bytes of small messages."""
+_PLAIN: Final = frozenset(
+    (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION, MessageType.OUTPUT_COMMAND)
+)
+"""The most frequent entries. Every handler may have them, and they name no target."""
 _PAYLOAD: Final = attrgetter("payload")
 
 
@@ -241,8 +245,9 @@ class Attempt:
             self._fan_out.all_stored()
         if session.may_send:
             self.entries_read = max(self.entries_read, effect.entries)
-        out = [session.notify(entry) for entry in effect.notifications]
-        if count := bisect_left(self._acknowledge, effect.commands):
+        out = list(map(session.notify, effect.notifications))
+        if self._acknowledge:
+            count = bisect_left(self._acknowledge, effect.commands)
             out += map(session.acknowledge, self._acknowledge[:count])
             del self._acknowledge[:count]
         if data := b"".join(out):
@@ -276,6 +281,8 @@ class Attempt:
                 await self._memory.hold(held_bytes)
             if 0 < len(data) <= PARSED_BYTES_MAX and cutter.is_needless_for(data):
                 result = await self._act(session.receive(data))
+                if result is None and (rest := session.take_incomplete()):
+                    result = await self._hear(session, cutter, rest)
             else:
                 result = await self._hear(session, cutter, data)
             if result is not None:
@@ -389,6 +396,8 @@ class Attempt:
         self.has_reported = True
 
     def _proposed(self, entry: Entry) -> ProposedEntry:
+        if entry.kind in _PLAIN:
+            return ProposedEntry(entry.kind, entry.payload)
         check(entry.kind, self._destination.handler)
         if entry.kind in LAZY_READS and self._needs_nudges():
             self._nudges = self._nudges or Nudges(self._loop, self._nudge)
