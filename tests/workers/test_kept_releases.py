@@ -13,6 +13,7 @@ import pytest
 import restate
 from structlog.testing import capture_logs
 
+from restate_node.embedding import EmbeddingError
 from restate_node.node.serving.metrics import _NodeCollector
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.protocol.schema_registration import Registered, with_deployment
@@ -579,5 +580,19 @@ def test_why_and_doctor_name_full_workers() -> None:
         assert (await shop.why(first)).status == "running"
         assert (await shop.why(second)).waits_for.endswith("none has room")
         assert "workers-full" in await shop.findings()
+
+    run(story)
+
+
+def test_a_worker_without_services_is_no_release() -> None:
+    """Goal: it drops no service. How: it comes as a new version, and the old worker stops."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await (await shop.release("v1")).stop()
+        with pytest.raises(EmbeddingError, match="has no services"):
+            await world.connect(restate.app([]), version="v2")
+        await asyncio.sleep(40)
+        assert shop.versions == {"v1"}
 
     run(story)

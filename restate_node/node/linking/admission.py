@@ -36,6 +36,7 @@ NO_TOKEN: Final = Stranger(
 NOT_UPGRADED: Final = (
     "workers can serve when all nodes of the cluster run 0.5.0 or newer: upgrade the others"
 )
+NO_SERVICES: Final = "the worker has no services: give its application at least one"
 _ANYBODY: Final = Principal(ANONYMOUS, frozenset(AccessRole))
 
 
@@ -113,7 +114,10 @@ class Admission:
             raise NotAdmitted(REFUSED, reason)
         if not self._node.cluster_format.has(Feature.CONNECTED_WORKERS):
             raise NotAdmitted(REFUSED, NOT_UPGRADED)
-        return await discover_worker(candidate.connection, candidate.uri)
+        found = await discover_worker(candidate.connection, candidate.uri)
+        if not found.services:
+            raise NotAdmitted(REFUSED, NO_SERVICES)
+        return found
 
     async def _register(self, candidate: Candidate, caller: Principal, found: Deployment) -> None:
         """A known version needs no metadata server, so its workers can return while none runs."""
