@@ -132,10 +132,15 @@ def admit(
 
 
 def promote(
-    schema: Schema, application: Application, version: str, *, as_newest: bool
+    schema: Schema,
+    application: Application,
+    version: str,
+    *,
+    as_newest: bool,
+    staying: Set[str] = frozenset(),
 ) -> Registered | RegistrationRefusal:
-    """Send new calls to a registered version. With `as_newest`, it also moves to the end of the
-    order, so that the workers of the other versions count as old.
+    """Send new calls to a registered version, except those of the `staying` services. With
+    `as_newest`, it also moves to the end of the order, so that the other versions count as old.
     """
     order, overruled = application.order, application.overruled
     if as_newest:
@@ -144,7 +149,7 @@ def promote(
         order = (*(other for other in order if other != version), version)
     if (version, order) == (application.current, application.order):
         return Registered(schema, application.versions[version], is_new=False)
-    return _promoted(schema, application, application.versions[version], order, overruled)
+    return _promoted(schema, application, application.versions[version], order, overruled, staying)
 
 
 def rehome(schema: Schema, version: Deployment, service: str) -> Registered | RegistrationRefusal:
@@ -153,21 +158,35 @@ def rehome(schema: Schema, version: Deployment, service: str) -> Registered | Re
 
 
 def use(
-    schema: Schema, name: str, version: str, counts: Mapping[str, int]
+    schema: Schema, name: str, version: str, served: Mapping[str, Set[str]]
 ) -> Registered | RegistrationRefusal:
-    """An operator's choice of the current version. `counts` has the workers at each address."""
+    """An operator's choice of the current version. `served` has the services with workers at each
+    address. One that has a worker where it is, and none in this version, stays until it has.
+    """
     application = application_named(schema, name)
     if application is None or version not in application.versions:
         text = f"{uri_of(name, version)} is not registered: start one of its workers first"
         return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
-    attended = [one for one, known in application.versions.items() if counts.get(known.uri)]
+    attended = [one for one, known in application.versions.items() if served.get(known.uri)]
     if attended and version not in attended:
         text = (
             f"{application.versions[version].uri} has no worker, so new calls would return to "
             f"{attended[-1]}: start one first"
         )
         return RegistrationRefusal(RefusalKind.CONFLICT, text)
-    return promote(schema, application, version, as_newest=True)
+    staying = {
+        service
+        for service, home in application.homes.items()
+        if service in served.get(application.versions[home].uri, ())
+        and service not in served.get(application.versions[version].uri, ())
+    }
+    return promote(schema, application, version, as_newest=True, staying=staying)
+
+
+def served_elsewhere(schema: Schema, version: Deployment) -> dict[str, str]:
+    """Its services whose new calls go to another deployment, each with the id of that."""
+    homes = ((name, schema.latest_deployment(name)) for name in sorted(version.services))
+    return {name: home.id for name, home in homes if home is not None and home.id != version.id}
 
 
 def names_of(deployment: Deployment | None) -> tuple[str | None, str | None]:
@@ -220,6 +239,7 @@ def _promoted(
     deployment: Deployment,
     order: Sequence[str],
     overruled: Sequence[str],
+    staying: Set[str] = frozenset(),
 ) -> Registered | RegistrationRefusal:
     metadata = {
         **deployment.metadata,
@@ -237,7 +257,8 @@ def _promoted(
         deployments = {**schema.deployments, former.id: replace(former, metadata=kept)}
         schema = replace(schema, deployments=deployments)
     promoted = replace(deployment, metadata=metadata)
-    return _stored(schema, promoted, promoted.services, is_current=True)
+    moving = {name: one for name, one in promoted.services.items() if name not in staying}
+    return _stored(schema, promoted, moving, is_current=True)
 
 
 def _updated(
@@ -283,11 +304,22 @@ def _stored(
     revised = dict(deployment.services)
     for name, service in services.items():
         latest = schema.service(name)
-        revision = 1 if latest is None else latest.revision + (1 if is_current else -1)
+        is_above = is_current and not _has_lost(schema, deployment, name)
+        revision = 1 if latest is None else latest.revision + (1 if is_above else -1)
         revised[name] = replace(service, revision=revision)
     deployment = replace(deployment, services=revised)
     is_new = deployment.id not in schema.deployments
     return Registered(schema_registration.with_deployment(schema, deployment), deployment, is_new)
+
+
+def _has_lost(schema: Schema, version: Deployment, service: str) -> bool:
+    """Whether a deployment outside the application has taken a service from a registered version.
+    Only a new version may take it back, because only then its token is asked.
+    """
+    known = schema.deployment(version.id)
+    if known is None or service not in known.services:
+        return False
+    return names_of(known)[0] not in (None, names_of(schema.latest_deployment(service))[0])
 
 
 def _why_not_its_own(

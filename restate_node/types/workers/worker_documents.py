@@ -38,12 +38,14 @@ class ListedVersion(msgspec.Struct, frozen=True):
 
 class ListedWorkers(msgspec.Struct, frozen=True):
     """The versions of each application, oldest first, and the workers of all nodes. `missing` has
-    the reason for each node that did not answer.
+    the reason for each node that did not answer. `elsewhere` has the services of current versions
+    whose new calls go to another deployment, each with the id of that.
     """
 
     versions: list[ListedVersion]
     workers: list[ListedWorker]
     missing: dict[str, str]
+    elsewhere: dict[str, str]
 
 
 class UseVersion(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -51,3 +53,13 @@ class UseVersion(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     application: str
     version: str
+
+
+class UsedVersion(msgspec.Struct, frozen=True):
+    """The chosen version. `elsewhere` has its services whose new calls go to another deployment,
+    each with the id of that.
+    """
+
+    application: str
+    version: str
+    elsewhere: dict[str, str]

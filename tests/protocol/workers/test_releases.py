@@ -12,6 +12,7 @@ from restate_node.protocol.workers.releases import (
     checked,
     dropped_handlers,
     promote,
+    served_elsewhere,
     unchecked_services,
     uri_of,
 )
@@ -92,6 +93,17 @@ def test_no_worker_takes_over_a_service() -> None:
     assert latest(offered(of_http, "v1", granted=granted).schema) == "connect://shop/v1"
     other = offered(after(EMPTY, "v1"), "v1", application="other", granted=granted)
     assert "belongs to the application shop" in refused(other, RefusalKind.CONFLICT)
+
+
+def test_a_registered_version_takes_no_service_back() -> None:
+    """Goal: an HTTP deployment keeps what an operator gave it. How: a rollback, and a worker that
+    returns with changed handlers.
+    """
+    schema = registered(after(EMPTY, "v1", "v2"), deployment(1)).schema
+    back = promote(schema, application_named(schema, "shop"), "v1", as_newest=False)
+    for outcome in (back, offered(schema, "v2", service("S", "h", "new"))):
+        assert served_elsewhere(outcome.schema, outcome.deployment) == {"S": "dp_11"}
+    assert latest(offered(schema, "v3", granted=frozenset({"S"})).schema) == "connect://shop/v3"
 
 
 def test_one_version_has_one_address() -> None:

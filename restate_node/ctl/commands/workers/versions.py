@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from typing import Annotated, Final
 
 import typer
@@ -15,6 +16,7 @@ from restate_node.types.workers.worker_documents import (
     ListedVersion,
     ListedWorker,
     ListedWorkers,
+    UsedVersion,
     UseVersion,
 )
 
@@ -64,17 +66,20 @@ async def list_workers(
       restatectl workers --data-dir restate-data
 
     JSON:
-      {"versions": [{{columns}}], "workers": [{{columns}}], "missing": {node: reason}}
+      {"versions": [{{columns}}], "workers": [{{columns}}], "missing": {node: reason},
+       "elsewhere": {service: deployment}}
     """
     found = await call_admin_api(session.cluster, "GET /workers", None, ListedWorkers, TIMEOUT_MS)
     blocks: list[Block] = [VERSIONS.table(found.versions), ""] if found.versions else []
     table = WORKERS.table(found.workers, session.times, extra=extra)
     blocks.append(table if found.workers else "No worker is connected.")
     blocks += (visible(f"Those of {n} are missing: {text}") for n, text in found.missing.items())
+    blocks += _exceptions(found.elsewhere)
     document: Json = {
         "versions": VERSIONS.documents(found.versions),
         "workers": WORKERS.documents(found.workers),
         "missing": dict(found.missing),
+        "elsewhere": dict(found.elsewhere),
     }
     return Report(document, tuple(blocks))
 
@@ -88,15 +93,27 @@ async def use(
     """Send the new calls of an application to this version, also if newer ones have workers.
 
     The version then counts as the newest, until the next release. Open invocations stay on their
-    version while it has a worker.
+    version while it has a worker. A service stays where it has workers, until this version has one.
 
     Example:
       restatectl workers use shop 4f2a
 
     JSON:
-      {"application", "version"}
+      {"application", "version", "elsewhere": {service: deployment}}
     """
     wanted = UseVersion(application, version)
-    await call_admin_api(session.cluster, "POST /workers/use", wanted, UseVersion, TIMEOUT_MS)
+    used = await call_admin_api(
+        session.cluster, "POST /workers/use", wanted, UsedVersion, TIMEOUT_MS
+    )
     line = visible(f"New calls of {application} go to the version {version}.")
-    return Report({"application": application, "version": version}, (line,))
+    document: Json = {
+        "application": application,
+        "version": version,
+        "elsewhere": dict(used.elsewhere),
+    }
+    return Report(document, (line, *_exceptions(used.elsewhere)))
+
+
+def _exceptions(elsewhere: Mapping[str, str]) -> Iterator[str]:
+    for service, deployment in elsewhere.items():
+        yield visible(f"New calls of {service} go to {deployment}, not to the current version.")

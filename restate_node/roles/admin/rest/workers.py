@@ -12,7 +12,7 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.protocol.workers.releases import applications, use
+from restate_node.protocol.workers.releases import applications, served_elsewhere, use
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.deployments import changing
 from restate_node.roles.admin.rest.exchange import json_response, read
@@ -25,6 +25,7 @@ from restate_node.types.workers.worker_documents import (
     ListedVersion,
     ListedWorker,
     ListedWorkers,
+    UsedVersion,
     UseVersion,
 )
 from restate_node.workers.pool import WorkerPool
@@ -46,23 +47,29 @@ class WorkerRoutes:
             workers += (_worker(dict(zip(WORKERS.names, row, strict=False))) for row in rows)
         workers.sort(key=lambda one: (one.endpoint, one.name, one.node))
         counts = Counter(one.endpoint for one in workers)
+        schema = self._registry.schema
+        found = sorted(applications(schema), key=lambda one: one.name)
         versions = [
             ListedVersion(one.name, name, known.id, name == one.current, counts[known.uri])
-            for one in sorted(applications(self._registry.schema), key=lambda one: one.name)
+            for one in found
             for name in one.order
             if (known := one.versions.get(name)) is not None
         ]
         missing = {one.node: one.reason for one in scan.missing}
-        return json_response(200, ListedWorkers(versions, workers, missing))
+        elsewhere: dict[str, str] = {}
+        for one in found:
+            elsewhere |= served_elsewhere(schema, one.versions[one.current])
+        return json_response(200, ListedWorkers(versions, workers, missing, elsewhere))
 
-    @serves("POST /workers/use", {200: UseVersion}, body=UseVersion, role=AccessRole.OPERATE)
+    @serves("POST /workers/use", {200: UsedVersion}, body=UseVersion, role=AccessRole.OPERATE)
     async def use_version(self, request: Request) -> Response:
         """Send the new calls of an application to this version, also if newer ones have workers."""
-        wanted, counts = await read(request, UseVersion), self._pool.worker_counts()
+        wanted, served = await read(request, UseVersion), self._pool.served()
         audit(request, wanted.application, wanted.version)
         name, version = wanted.application, wanted.version
-        await changing(self._registry.change(lambda schema: use(schema, name, version, counts)))
-        return json_response(200, wanted)
+        used = await changing(self._registry.change(lambda at: use(at, name, version, served)))
+        elsewhere = served_elsewhere(used.schema, used.deployment)
+        return json_response(200, UsedVersion(name, version, elsewhere))
 
 
 def _worker(row: dict[str, Any]) -> ListedWorker:
