@@ -534,6 +534,8 @@ def test_changed_code_under_the_same_version_is_checked() -> None:
             worker = await world.connect(app(step))
             await shop.request(f"/Mail/{step}")
             assert (await shop.paused(), steps) == (paused, ["run"])
+            found = (await shop.findings()).keys() & {"journal-mismatch", "invocations-paused"}
+            assert found == ({"journal-mismatch"} if paused else set())
 
     run(story)
 

@@ -71,7 +71,9 @@ def _why(one: Failing) -> str:
 
 
 def _examples(group: Sequence[Failing]) -> Iterator[str]:
-    return (f"{one.example} of {one.handler} failed with {_why(one)}" for one in group)
+    for one in group:
+        fate = "was paused by a replay check" if one.is_misfit else f"failed with {_why(one)}"
+        yield f"{one.example} of {one.handler} {fate}"
 
 
 def _inspect(invocation: str, action: str) -> Remedy:
@@ -175,8 +177,12 @@ def stranded(situation: Situation) -> Iterator[Finding]:
         )
 
 
+def _has_mismatch(one: Failing) -> bool:
+    return one.blame is Blame.JOURNAL or one.is_misfit
+
+
 def mismatches(situation: Situation) -> Iterator[Finding]:
-    paused = [one for work in _work(situation) for one in work.paused if one.blame is Blame.JOURNAL]
+    paused = [one for work in _work(situation) for one in work.paused if _has_mismatch(one)]
     for group in _groups(_failing(situation, Blame.JOURNAL) + paused, lambda one: one.handler):
         first = group[0]
         yield Code.JOURNAL_MISMATCH.finding(
@@ -204,7 +210,7 @@ def handlers(situation: Situation) -> Iterator[Finding]:
 
 def paused(situation: Situation) -> Iterator[Finding]:
     all_ = (one for work in _work(situation) for one in work.paused if not one.is_stranded)
-    for group in _groups((o for o in all_ if o.blame is not Blame.JOURNAL), lambda o: o.handler):
+    for group in _groups((o for o in all_ if not _has_mismatch(o)), lambda o: o.handler):
         failed, count = [one for one in group if one.error_code], _count(group)
         first = (failed or group)[0]
         cause = f"after failures ({_why(first)})" if failed else "by an operator"

@@ -96,6 +96,8 @@ class Failing(_Facts, frozen=True):
     address: str = ""
     is_stranded: bool = False
     """The keeper of releases has paused the example."""
+    is_misfit: bool = False
+    """A check of changed code has paused the example."""
 
 
 class AwaitedWorkers(_Facts, frozen=True):
@@ -159,7 +161,7 @@ class WorkFacts(_Facts, frozen=True):
 
     retried: tuple[Failing, ...] = ()
     paused: tuple[Failing, ...] = ()
-    """Without `error_code`, an operator has paused the example."""
+    """Without `error_code`, an operator, the keeper or a check has paused the example."""
     held_keys: tuple[HeldKey, ...] = ()
     outboxes: tuple[Undelivered, ...] = ()
     schedules: tuple[MissedRuns, ...] = ()

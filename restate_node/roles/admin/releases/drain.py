@@ -27,11 +27,10 @@ from restate_node.protocol.workers.draining import Draining, Fate, is_drained, w
 from restate_node.protocol.workers.releases import Application, application_named, dropped_handlers
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
-from restate_node.roles.admin.replay import misfits
 from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
 from restate_node.roles.admin.replay.stored import PAUSED, Listed
 from restate_node.roles.admin.replay.uses import deployment_uses
-from restate_node.types.execution.incidents import KEEPER, Stranding
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER, Stranding
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from restate_node.types.execution.replay_documents import MoveInvocations
 from restate_node.types.execution.replays import Verdict
@@ -44,7 +43,7 @@ logger = structlog.get_logger(__name__)
 
 ROUND_S: Final = 2.0
 RETRY_S: Final = 5.0
-_CHECKS: Final = (KEEPER, misfits.OPERATOR, misfits.OPERATOR_FOR_WAITS)
+_CHECKS: Final = (KEEPER, CHECK, CHECK_OF_WAIT)
 """What these have paused continues on code that fits."""
 
 _Counts: TypeAlias = Counter[tuple[str, str, str | None]]

@@ -18,6 +18,7 @@ from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.replay.checks import Checks
 from restate_node.runtime.terminal import visible
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT
 from restate_node.types.execution.invocations import id_text, parse_id_text
 from restate_node.types.execution.replay_documents import (
     CheckDeployment,
@@ -28,10 +29,6 @@ from restate_node.types.execution.replays import Doubt, Journal, Misfit, MisfitC
 from restate_node.types.messages.invocations import Control
 from restate_node.types.texts.plurals import counted
 
-OPERATOR: Final = "replay check"
-"""The name under which the records of invocations note these pauses."""
-OPERATOR_FOR_WAITS: Final = "replay check of a wait"
-"""A pause drops what the invocation has waited for, so no later check can tell that this fits."""
 IDS_MAX: Final = 3
 LINES_MAX: Final = 10
 PAUSES_AT_ONCE: Final = 32
@@ -54,14 +51,12 @@ async def pause_misfits(
     async def resume(journal: Journal, verdict: Verdict) -> Verdict:
         nonlocal resumed
         doubt = verdict.doubt if isinstance(verdict, Misfit) else None
-        if journal.paused_by not in (OPERATOR, OPERATOR_FOR_WAITS) or not (
-            verdict is None or doubt
-        ):
+        if journal.paused_by not in (CHECK, CHECK_OF_WAIT) or not (verdict is None or doubt):
             return verdict
-        if doubt == Doubt.END or journal.paused_by == OPERATOR_FOR_WAITS:
+        if doubt == Doubt.END or journal.paused_by == CHECK_OF_WAIT:
             held.append(id_text(journal.invocation))
         else:
-            await controls.control(ControlRequest(Control.RESUME, journal.invocation, by=OPERATOR))
+            await controls.control(ControlRequest(Control.RESUME, journal.invocation, by=CHECK))
             resumed += 1
         return None
 
@@ -69,7 +64,7 @@ async def pause_misfits(
         page = await checks.check(address, wanted, resume)
         for group in page.misfits:
             if group.subject == "open" and group.misfit.cause.is_certain:
-                by = OPERATOR_FOR_WAITS if group.misfit == OTHER_WAIT else OPERATOR
+                by = CHECK_OF_WAIT if group.misfit == OTHER_WAIT else CHECK
                 await _pause(controls, group.ids, by)
             report.add_misfits(replace(group, ids=group.ids[:IDS_MAX]))
         if page.next is None:

@@ -29,7 +29,7 @@ from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.diagnosis.facts import Failing, HeldKey, MissedRuns, Undelivered, WorkFacts
-from restate_node.types.execution.incidents import KEEPER
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import queue_id_text
 from restate_node.types.execution.schedules import ScheduleRecord
@@ -41,6 +41,7 @@ FACTS_MAX: Final = 32
 SCHEDULES_PAGE_ROWS: Final = 128
 LATE_MS_MAX: Final = 30_000
 KEY_CHARACTERS_MAX: Final = 100
+_PAUSERS: Final[Mapping[str | None, str]] = {KEEPER: KEEPER, CHECK: CHECK, CHECK_OF_WAIT: CHECK}
 _OLDEST_FIRST: Final = Order(newest_first=False, by_creation=False)
 
 
@@ -89,31 +90,32 @@ class WaitingWork:
             self._keys += filter(None, keys)
 
     def _read_paused(self, store: PartitionStore) -> Iterator[RawInvocationId]:
-        """The oldest of each handler stands for the others, and the oldest stranded one for those
-        that are stranded. Beyond the first few, all count like the last one that was read.
+        """The oldest of each handler stands for the others, apart for those that the keeper or a
+        check has paused. Beyond the first few, all count like the last one that was read.
         """
         for handler, groups in _groups(store, Stage.PAUSED)[:EXAMPLES_MAX]:
-            firsts: dict[bool, tuple[RawInvocationId, InvocationRecord]] = {}
-            counts, is_stranded = Counter[bool](), False
+            firsts: dict[str, tuple[RawInvocationId, InvocationRecord]] = {}
+            counts, by = Counter[str](), ""
             for invocation in _oldest(store, groups):
                 if (record := read_invocation(store.summaries, invocation)) is not None:
-                    is_stranded = paused_by(record) == KEEPER
-                    firsts.setdefault(is_stranded, (invocation, record))
-                    counts[is_stranded] += 1
-            counts[is_stranded] += sum(group.size for group in groups) - counts.total()
-            for is_stranded, (oldest, record) in firsts.items():
+                    by = _PAUSERS.get(paused_by(record), "")
+                    firsts.setdefault(by, (invocation, record))
+                    counts[by] += 1
+            counts[by] += sum(group.size for group in groups) - counts.total()
+            for by, (oldest, record) in firsts.items():
                 failure = failure_of_pause(store, oldest, record) or {}
                 code = failure.get("restate_doc_error_code", "")
                 self._paused.append(
                     Failing(
                         blame_of(code),
                         handler,
-                        counts[is_stranded],
+                        counts[by],
                         id_text(oldest),
                         self._age_ms(record),
                         code,
                         shortened(code, failure.get("error_message", "")),
-                        is_stranded=is_stranded,
+                        is_stranded=by == KEEPER,
+                        is_misfit=by == CHECK,
                     )
                 )
                 yield oldest
