@@ -84,17 +84,28 @@ class _Child:
 
     def run(self) -> None:
         """Serve until the node closes the socket."""
+        # Under the limit of memory, a new thread may get no stack. So one serves all queries.
+        queries = SimpleQueue[Query]()
+        threading.Thread(target=self._answer_each, args=(queries,), daemon=True).start()
         with suppress(EOFError, OSError, pickle.UnpicklingError):
             while True:
                 match pickle.load(self._receiving):
                     case Query() as query:
                         self._running = query
                         _limit_memory(query.process_bytes_max)
-                        threading.Thread(target=self._answer, args=(query,), daemon=True).start()
+                        queries.put(query)
                     case Portion(scan, rows) if portions := self._portions.get(scan):
                         portions.put(rows)
                     case _:
                         pass  # rows of a scan that has ended
+
+    def _answer_each(self, queries: SimpleQueue[Query]) -> None:
+        """If even the end of a query cannot be sent, the end of the process reports it."""
+        try:
+            while True:
+                self._answer(queries.get())
+        finally:
+            os._exit(1)
 
     def _answer(self, query: Query) -> None:
         from restate_node.roles.admin.sql.formats import encode
