@@ -172,6 +172,8 @@ def _time_zone(new: NewSchedule, in_cron: str | None) -> str:
         raise InvalidSchedule(
             f"cron names the zone {in_cron!r}, and time_zone {new.time_zone!r}: leave one out"
         )
+    if any("__" in zone for zone in zones):  # From Python 3.12 on, `__init__/UTC` finds a file.
+        raise InvalidSchedule(f"unknown time zone {min(zones)!r}: write one such as Europe/Berlin")
     if "localtime" in zones:
         raise InvalidSchedule("nodes may differ in their local time: name the time zone")
     return zones.pop() if zones else "UTC"
