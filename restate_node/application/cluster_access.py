@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias, cast
 from urllib.parse import urlsplit
 
 from restate_node.application.errors import EmbeddingError
+from restate_node.runtime.trust import client_context
 
 PORTS: Final = {"http": 80, "https": 443}
 TOKEN_CHARACTERS_MAX: Final = 16 * 1024
@@ -81,7 +82,7 @@ class ClusterAccess:
     def tls_context(self) -> ssl.SSLContext:
         """Trusts the authorities of `ca_file`, or else those of the system."""
         try:
-            return ssl.create_default_context(cafile=self.ca_file)
+            return client_context(self.ca_file)
         except OSError as error:
             raise EmbeddingError(
                 f"ca_file={self.ca_file!r} cannot be used ({error.strerror}): give a PEM file with "

@@ -6,7 +6,6 @@ import os
 import re
 import signal
 import socket
-import ssl
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from restate_node.node.members.setup import PORT_STEP
+from restate_node.runtime.trust import client_context
 from tests.diagnosis.doctor_calls import be_healthy, first_finding, follow
 from tests.process.counting_load import CountingLoad
 from tests.process.node_processes import (
@@ -198,7 +198,7 @@ def test_members_use_tls_and_stop_together(node: NodeProcess, tmp_path: Path) ->
         ],
     )
     node.start().wait_ready()
-    trust = ssl.create_default_context(cafile=authority.file)
+    trust = client_context(str(authority.file))
     clients = [HTTPSConnection(HOST, node.ingress_port, timeout=30, context=trust) for _ in "12"]
     with closing(clients[0]), closing(clients[1]):
         assert [ask(client, "/counter/k/add/send") for client in clients] == [404, 404]

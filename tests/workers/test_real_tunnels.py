@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import ssl
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from restate_node.runtime.trust import client_context
 from tests.access.guarded_node import WITHIN_S, token, wait_for_line, write_tokens
 from tests.process.node_processes import http
 from tests.promises.test_typescript_page import node_js
@@ -116,7 +116,7 @@ def test_mistakes_get_one_line(tmp_path: Path) -> None:
             (f"shop --token-file {other}/missing", "cannot read"),
         ):
             assert expected in site.node.ctl("workers", "key", *arguments.split()).err
-        trust = ssl.create_default_context(cafile=other / "ca.pem")
+        trust = client_context(str(other / "ca.pem"))
         with httpx.Client(http2=True, verify=trust, trust_env=False) as client:
             assert "send calls to the ingress port" in client.get(site.url).text
     for signs, remedy in ((True, "rejects this node's signature"), (False, "openssl genpkey")):

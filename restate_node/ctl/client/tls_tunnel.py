@@ -25,6 +25,7 @@ from typing import Final
 from restate_node.ctl.client.address import Address
 from restate_node.ctl.settings import Credentials
 from restate_node.runtime.tasks import task_group
+from restate_node.runtime.trust import with_usual_trust
 
 PIECE_BYTES_MAX: Final = 256 * 1024
 
@@ -75,8 +76,7 @@ class TlsTunnel:
 
 
 def _context(tls: Credentials) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = with_usual_trust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     context.set_alpn_protocols(["h2"])
     context.check_hostname = tls.ca is None and not tls.is_anybody_trusted
     if tls.is_anybody_trusted:

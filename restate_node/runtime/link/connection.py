@@ -121,7 +121,7 @@ class LinkConnection(asyncio.Protocol):
 
     def _flush(self) -> None:
         outgoing, self._outgoing, pipe = self._outgoing, [], self._pipe
-        if outgoing and pipe and not pipe.is_closing():
+        if outgoing and pipe is not None and not pipe.is_closing():
             pipe.write(b"".join(outgoing))
 
     def _take_without_stream(self, kind: int, number: int, payload: bytes) -> None:

@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, TypeAlias
 
-from restate_node.runtime.real.sockets.trust import with_usual_trust
+from restate_node.runtime.trust import with_usual_trust
 from restate_node.types.backoff import Backoff
 
 PAUSE_SECONDS_MIN: Final = 0.5

@@ -38,7 +38,6 @@ from restate_node.runtime.real.services.stream import (
     ServiceStream,
     ServiceTransportOptions,
 )
-from restate_node.runtime.real.sockets.trust import client_context
 from restate_node.runtime.request_identity import RequestSigner, Unsigned
 from restate_node.runtime.service_addresses import is_listed, parse_service_uri
 from restate_node.runtime.services import (
@@ -52,6 +51,7 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.runtime.summary import Summary
+from restate_node.runtime.trust import client_context
 from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions

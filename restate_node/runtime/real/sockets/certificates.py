@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from restate_node.runtime.real.sockets.trust import with_usual_trust
+from restate_node.runtime.trust import with_usual_trust
 from restate_node.types.diagnosis.facts import CertificateFacts
 from restate_node.types.options.tls import TlsOptions
 from restate_node.types.texts.durations import duration_text

@@ -24,8 +24,8 @@ from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
-from restate_node.runtime.real.sockets.trust import client_context, with_usual_trust
 from restate_node.runtime.service_addresses import without_credentials
+from restate_node.runtime.trust import client_context, with_usual_trust
 from restate_node.types.options.tracing import OtlpProtocol
 
 logger = structlog.get_logger(__name__)

@@ -27,6 +27,7 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
     fetch,
 )
+from restate_node.runtime.trust import client_context
 from tests.runtime.authority import Authority
 from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import ServerPlan, http1_server, http2_server, limited
@@ -144,7 +145,7 @@ async def test_what_is_added_to_a_request() -> None:
 
 
 def trusting(path: Path) -> Callable[[], ssl.SSLContext]:
-    return lambda: ssl.create_default_context(cafile=path)
+    return lambda: client_context(str(path))
 
 
 @pytest.mark.parametrize("version", [HttpVersion.HTTP_2, HttpVersion.NEGOTIATED])

@@ -3,6 +3,8 @@
 Any trusted certificate ends a chain, so an intermediate authority needs no root. Authorities made
 with a plain `openssl req -x509` count, too. gRPC and curl decide the same. Python's defaults do not
 allow the first before 3.13, nor the second since then.
+
+Applications import this module, so it MUST need only the standard library.
 """
 
 from __future__ import annotations
