@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import io
 import json
 import time
@@ -179,6 +180,7 @@ async def test_a_plain_copy_leaves_nothing(tmp_path: Path, what: str) -> None:
 
 async def test_strain_sees_a_block_and_memory() -> None:
     """Goal: a blocked loop is detected. How: compute for a while, and keep some memory."""
+    gc.collect()  # What earlier tests have left must not be freed meanwhile.
     with straining() as strain:
         await asyncio.sleep(0.05)
         kept = bytearray(b"x") * 40_000_000

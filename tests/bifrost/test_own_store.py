@@ -68,6 +68,8 @@ def test_groups_keep_their_order_while_the_disk_is_full() -> None:
 
 
 def test_a_failed_disk_confirms_nothing() -> None:
+    """Goal: no answer is given without a sync. How: each sync fails."""
+
     async def story(world: World) -> None:
         world.medium(node_id(1)).faults = DiskFaults(sync_error_probability=1.0)
         ended = world.hosts[1].spawn(appended(own_loglet(world), batch("a")))
@@ -78,6 +80,8 @@ def test_a_failed_disk_confirms_nothing() -> None:
 
 
 def test_a_seal_by_another_node_ends_it() -> None:
+    """Goal: the short way does not pass a seal. How: the sequencer has not heard of it."""
+
     async def story(world: World) -> None:
         host, other, loglet = world.hosts[1], world.hosts[2], own_loglet(world)
         assert (await host.run(appended(loglet, batch("a")))).status is AppendStatus.OK
@@ -88,6 +92,8 @@ def test_a_seal_by_another_node_ends_it() -> None:
 
 
 def test_a_removed_log_server_gets_no_group() -> None:
+    """Goal: the log moves to another nodeset. How: the only log server counts as gone."""
+
     async def story(world: World) -> None:
         host, loglet, node = world.hosts[1], own_loglet(world), world.nodes.node(node_id(1))
         assert node is not None

@@ -24,12 +24,14 @@ for module, names in {
         vars(module).pop(name, None)
 import asyncio, ctypes, sysconfig, urllib.request, uuid
 sysconfig.get_config_vars()
+os.process_cpu_count = os.cpu_count
 sys.platform = "darwin"
 from restate_node.__main__ import main
 sys.exit(main())
 """
 AS_ON_WINDOWS = """
-import asyncio, signal, subprocess, sys, typer
+import asyncio, signal, subprocess, sys, sysconfig, typer
+sysconfig.get_config_vars()
 from restate_node.{}.__main__ import main
 del signal.SIGHUP, signal.pthread_sigmask
 sys.modules.update(fcntl=None, resource=None)

@@ -64,6 +64,7 @@ async def test_frames_of_release_0_5_0() -> None:
     asked.send(b"body")
     asked.abort("left")
     link.data_received(frame(0, 1, b'["GET", "/x", []]') + frame(31, 1, b"new") + frame(2, 1, b"?"))
+    await asyncio.sleep(0)
     link.data_received(PING_FRAME + frame(6, 0))
     respond(served[0], 200, "ok")
     await asyncio.sleep(0)
@@ -72,10 +73,8 @@ async def test_frames_of_release_0_5_0() -> None:
         frame(0, 1, b'["POST", "link:leave", [["a", "b"]]]')
         + frame(5, 1, b"waiting")
         + frame(1, 1, b"body")
-        + frame(4, 1, b"left")
-        + frame(7, 0)
-        + frame(0, -1, b"[200, []]")
-        + frame(2, -1, b"ok")
+        + frame(4, 1, b"left"),
+        frame(7, 0) + frame(0, -1, b"[200, []]") + frame(2, -1, b"ok"),
     ]
 
 
