@@ -55,6 +55,7 @@ def pids(node: NodeProcess, member: int) -> list[int]:
 def kill_member(node: NodeProcess, member: int) -> None:
     """Returns when its successor serves."""
     before = pids(node, member)
+    assert not has_ended(before[-1]), node.log.read_text()
     os.kill(before[-1], signal.SIGKILL)
     eventually(lambda: len(pids(node, member)) > len(before), 60, "a successor serves", [node])
 

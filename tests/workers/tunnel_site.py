@@ -121,7 +121,7 @@ def _serve_behind_srv(directory: Path) -> None:
         wait_for_line(site.node, "worker connected")
         print(site.call("/Shop/echo", "served"))
         worker.terminate()
-        assert worker.wait(WITHIN_S) == 0, site.printed
+        assert worker.wait(WITHIN_S) == 0, (worker.returncode, site.printed)
 
 
 if __name__ == "__main__":
