@@ -6,6 +6,7 @@ Without a URL it uses the public `restate.connect`, which asks for an SRV record
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import sys
 
@@ -45,3 +46,4 @@ async def serve(name: str, url: str | None = None) -> None:
 
 if __name__ == "__main__":
     asyncio.run(serve(*sys.argv[1:]))
+    os._exit(0)  # On a busy machine, a thread of the SDK can abort the interpreter's own end.
