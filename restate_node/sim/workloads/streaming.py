@@ -78,6 +78,8 @@ class Stories:
         self._now_ms = now_ms
         self._rng: Random = loop.streams.stream("stories")
         self._readers: dict[int, _Reader] = {}
+        self._outputs: dict[str, list[tuple[str, str]]] = {}
+        """By invocation. The last event of a stream omits a large output."""
         self._stale: list[asyncio.Task[bool]] = []
 
     # ------------------------------------------------------------ writers
@@ -94,7 +96,7 @@ class Stories:
             output += zip(parts, texts, strict=True)
             if len(parts) > 1:
                 await ctx.sleep(self._now_ms() + self._rng.choice(SLEEPS_MS))
-        result = json.dumps(output)
+        self._outputs[ctx.invocation], result = output, json.dumps(output)
         self._recorder.add(HandlerReturned(self._recorder.now(), ctx.invocation, result))
         return result.encode()
 
@@ -194,12 +196,14 @@ class Stories:
         reader.at = None
         if reader.events and (end := reader.events[-1]).kind == "end":
             del self._readers[number]
-            if "output" in end.data:
+            if end.data["status"] == "succeeded":
+                invocation = id_text(reader.invocation)
                 seen = tuple(
                     (one.kind, one.part or "", one.data or "") for one in reader.events[:-1]
                 )
-                output = tuple((part, text) for part, text in end.data["output"])
-                life.record(StreamRead, id_text(reader.invocation), seen, output)
+                texts = end.data.get("output") or self._outputs[invocation]
+                output = tuple((part, text) for part, text in texts)
+                life.record(StreamRead, invocation, seen, output)
 
 
 async def _write_at(life: NodeLife, address: str, write: Mapping[str, object]) -> bool:
