@@ -132,9 +132,13 @@ class InvocationControl:
     async def columns_of(
         self, invocation: RawInvocationId, columns: tuple[str, ...]
     ) -> dict[str, Any] | None:
-        """A row of `sys_invocation`; None for an unknown invocation. Raises Unanswered."""
+        """A row of `sys_invocation`; None for an unknown invocation. Actions depend on it, so it is
+        never that of a deposed leader. Raises Unanswered.
+        """
         table = SYS_INVOCATION
-        read = partial(ReadRows, table=table.name, invocation=invocation, columns=columns)
+        read = partial(
+            ReadRows, table=table.name, invocation=invocation, columns=columns, is_confirmed=True
+        )
         page = await self._calls.call(partition_key_of_id(invocation), read, Rows)
         rows = page.rows if page.is_narrow else table.narrowed(page.rows, columns)
         return dict(zip(columns, rows[0], strict=True)) if rows else None
@@ -152,7 +156,9 @@ class InvocationControl:
         table: SqlTable = SYS_INVOCATION_STATUS
         rows = await self._calls.call(
             partition_key_of_id(invocation),
-            lambda partition: ReadRows(partition, table.name, invocation=invocation, rows_max=1),
+            partial(
+                ReadRows, table=table.name, invocation=invocation, rows_max=1, is_confirmed=True
+            ),
             Rows,
         )
         for row in rows.rows:

@@ -261,6 +261,8 @@ class PartitionManager:
         is changed.
         """
         clock, budget = self._context.clock, self._context.turn_budget
+        if request.is_confirmed:
+            await self.processor(request.partition).work.requests.confirm()
         async with self._reading:
             await budget.room_for(PAGE_S_MAX)
             began_s = clock.monotonic()

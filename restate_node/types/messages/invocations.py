@@ -318,6 +318,10 @@ class ReadRows(Message, frozen=True):
     """Rows outside of this scope may be left out."""
     through_ms: int | None = None
     """A page by time may exceed `rows_max`, to end with the first row beyond this time."""
+    is_confirmed: bool = False
+    """The leader first proves by a record that it still leads. Otherwise a node that was cut off
+    may answer with the rows of its former term.
+    """
 
     @property
     def is_timed(self) -> bool:

@@ -239,6 +239,18 @@ class LeaderRequests:
             self._check_questions()
             self._attach(request, reply)
 
+    async def confirm(self) -> None:
+        """Return when the tables have all that any leader has applied. Raises RpcFailure."""
+        done: asyncio.Future[object] = self._loop.create_future()
+
+        def resolve(failure: object = None) -> None:
+            if not done.done():
+                done.set_result(failure)
+
+        self._ask_the_log(self._partition.key_range.start, resolve, resolve)
+        if isinstance(failure := await done, RpcFailure):
+            raise failure
+
     def _ask_the_log(self, key: int, answer: Callable[[], None], reply: Reply) -> None:
         self._admit(key)
         if self.unknown.is_full:

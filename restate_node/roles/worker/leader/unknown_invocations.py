@@ -9,7 +9,7 @@ the announcement of a new leader is among them, the term ends, and the caller ge
 the new leader. An invocation that is in the tables needs no such check: the log has it for certain.
 
 Questions about the last records of producers take the same way: a batch is acknowledged before it
-is applied.
+is applied. So do the reads on which an operator's action depends.
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import structlog
@@ -479,6 +480,34 @@ def test_what_is_on_its_way_is_not_unknown(seed: int) -> None:
         world.logs.held.set(False)
         assert (await submitted).outcome == (await asked).outcome == Success(b"done")
         assert (await other).status is AttachStatus.NOT_FOUND
+
+    run(main, seed)
+
+
+def test_a_confirmed_read_waits_for_the_log(seed: int) -> None:
+    """Goal: a batch never takes a caller for gone because a deposed leader lacks it, and so never
+    cancels a compensation. How: hold the log, and read with and without confirmation.
+    """
+
+    async def main(world: World) -> None:
+        async def nothing(ctx: Conversation) -> bytes:
+            return b"done"
+
+        play = Playground(world, {"Greeter/nothing": nothing})
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        world.logs.held.set(True)
+        call = play.call("Greeter", "nothing")
+        submitted = asyncio.ensure_future(submit(worker, call))
+        await asyncio.sleep(0.1)
+        read = partial(ReadRows, P0, "sys_invocation", invocation=call.id, columns=("id",))
+        confirmed = asyncio.ensure_future(worker.ask(read(is_confirmed=True)))
+        assert (await worker.ask(read())).rows == []
+        await asyncio.sleep(1)
+        assert not confirmed.done()
+        world.logs.held.set(False)
+        assert (await confirmed).rows == [[id_text(call.id)]]
+        await submitted
 
     run(main, seed)
 
