@@ -97,14 +97,14 @@ OWNERS = {
     "rich": ("ctl",),
     "rocksdict": ("runtime/real",),
     "socket": ("application", "dev", "runtime/real"),
-    "ssl": ("application", "runtime/real", "ctl"),
+    "ssl": ("application", "runtime/real", "runtime/trust", "ctl"),
     "starlette": ("runtime/real", "roles/admin"),
     "typer": ("ctl",),
     "uvloop": ("runtime/real",),
     "watchfiles": ("dev",),
     "zstandard": ("runtime/real", "wire"),
 }
-"""Which directories may import what reaches out of the process or belongs to one program."""
+"""Which directories or modules may import what reaches out of the process or belongs to one program."""
 
 
 def offences(pattern: re.Pattern[str], within_real: bool) -> dict[str, list[str]]:
@@ -171,6 +171,9 @@ def test_libraries_stay_with_their_owners() -> None:
         for source in of_package()
         for node, name in imported(source.tree)
         if (library := name.split(".")[0]) in OWNERS
-        and not any(source.path.startswith(f"restate_node/{home}/") for home in OWNERS[library])
+        and not any(
+            f"{source.path.removesuffix('.py')}/".startswith(f"restate_node/{home}/")
+            for home in OWNERS[library]
+        )
     ]
     assert strays == []
