@@ -104,7 +104,7 @@ OWNERS = {
     "watchfiles": ("dev",),
     "zstandard": ("runtime/real", "wire"),
 }
-"""Which directories or modules may import what reaches out of the process or belongs to one program."""
+"""Where code may import what reaches out of the process or belongs to one program."""
 
 
 def offences(pattern: re.Pattern[str], within_real: bool) -> dict[str, list[str]]:
