@@ -170,11 +170,6 @@ class LinkStream:
             await self._changes.wait()
         return self.head
 
-    async def answered(self) -> None:
-        """Wait until `is_answered`, or until the stream is over."""
-        while not (self.is_answered or self.is_over):
-            await self._changes.wait()
-
     async def receive(self) -> bytes:
         """The next bytes of the body, b"" at its end. Raises StreamBroken."""
         while not self._unread:
