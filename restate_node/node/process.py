@@ -458,7 +458,7 @@ def exit_code(cause: ShutdownCause, log_format: LogFormat) -> int:
     logger.error(line, exc_info=None if expected else cause.error)
     if log_format is not LogFormat.JSON:
         shown = cause.error if expected else cause.reason
-        print(f"restate-node: {visible(str(shown))}", file=sys.stderr)
+        sys.stderr.write(f"restate-node: {visible(str(shown))}\n")  # one write: members share it
     return EXIT_FAILED
 
 

@@ -123,8 +123,12 @@ def _with_former_fields(_: object, __: str, event: EventDict) -> EventDict:
     return event
 
 
-class _Output(structlog.PrintLogger):
-    """Prints lines, and knows the name of the module that logs."""
+class _Output(structlog.WriteLogger):
+    """Writes lines, and knows the name of the module that logs.
+
+    The members of a host share their output, so a line and its end are one write. With
+    PYTHONUNBUFFERED, `print` would make two, and another member's line could come between them.
+    """
 
     def __init__(self, stream: TextIO, name: str = "") -> None:
         super().__init__(stream)

@@ -150,6 +150,7 @@ def test_twenty_kills_lose_and_double_nothing(node: NodeProcess) -> None:
         node.start().wait_ready()
     load.stop()
     assert load.counted() == load.called
+    assert "\n\n" not in node.log.read_text(), "two members have written one line"
     be_healthy(node)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import logging
+import socket
 import warnings
 from collections.abc import Iterator
 
@@ -51,6 +52,19 @@ def test_a_fact_of_several_lines_stays_on_one() -> None:
     configure(LineFormat.COMPACT, INFO, colours=False, output=output)
     structlog.get_logger("test").info("attempt failed", reason="no\n\x1b[31m Größe")
     assert output.getvalue().endswith('attempt failed reason="no\\n\\x1b[31m Größe"\n')
+
+
+@pytest.mark.parametrize("line_format", LineFormat)
+def test_processes_that_share_the_output_do_not_mix_their_lines(line_format: LineFormat) -> None:
+    """Goal: a line is one write, also with PYTHONUNBUFFERED. How: an output without a buffer, on a
+    socket that keeps writes apart.
+    """
+    near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with near, far, io.TextIOWrapper(near.makefile("wb", 0), write_through=True) as output:
+        configure(line_format, INFO, colours=False, output=output)
+        structlog.get_logger("test").info("member serves", pid=7)
+        first = far.recv(1024)
+    assert b"member serves" in first and first.endswith(b"\n")
 
 
 def test_colours_only_where_asked_for() -> None:
