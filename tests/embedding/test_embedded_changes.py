@@ -12,6 +12,7 @@ import pytest
 
 import restate_node
 from tests.embedding.embedded_nodes import END_S_MAX
+from tests.process.node_processes import ctl
 from tests.waiting import until
 
 pytestmark = pytest.mark.process
@@ -77,6 +78,10 @@ async def test_misfits_are_paused_until_the_change_is_undone(
     order = await leave_an_order_waiting(directory)
     async with restate_node.embedded(loaded(directory, NEW_STEP).app, directory) as node:
         await asyncio.wait_for(node.idle(), END_S_MAX)
+        why = await asyncio.to_thread(
+            ctl, ["--data-dir", str(directory), "why", "invocation", order]
+        )
+    assert "The changed code does not fit" in why.out, why
     (line,) = [line for line in caplog.messages if line.startswith("the code has changed")]
     assert "Order/run: paused 1 " in line
     assert f"restatectl --data-dir {directory} invocations kill {order}" in line

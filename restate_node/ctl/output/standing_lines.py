@@ -8,7 +8,7 @@ from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.runtime.terminal import visible
 from restate_node.types.execution.failure_texts import headline
-from restate_node.types.execution.incidents import KEEPER
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing, Wait
 
 WAITS_SHOWN_MAX: Final = 3
@@ -117,6 +117,11 @@ def _advice(cause: Standing) -> list[str]:
             f"It does not use the newer deployment {cause.newer_deployment}. If that has your fix, "
             f"{'' if cause.status == 'paused' else 'pause the invocation and '}run "
             f"`{resume} --deployment latest`."
+        ]
+    if cause.status == "paused" and cause.operator in (CHECK, CHECK_OF_WAIT):
+        return [
+            f"The changed code does not fit its journal. Undo the change and run `{resume}`, or "
+            "kill the invocation."
         ]
     if not cause.failure:
         return [f"`{resume}` lets it continue."]

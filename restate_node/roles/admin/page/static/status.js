@@ -7,6 +7,7 @@ import { count, duration, firstLine } from "./format.js";
 import { badge, link, moment, notice } from "./widgets.js";
 
 const KEEPER = "release keeper";
+const CHECKS = ["replay check", "replay check of a wait"];
 const STATUSES = {
   scheduled: ["quiet", "Scheduled"],
   pending: ["quiet", "Queued"],
@@ -69,6 +70,8 @@ function advice({ status, failure, is_cancelled, newer_deployment, operator }) {
     return "It continues by itself when its version has a worker, or a later version fits.";
   if (newer_deployment)
     return "It does not use the newer deployment until you retry or resume it there.";
+  if (status === "paused" && CHECKS.includes(operator))
+    return "The changed code does not fit its journal. Undo the change and resume, or kill it.";
   const next = status === "paused" ? "Then resume." : "The next attempt then continues there.";
   return failure && `Fix the cause, and run the service at the same address. ${next}`;
 }

@@ -1,0 +1,28 @@
+"""What `why invocation` advises."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.ctl.output.standing_lines import explanation
+from restate_node.ctl.output.times import TimeFormat, TimeStyle
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER
+from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing
+
+
+@pytest.mark.parametrize(
+    ("fields", "advice"),
+    [
+        ({"operator": "ops"}, "`restate invocations resume inv_1` lets it continue."),
+        ({"failure": "boom"}, "Fix the cause"),
+        ({"operator": KEEPER}, "It continues by itself"),
+        ({"operator": CHECK}, "The changed code does not fit"),
+        ({"operator": CHECK_OF_WAIT}, "The changed code does not fit"),
+        ({"operator": CHECK, "newer_deployment": "dp_2"}, "It does not use the newer deployment"),
+    ],
+)
+def test_the_advice_follows_the_cause_of_a_pause(fields: dict[str, str], advice: str) -> None:
+    """Goal: no advice to resume what would only fail. How: each cause, and the last line."""
+    paused = Standing(id="inv_1", status="paused", operation="pause", **fields)
+    lines = explanation(ExplainInvocationResponse(chain=[paused]), TimeStyle(TimeFormat.HUMAN, 0))
+    assert lines[-1].startswith(advice)
