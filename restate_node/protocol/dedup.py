@@ -21,7 +21,8 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from restate_node.types.ids import PartitionId
-from restate_node.types.wal import Dedup, IngressProducer, SelfProposal
+from restate_node.types.producers import IngressProducer, SelfProposal
+from restate_node.types.wal import Dedup
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -28,7 +28,7 @@ import msgspec
 
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch
 from restate_node.types.partitions import NO_EPOCH
-from restate_node.types.wal import SelfProposal
+from restate_node.types.producers import SelfProposal
 
 HISTORY_EVENTS_MAX: Final = 16
 

@@ -2,17 +2,9 @@
 duplicates.
 
     Envelope
-      dedup          the writer, and the record's number in the writer's sequence
+      dedup          the writer, and the record's number in its sequence (`types.producers`)
       partition_key  the key that the command concerns
       command        what every replica of the partition must do
-
-After a failover, an appender may write a record twice, but it never changes their order. So one
-increasing number per writer is enough to detect duplicates:
-
-    SelfProposal      a leader's own records; the epoch comes first, so all records of former
-                      leaders are dropped once a new one has announced itself
-    IngressProducer   requests that a node received from clients; valid under any leader
-    PartitionProducer messages from another partition
 
 Commands are permanent: a tag or the position of a field is never reused. New fields are appended
 with a default, and belong to a new format (`types.data_format`).
@@ -42,36 +34,13 @@ from restate_node.types.execution.schedules import Change, Moment
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.execution.trace_context import InvocationTrace
-from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
+from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, Version
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.ingestion import OffsetCall
 from restate_node.types.messages.invocations import Control
-from restate_node.types.partitions import PARTITIONS_MAX, KeyRange
-from restate_node.types.texts.decoding import UNSIGNED, exactly
-
-PRODUCER_ID_BYTES: Final = 16
-
-
-class SelfProposal(msgspec.Struct, frozen=True, array_like=True, tag="self"):
-    """Record number `sequence` of the leader of this epoch. Its announcement has number 0."""
-
-    epoch: Annotated[LeaderEpoch, UNSIGNED]
-    sequence: Annotated[int, UNSIGNED]
-
-
-class IngressProducer(msgspec.Struct, frozen=True, array_like=True, tag="ingress"):
-    """Record number `sequence` of a writer with a random id of 16 bytes."""
-
-    producer: Annotated[bytes, exactly(PRODUCER_ID_BYTES)]
-    sequence: Annotated[int, UNSIGNED]
-
-
-class PartitionProducer(msgspec.Struct, frozen=True, array_like=True, tag="partition"):
-    """Message number `sequence` from another partition."""
-
-    partition: Annotated[PartitionId, msgspec.Meta(ge=0, le=PARTITIONS_MAX)]
-    sequence: Annotated[int, UNSIGNED]
-
+from restate_node.types.partitions import KeyRange
+from restate_node.types.producers import IngressProducer, PartitionProducer, SelfProposal
+from restate_node.types.texts.decoding import UNSIGNED
 
 Dedup: TypeAlias = SelfProposal | IngressProducer | PartitionProducer
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as some
 
 from restate_node.protocol.dedup import SELF, Number, is_new, number_of, producer_of
 from restate_node.types.ids import LeaderEpoch, PartitionId
-from restate_node.types.wal import IngressProducer, PartitionProducer, SelfProposal
+from restate_node.types.producers import IngressProducer, PartitionProducer, SelfProposal
 
 
 @pytest.mark.parametrize(

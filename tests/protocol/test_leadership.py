@@ -19,7 +19,7 @@ from restate_node.protocol.leadership import (
     RunState,
 )
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PlainNodeId
-from restate_node.types.wal import SelfProposal
+from restate_node.types.producers import SelfProposal
 
 ME = GenerationalNodeId(PlainNodeId(1), 1)
 OTHER = GenerationalNodeId(PlainNodeId(2), 4)

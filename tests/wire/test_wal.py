@@ -19,6 +19,7 @@ from restate_node.types.ids import (
     Version,
 )
 from restate_node.types.partitions import KeyRange
+from restate_node.types.producers import IngressProducer, PartitionProducer, SelfProposal
 from restate_node.types.wal import (
     AnnouncedReplicas,
     AnnounceLeader,
@@ -26,12 +27,9 @@ from restate_node.types.wal import (
     Command,
     Dedup,
     Envelope,
-    IngressProducer,
-    PartitionProducer,
     PatchState,
     PatchStateInTurn,
     ProposedEntry,
-    SelfProposal,
     Unreadable,
 )
 from restate_node.wire.wal import (

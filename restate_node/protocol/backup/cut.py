@@ -25,8 +25,9 @@ from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.partitions import PartitionTable
+from restate_node.types.producers import PartitionProducer
 from restate_node.types.steps import Steps
-from restate_node.types.wal import Envelope, PartitionProducer, TruncateOutbox
+from restate_node.types.wal import Envelope, TruncateOutbox
 
 NEVER: Final = Lsn(1 << 64)
 """The position of a record that lies above the ceiling."""

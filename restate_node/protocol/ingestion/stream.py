@@ -41,8 +41,8 @@ from restate_node.types.messages.ingestion import (
     StreamError,
 )
 from restate_node.types.partitions import PartitionTable
+from restate_node.types.producers import PRODUCER_ID_BYTES
 from restate_node.types.texts.textual_ids import digest_of
-from restate_node.types.wal import PRODUCER_ID_BYTES
 
 BURST_RECORDS: Final = 200
 """A round with more records is a burst. Starting them all at once would hold the event loop."""

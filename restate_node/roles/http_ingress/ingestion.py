@@ -50,7 +50,7 @@ from restate_node.types.messages.ingestion import (
     StreamError,
 )
 from restate_node.types.options.ingress import IngestionOptions
-from restate_node.types.wal import PRODUCER_ID_BYTES
+from restate_node.types.producers import PRODUCER_ID_BYTES
 from restate_node.wire.ingestion import (
     LAST_RECORDS_PATH,
     PATH,

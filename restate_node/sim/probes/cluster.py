@@ -51,8 +51,9 @@ from restate_node.sim.workloads.state_writes import ID, SERVICE
 from restate_node.types.execution.large_values import Reference, reference_in
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn
+from restate_node.types.producers import IngressProducer, SelfProposal
 from restate_node.types.raft import Entry, RaftRole
-from restate_node.types.wal import Envelope, IngressProducer, PatchState, SelfProposal
+from restate_node.types.wal import Envelope, PatchState
 
 COMMITS_PER_COMPARISON: Final = 100
 """The hashes of states follow what was written. This often they are compared with the rows."""

@@ -29,14 +29,8 @@ from restate_node.types.ids import (
 )
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.partitions import KeyRange, Partition
-from restate_node.types.wal import (
-    AnnounceLeader,
-    Dedup,
-    Envelope,
-    IngressProducer,
-    PatchState,
-    SelfProposal,
-)
+from restate_node.types.producers import IngressProducer, SelfProposal
+from restate_node.types.wal import AnnounceLeader, Dedup, Envelope, PatchState
 from restate_node.wire import journal_codec
 from tests.protocol.partition.ledger import Rows
 

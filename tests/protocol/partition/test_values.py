@@ -28,6 +28,7 @@ from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
+from restate_node.types.producers import PartitionProducer
 from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
@@ -36,11 +37,11 @@ CALL = raw_id(7, 1)
 LARGE = Reference(MARK + bytes(12))
 PIECES = [b"one ", b"two ", b"three"]
 CONTENT = b"".join(PIECES)
-MESSAGE = wal.PartitionProducer(PartitionId(3), 5)
+MESSAGE = PartitionProducer(PartitionId(3), 5)
 
 
 def send(
-    book: Ledger, *numbers: int, sender: wal.SendingRun | wal.PartitionProducer | None = None
+    book: Ledger, *numbers: int, sender: wal.SendingRun | PartitionProducer | None = None
 ) -> None:
     for number in numbers:
         book.write(7, wal.KeepPiece(Piece(LARGE, number, PIECES[number]), sender))

@@ -24,6 +24,7 @@ from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
+from restate_node.types.producers import PartitionProducer
 from restate_node.wire.wal import encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
@@ -78,7 +79,7 @@ class Two:
         """Deliver all messages, also those that have arrived before. Returns all answers."""
         for number, (sender, receiver) in enumerate(((self.old, self.new), (self.new, self.old))):
             for sequence, message in sender.outbox():
-                producer = wal.PartitionProducer(PartitionId(number), sequence)
+                producer = PartitionProducer(PartitionId(number), sequence)
                 receiver.write(message.partition_key, message.command, producer)
         return [effect.status for effect in self.old.of(Operated)]
 

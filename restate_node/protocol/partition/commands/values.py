@@ -27,7 +27,8 @@ from restate_node.protocol.partition.rows.value_table import (
     without_value,
 )
 from restate_node.types.execution.large_values import Piece, Reference, SendingRun
-from restate_node.types.wal import Dedup, KeepPiece, PartitionProducer
+from restate_node.types.producers import PartitionProducer
+from restate_node.types.wal import Dedup, KeepPiece
 
 
 def keep_piece(machine: Machine, command: KeepPiece) -> None:

@@ -21,7 +21,8 @@ from restate_node.types.data_format import HIGHEST_FORMAT, Feature, Format
 from restate_node.types.execution.large_values import Piece
 from restate_node.types.ids import PartitionId
 from restate_node.types.partitions import FIRST_VERSION, PartitionTable
-from restate_node.types.wal import Envelope, KeepPiece, PartitionProducer, TruncateOutbox
+from restate_node.types.producers import PartitionProducer
+from restate_node.types.wal import Envelope, KeepPiece, TruncateOutbox
 from restate_node.wire.wal import encode_record, format_of_record
 
 MESSAGES_AT_ONCE_MAX: Final = STEPS_PER_TURN_MAX

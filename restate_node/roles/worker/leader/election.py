@@ -41,6 +41,7 @@ from restate_node.types.backoff import jittered
 from restate_node.types.ids import LeaderEpoch
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.partitions import EpochMetadata, Partition, ReplicaSetConfiguration
+from restate_node.types.producers import PRODUCER_ID_BYTES, SelfProposal
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata, encode_epoch_metadata
 from restate_node.wire.storage_codec import CodecError
@@ -164,11 +165,11 @@ class LeaderDuty:
         self.leadership.step_down()
         logger.info("leadership not taken", partition=self._partition.id, reason=reason)
 
-    async def _serve_term(self, command: wal.AnnounceLeader, number: wal.SelfProposal) -> None:
+    async def _serve_term(self, command: wal.AnnounceLeader, number: SelfProposal) -> None:
         """Announce, then keep the appender running until the term is over."""
         appender = self._context.log.appender(self._partition.log_id)
         rng = self._context.rng
-        producer = rng.randbytes(wal.PRODUCER_ID_BYTES)
+        producer = rng.randbytes(PRODUCER_ID_BYTES)
         limit = self._context.record_limit
         term = self._term = Term(appender, number.epoch, producer, self._context.clock, limit)
         name = f"appender of partition {self._partition.id}"

@@ -34,7 +34,8 @@ from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
 from restate_node.types.partitions import Partition, PartitionTable
-from restate_node.types.wal import Envelope, KeepPiece, PartitionProducer, TruncateOutbox
+from restate_node.types.producers import PartitionProducer
+from restate_node.types.wal import Envelope, KeepPiece, TruncateOutbox
 
 logger = structlog.get_logger(__name__)
 

@@ -22,6 +22,7 @@ from restate_node.types import wal
 from restate_node.types.ids import LeaderEpoch
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
+from restate_node.types.producers import IngressProducer, SelfProposal
 from restate_node.wire.wal import encode_record
 
 OnCommitted = Callable[[Lsn | AppendFailed], None]
@@ -54,9 +55,9 @@ class Term:
         """True when writers should wait."""
         return self.appender.is_full
 
-    def announce(self, number: wal.SelfProposal, key: int, command: wal.AnnounceLeader) -> None:
+    def announce(self, number: SelfProposal, key: int, command: wal.AnnounceLeader) -> None:
         """Write the announcement, the first record of the term."""
-        assert number == wal.SelfProposal(self.epoch, 0), "an announcement is record 0"
+        assert number == SelfProposal(self.epoch, 0), "an announcement is record 0"
         self._submit(number, key, command, partial(self._own_committed, None))
 
     def propose(
@@ -65,13 +66,13 @@ class Term:
         """Write a record of the leader's own. `written` is called once, later, also if it is not
         written after all. Raises RecordTooLarge.
         """
-        number = wal.SelfProposal(self.epoch, self._own_sequence + 1)
+        number = SelfProposal(self.epoch, self._own_sequence + 1)
         self._submit(number, key, command, partial(self._own_committed, written))
         self._own_sequence = number.sequence
 
     def take(self, key: int, command: wal.Command, on_committed: OnCommitted) -> None:
         """Write a record of a client; the callback comes once, later. Raises RecordTooLarge."""
-        number = wal.IngressProducer(self._producer, self._client_sequence + 1)
+        number = IngressProducer(self._producer, self._client_sequence + 1)
         self._submit(number, key, command, on_committed)
         self._client_sequence += 1
 
