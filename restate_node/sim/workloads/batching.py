@@ -29,8 +29,9 @@ from restate_node.runtime.simulated.services import SimServices
 from restate_node.sim.history.batches import TripCharged, TripReleased, UndoBegan
 from restate_node.sim.history.invocations import ControlOrdered, HandlerReturned, ReplayBroken
 from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.workloads.attempt_ends import Cancelled, Fails
 from restate_node.sim.workloads.registration import TRIPS
-from restate_node.sim.workloads.tiny_sdk import Cancelled, Conversation, Fails, Handler, served
+from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.execution.batches import BatchAction, BatchPart, BatchRequest

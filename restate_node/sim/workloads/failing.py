@@ -22,8 +22,9 @@ from restate_node.runtime.simulated.services import SimServices
 from restate_node.sim.history.failures import HookCalled, OrderRan, RestartAnswered
 from restate_node.sim.history.invocations import HandlerReturned, ReplayBroken
 from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.workloads.attempt_ends import Fails, Stumbles
 from restate_node.sim.workloads.registration import ORDERS, ORDERS_DEPLOYMENT
-from restate_node.sim.workloads.tiny_sdk import Conversation, Fails, Handler, Stumbles, served
+from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.execution.invocations import Failure, RawInvocationId, Success

@@ -29,15 +29,9 @@ from restate_node.sim.history.invocations import (
     TimerSet,
 )
 from restate_node.sim.history.recorder import Recorder
+from restate_node.sim.workloads.attempt_ends import Cancelled, Hangs, Stumbles
 from restate_node.sim.workloads.book import Book
-from restate_node.sim.workloads.tiny_sdk import (
-    Cancelled,
-    Conversation,
-    Handler,
-    Hangs,
-    Stumbles,
-    served,
-)
+from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
 from restate_node.types.execution.invocations import Outcome, Success
 from restate_node.wire.pb import service_protocol_pb2 as pb
 

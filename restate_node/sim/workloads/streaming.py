@@ -29,7 +29,8 @@ from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.sim.history.invocations import HandlerReturned, ReplayBroken
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.streams import StreamRead
-from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles, served
+from restate_node.sim.workloads.attempt_ends import Stumbles
+from restate_node.sim.workloads.tiny_sdk import Conversation, served
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife, World
 from restate_node.types.execution.invocations import (

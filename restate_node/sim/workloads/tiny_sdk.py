@@ -26,6 +26,15 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from restate_node.runtime.simulated.services import CallerGone, Service, ServiceCall
+from restate_node.sim.workloads.attempt_ends import (
+    Broken,
+    Cancelled,
+    Differs,
+    Fails,
+    Hangs,
+    Stumbles,
+    Suspends,
+)
 from restate_node.types.execution.invocations import Outcome, RawInvocationId, Success, id_text
 from restate_node.types.execution.journal import (
     CompletionId,
@@ -46,7 +55,6 @@ CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"
 VERSIONS: Final = (5, 6, 7)
 CANCEL: Final = SignalIndex(1)
 FIRST_AWAKEABLE: Final = 17
-JOURNAL_MISMATCH: Final = 570
 CHANGING: Final = (
     MessageType.SLEEP_COMMAND,
     MessageType.GET_EAGER_STATE_COMMAND,
@@ -54,55 +62,6 @@ CHANGING: Final = (
 )
 """Commands whose content depends on the time of writing. The content in the journal is valid."""
 Work = Callable[[], bytes | Awaitable[bytes]]
-
-
-class Suspends(Exception):
-    """The handler waits for all of these, and the server has closed its side."""
-
-    def __init__(self, *awaited: NotificationId) -> None:
-        super().__init__(*awaited)
-        self.awaited = awaited
-
-
-class Hangs(Exception):
-    """A step of the handler does not end. The SDK suspends although only it can complete the step,
-    as some SDKs do.
-    """
-
-
-class Cancelled(Exception):
-    """The invocation received the cancel signal."""
-
-
-class Fails(Exception):
-    """The handler ends with a terminal error. The arguments are its code and message."""
-
-
-class Stumbles(RuntimeError):
-    """The attempt fails because of the handler, not the server. With `pauses` the handler asks to
-    be paused for an operator (only version 7).
-    """
-
-    def __init__(self, text: str, *, pauses: bool = False) -> None:
-        super().__init__(text)
-        self.pauses = pauses
-
-
-class Broken(Exception):
-    """The server violated the protocol."""
-
-
-class Differs(Broken):
-    """The handler has issued another command than the journal has."""
-
-    def __init__(self, text: str, index: int, kind: MessageType, issued: Message) -> None:
-        super().__init__(text)
-        self.report = pb.ErrorMessage(
-            code=JOURNAL_MISMATCH,
-            related_command_index=index,
-            related_command_type=kind,
-            related_command_name=getattr(issued, "name", None),
-        )
 
 
 class Conversation:

@@ -6,7 +6,8 @@ import asyncio
 
 from restate_node.roles.worker.invoker import run_journal
 from restate_node.runtime.simulated.services import SimServiceOptions
-from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles
+from restate_node.sim.workloads.attempt_ends import Stumbles
+from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.journal import SignalName
 from restate_node.types.messages.invocations import NotifyInvocation

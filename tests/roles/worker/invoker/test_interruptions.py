@@ -11,7 +11,8 @@ import pytest
 from restate_node.protocol.invocation.interruptions import UNSHOWN_MAX, obeys_request_to_suspend
 from restate_node.protocol.invocation.own_steps import suspended_too_soon
 from restate_node.runtime.services import FailureCause
-from restate_node.sim.workloads.tiny_sdk import Conversation, Hangs, Suspends
+from restate_node.sim.workloads.attempt_ends import Hangs, Suspends
+from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.attempts import AttemptFailure, FailureBehavior
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.journal import MessageType, Step

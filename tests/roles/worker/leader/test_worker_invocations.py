@@ -8,7 +8,8 @@ from dataclasses import replace
 import pytest
 import structlog
 
-from restate_node.sim.workloads.tiny_sdk import Conversation, Hangs
+from restate_node.sim.workloads.attempt_ends import Hangs
+from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import (
     KILLED,
     Failure,

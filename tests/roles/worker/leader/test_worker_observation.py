@@ -12,7 +12,8 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.rule_book import NewLimits, PutRule, put_rules
 from restate_node.runtime.simulated.tracing import SimTracer
 from restate_node.runtime.tracing import Step
-from restate_node.sim.workloads.tiny_sdk import Conversation, Stumbles
+from restate_node.sim.workloads.attempt_ends import Stumbles
+from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.rules import Rate, SyncRules
 from restate_node.types.execution.trace_context import InvocationTrace, SpanContext
