@@ -8,23 +8,25 @@ from functools import partial
 import pytest
 
 from restate_node.sim.workloads.tiny_sdk import Conversation
-from restate_node.types.execution.invocations import (
-    Success,
-    id_text,
-    raw_id,
-)
-from restate_node.types.messages.invocations import (
-    AttachStatus,
-    ReadRows,
-)
-from tests.roles.worker.invocation_playground import (
-    Playground,
-    ended,
-    submit,
-)
+from restate_node.types.execution.invocations import Success, id_text, raw_id
+from restate_node.types.messages.invocations import AttachStatus, ReadRows
+from tests.roles.worker.invocation_playground import Playground, ended, submit
 from tests.roles.worker.worker_world import P0, World, run
 
 pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
+
+
+async def call_with_held_log(world: World):
+    """A leader whose log commits nothing for now, and a call for it."""
+
+    async def nothing(ctx: Conversation) -> bytes:
+        return b"done"
+
+    play = Playground(world, {"Greeter/nothing": nothing})
+    [worker] = await world.add_workers(1)
+    await world.elect(worker)
+    world.logs.held.set(True)
+    return worker, play.call("Greeter", "nothing")
 
 
 def test_what_is_on_its_way_is_not_unknown(seed: int) -> None:
@@ -33,14 +35,7 @@ def test_what_is_on_its_way_is_not_unknown(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        async def nothing(ctx: Conversation) -> bytes:
-            return b"done"
-
-        play = Playground(world, {"Greeter/nothing": nothing})
-        [worker] = await world.add_workers(1)
-        await world.elect(worker)
-        world.logs.held.set(True)
-        call = play.call("Greeter", "nothing")
+        worker, call = await call_with_held_log(world)
         submitted = asyncio.ensure_future(submit(worker, call))
         await asyncio.sleep(0)
         asked = asyncio.ensure_future(ended(worker, call.id))
@@ -60,14 +55,7 @@ def test_a_confirmed_read_waits_for_the_log(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        async def nothing(ctx: Conversation) -> bytes:
-            return b"done"
-
-        play = Playground(world, {"Greeter/nothing": nothing})
-        [worker] = await world.add_workers(1)
-        await world.elect(worker)
-        world.logs.held.set(True)
-        call = play.call("Greeter", "nothing")
+        worker, call = await call_with_held_log(world)
         submitted = asyncio.ensure_future(submit(worker, call))
         await asyncio.sleep(0.1)
         read = partial(ReadRows, P0, "sys_invocation", invocation=call.id, columns=("id",))
