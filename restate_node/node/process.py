@@ -458,7 +458,8 @@ def exit_code(cause: ShutdownCause, log_format: LogFormat) -> int:
     logger.error(line, exc_info=None if expected else cause.error)
     if log_format is not LogFormat.JSON:
         shown = cause.error if expected else cause.reason
-        sys.stderr.write(f"restate-node: {visible(str(shown))}\n")  # one write: members share it
+        # The members of a host share standard error, so the line and its end are one write.
+        print(f"restate-node: {visible(str(shown))}\n", end="", file=sys.stderr)
     return EXIT_FAILED
 
 

@@ -132,8 +132,8 @@ class InvocationControl:
     async def columns_of(
         self, invocation: RawInvocationId, columns: tuple[str, ...]
     ) -> dict[str, Any] | None:
-        """A row of `sys_invocation`; None for an unknown invocation. Actions depend on it, so it is
-        never that of a deposed leader. Raises Unanswered.
+        """A row of `sys_invocation`; None for an unknown invocation. Actions depend on it, so the
+        leader first confirms that it still leads. Raises Unanswered.
         """
         table = SYS_INVOCATION
         read = partial(

@@ -240,7 +240,9 @@ class LeaderRequests:
             self._attach(request, reply)
 
     async def confirm(self) -> None:
-        """Return when the tables have all that any leader has applied. Raises RpcFailure."""
+        """Append an empty record, and return when it is applied. That proves that this node still
+        leads, so its tables lack nothing that another node has applied. Raises RpcFailure.
+        """
         done: asyncio.Future[object] = self._loop.create_future()
 
         def resolve(failure: object = None) -> None:
