@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from restate_node.application import embedded as embedded
     from restate_node.application import stream as stream
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 RESTATE_VERSION = "1.7.12"
 """The release of Restate whose interfaces and formats this node implements. Clients compare it."""

@@ -27,6 +27,8 @@ class Format(IntEnum):
     """Release 0.4.0."""
     FIFTH = 5
     """Release 0.5.0."""
+    SIXTH = 6
+    """Release 0.6.0."""
 
 
 @unique

@@ -8,7 +8,13 @@ import tarfile
 from pathlib import Path
 from typing import Final
 
-RELEASES: Final = {"0.1.0": "b917863", "0.2.0": "a3225b7", "0.3.0": "963fe1da", "0.4.0": "51db0a69"}
+RELEASES: Final = {
+    "0.1.0": "b917863",
+    "0.2.0": "a3225b7",
+    "0.3.0": "963fe1da",
+    "0.4.0": "51db0a69",
+    "0.5.0": "3a192dc7",
+}
 """This release opens their data, and runs beside their nodes."""
 ROOT: Final = Path(__file__).parents[2]
 
