@@ -22,7 +22,15 @@ FOLDERS = ("", "docs/", "docs/contributing/", "docker/", "examples/")
 DOCUMENTS = [
     f"{folder}{path.name}" for folder in FOLDERS for path in sorted((ROOT / folder).glob("*.md"))
 ]
-MANUAL_WORDS_MAX = 45_000
+PAGE_WORDS_MAX = 2_200
+LONG_PAGE_WORDS_MAX = {
+    "ARCHITECTURE.md": 5_600,
+    "docs/benchmarks.md": 3_500,
+    "docs/errors.md": 6_000,
+    "docs/invocations.md": 2_700,
+    "docs/contributing/mechanisms.md": 3_400,
+    "docs/contributing/simulation.md": 2_900,
+}
 TABLES = ("admin", "bifrost", "ingress", "log-server", "metadata-client", "networking", "worker")
 TARGET = re.compile(r"^([a-z][a-z-]*):", re.MULTILINE)
 COMMAND = re.compile(r"```(?:sh|console)\n.*?```|`[^`\n]*`", re.DOTALL)
@@ -109,12 +117,12 @@ def test_each_page_is_in_the_index() -> None:
     assert sorted(page for page in pages if f"]({page})" not in index) == []
 
 
-def test_the_manual_stays_short() -> None:
-    """Goal: a user can read all of it. How: count as `wc -w` does, without the generated pages and
-    those for contributors.
-    """
-    pages = [path.read_text(encoding="utf-8") for path in (ROOT / "docs").glob("*.md")]
-    assert sum(len(page.split()) for page in pages if GENERATED not in page) < MANUAL_WORDS_MAX
+@pytest.mark.parametrize("document", sorted(set(DOCUMENTS) - {"CHANGELOG.md"}))
+def test_a_written_page_stays_short(document: str) -> None:
+    """Goal: a page has one topic, and about 2,000 words. How: count as `wc -w` does."""
+    text = (ROOT / document).read_text(encoding="utf-8")
+    words = 0 if GENERATED in text else len(text.split())
+    assert words <= LONG_PAGE_WORDS_MAX.get(document, PAGE_WORDS_MAX)
 
 
 def test_one_page_compares_releases() -> None:
