@@ -1,7 +1,7 @@
 """Keeps the imports working that programs wrote for earlier releases, with a DeprecationWarning.
 
 `moved_modules.MOVED` has the modules with a new path, `SPLIT` those from which names have moved,
-and `RENAMED` those with new names. The tables are closed: internal modules may now move freely.
+and `RENAMED` those with new names. Add a row when you move or rename released code.
 
 No other module knows its past, and an application's imports pay nothing: Python asks our finder
 last, and the former names are added when a module is bound to its package.

@@ -1,4 +1,4 @@
-"""The modules that moved up to release 0.4.0. `former_paths` loads this table when it needs it."""
+"""The modules that have moved since a release. `former_paths` loads this table when it needs it."""
 
 from typing import Final
 

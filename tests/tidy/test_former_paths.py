@@ -11,7 +11,7 @@ from importlib import import_module
 
 import pytest
 
-from restate_node.former_paths import PACKAGE, RENAMED, SPLIT, current_path
+from restate_node.former_paths import PACKAGE, RENAMED, current_path
 from restate_node.moved_modules import MOVED
 from restate_node.runtime.log_filter import parse_log_filter
 from tests.tidy.sources import ROOT, everything, imported
@@ -110,12 +110,6 @@ def test_each_use_warns(use: Callable[[], object], current: str) -> None:
     with pytest.warns(DeprecationWarning, match=f"use .*{current}$") as warned:
         use()
     assert [warning.filename for warning in warned] == [__file__]
-
-
-def test_the_tables_are_closed() -> None:
-    """Goal: internal modules move without a further entry. How: count."""
-    names = sum(len(pairs.split()) for pairs in RENAMED.values())
-    assert (len(MOVED), len(SPLIT), names) == (246, 15, 68)
 
 
 def test_an_application_pays_nothing() -> None:
