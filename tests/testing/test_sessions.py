@@ -15,6 +15,7 @@ import restate as sdk
 from restate import sessions
 from restate.exceptions import RetryableError
 
+from restate_node.protocol.invocation.interruptions import FREE_TIMEOUTS_MAX
 from restate_node.testing import Cluster, HandlerFailed
 
 ATTEMPTS_MAX = 4
@@ -158,16 +159,14 @@ async def test_the_policy_ends_a_call_that_keeps_failing(
 
 
 @pytest.mark.slow
-async def test_a_session_that_hangs_uses_up_no_attempt(
-    restate: Cluster, tries: Counter[str]
-) -> None:
-    """Goal: it starts over after each silence, and that is shown. How: it waits for nothing."""
+async def test_the_policy_ends_a_session_that_hangs(restate: Cluster, tries: Counter[str]) -> None:
+    """Goal: starting over after silence is bounded. How: a handler that waits for nothing."""
     await restate.register(application(tries))
     sent = await restate.send("Notes/a/hangs")
-    while not (status := await sent.status()).last_failure:
-        assert status.status != "completed" and tries["handler"] <= 2 * ATTEMPTS_MAX
+    while (await sent.status()).status != "completed":
+        assert tries["handler"] <= FREE_TIMEOUTS_MAX + ATTEMPTS_MAX
         await asyncio.sleep(0.05)
-    assert tries["handler"] > ATTEMPTS_MAX
+    assert tries["handler"] == FREE_TIMEOUTS_MAX + ATTEMPTS_MAX
 
 
 async def test_a_new_leader_continues_the_count(restate: Cluster, tries: Counter[str]) -> None:

@@ -2,8 +2,9 @@
 
     interrupted ─▶ again at once ─▶ interrupted ─▶ again, at most once a second ─▶ … ─▶ shown
 
-An interruption never uses up a retry. But an invocation that is only ever interrupted never ends,
-so it is then shown like one that fails.
+An invocation that is only ever interrupted never ends, so it is then shown like one that fails.
+An orderly stop never uses up a retry. A handler that keeps reaching the inactivity timeout would
+repeat its work forever, so its further timeouts are ordinary failures: its retry policy ends it.
 
 Driven by `roles.worker.invoker.run`.
 """
@@ -21,12 +22,16 @@ from restate_node.types.execution.journal import MessageType
 RESTART_INTERVAL_MS: Final = 1000
 UNSHOWN_MAX: Final = 5
 """Interruptions in a row that are not shown as failures."""
+FREE_TIMEOUTS_MAX: Final = 5
+"""Inactivity timeouts without progress that use up no retry."""
 
 
 class Interrupted(msgspec.Struct, frozen=True):
     """The attempt has ended through no fault of the handler."""
 
     reason: AttemptFailure
+    is_timeout: bool = False
+    """The inactivity timeout has ended it."""
 
 
 def obeys_request_to_suspend(failure: AttemptFailure) -> bool:
@@ -45,7 +50,15 @@ class Interruptions:
 
     def __init__(self) -> None:
         self._in_row = 0
+        self._timeouts = 0
         self._restarted_s = -inf
+
+    def as_failure(self, interrupted: Interrupted) -> AttemptFailure | None:
+        """Count it if it is a timeout. Returns a failure for the retry policy if none is free."""
+        self._timeouts += interrupted.is_timeout
+        if not interrupted.is_timeout or self._timeouts <= FREE_TIMEOUTS_MAX:
+            return None
+        return msgspec.structs.replace(interrupted.reason, next_retry_delay_ms=None)
 
     def add(self, now_s: float) -> float | None:
         """Count one. Returns the seconds until the next attempt, or None if it must be shown."""
@@ -58,3 +71,4 @@ class Interruptions:
     def advanced(self) -> None:
         """The handler has got further."""
         self._in_row = 0
+        self._timeouts = 0

@@ -154,6 +154,7 @@ class Attempt:
         self._last_activity = 0.0
         self._asked_to_suspend = False
         self._is_aborted = False
+        self._was_inactive = False
         self._is_over = False
         """The exchange ended in order."""
         self._pin = destination.pin
@@ -355,7 +356,7 @@ class Attempt:
             elif isinstance(event, said.AttemptSuspended):
                 end = Suspended(event.point, self._entries_read_at_suspension())
             elif self._asked_to_suspend and obeys_request_to_suspend(event.failure):
-                failure = Interrupted(event.failure)
+                failure = Interrupted(event.failure, self._was_inactive)
             else:
                 failure = event.failure
         if end is None and failure is None and self._holds(entries):
@@ -464,6 +465,7 @@ class Attempt:
                 self._is_aborted = True
                 exchange.abort()
                 return
+            self._was_inactive = True
             self._suspend()
         else:
             self._context.timeouts.set(max(left_s, 0.001), self._poll)

@@ -168,7 +168,7 @@ class InvocationRun:
                 else:
                     result = await self._try_in_span(spans)
                 if isinstance(result, Interrupted):
-                    await self._wait_after_interruption(result.reason)
+                    await self._wait_after_interruption(result)
                 elif not isinstance(result, Reported):
                     await self._wait_after_failure(result)
                 if self._end is not None:
@@ -368,10 +368,12 @@ class InvocationRun:
         text = f"internal error ({type(error).__name__}): the log of the leader has the details"
         return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
 
-    async def _wait_after_interruption(self, reason: AttemptFailure) -> None:
+    async def _wait_after_interruption(self, interrupted: Interrupted) -> None:
         self._interruptions = self._interruptions or Interruptions()
-        if (pause_s := self._interruptions.add(self._context.loop.time())) is None:
-            shown = replace(reason, next_retry_delay_ms=RESTART_INTERVAL_MS)
+        if (failure := self._interruptions.as_failure(interrupted)) is not None:
+            await self._wait_after_failure(failure)
+        elif (pause_s := self._interruptions.add(self._context.loop.time())) is None:
+            shown = replace(interrupted.reason, next_retry_delay_ms=RESTART_INTERVAL_MS)
             await self._wait_after_failure(shown, is_interruption=True)
         else:
             await asyncio.sleep(pause_s)

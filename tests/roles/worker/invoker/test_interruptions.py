@@ -8,13 +8,17 @@ from itertools import pairwise
 
 import pytest
 
-from restate_node.protocol.invocation.interruptions import UNSHOWN_MAX, obeys_request_to_suspend
+from restate_node.protocol.invocation.interruptions import (
+    FREE_TIMEOUTS_MAX,
+    UNSHOWN_MAX,
+    obeys_request_to_suspend,
+)
 from restate_node.protocol.invocation.own_steps import suspended_too_soon
 from restate_node.runtime.services import FailureCause
 from restate_node.sim.workloads.attempt_ends import Hangs, Suspends
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.attempts import AttemptFailure, FailureBehavior
-from restate_node.types.execution.invocations import Success
+from restate_node.types.execution.invocations import Failure, Success
 from restate_node.types.execution.journal import MessageType, Step
 from restate_node.types.options.choices import OnAttemptsExhausted
 from restate_node.types.options.retry import InvocationRetryOptions
@@ -81,22 +85,19 @@ def test_only_a_crash_uses_up_an_attempt(stop: str) -> None:
     run(main, 1)
 
 
-def test_endless_interruptions_are_paced_and_shown() -> None:
-    """Goal: no hot loop, no silence, and no retry used. How: a step that hangs until the
-    inactivity timeout, many times in a row.
+def test_endless_timeouts_are_paced_and_bounded() -> None:
+    """Goal: no hot loop, and the retry policy ends it. How: a step that always hangs until the
+    inactivity timeout.
     """
     attempts: list[float] = []
 
     def step() -> bytes:
         attempts.append(asyncio.get_running_loop().time())
-        if len(attempts) <= 2 * UNSHOWN_MAX:
-            raise Hangs
-        return b"done"
+        raise Hangs
 
     async def work(ctx: Conversation) -> bytes:
-        if len(attempts) < 2 * UNSHOWN_MAX:
-            with suppress(Suspends):
-                await ctx.signal("never")  # Ends when the server asks to suspend.
+        with suppress(Suspends):
+            await ctx.signal("never")  # Ends when the server asks to suspend.
         return await ctx.run(step)
 
     async def main(world: World) -> None:
@@ -105,11 +106,37 @@ def test_endless_interruptions_are_paced_and_shown() -> None:
         await world.elect(worker)
         call = play.call("Greeter", "work")
         await submit(worker, call, wait=False)
-        await until(lambda: len(attempts) == UNSHOWN_MAX, within_s=60)
+        await until(lambda: len(attempts) == FREE_TIMEOUTS_MAX, within_s=60)
         assert await column(worker, call.id, "last_failure") is None
-        await until(lambda: len(attempts) > UNSHOWN_MAX + 1, within_s=60)
-        assert "inactivity timeout" in str(await column(worker, call.id, "last_failure"))
+        outcome = (await ended(worker, call.id)).outcome
+        assert isinstance(outcome, Failure) and "inactivity timeout" in outcome.message
+        assert len(attempts) == FREE_TIMEOUTS_MAX + 1
+        assert min(later - earlier for earlier, later in pairwise(attempts[1:])) > 0.9
+
+    run(main, 1)
+
+
+def test_endless_orderly_stops_are_shown_and_use_no_retry() -> None:
+    """Goal: deploys never end a call. How: the service leaves during each of many attempts."""
+    attempts: list[None] = []
+
+    async def work(ctx: Conversation) -> bytes:
+        attempts.append(None)
+        if len(attempts) <= 2 * UNSHOWN_MAX:
+            await asyncio.Event().wait()
+        return b"done"
+
+    async def main(world: World) -> None:
+        play = Playground(world, {"Greeter/work": work}, ONCE)
+        [worker] = await world.add_workers(1)
+        await world.elect(worker)
+        call = play.call("Greeter", "work")
+        await submit(worker, call, wait=False)
+        for stops in range(2 * UNSHOWN_MAX):
+            await until(lambda stops=stops: len(attempts) > stops)
+            assert bool(await column(worker, call.id, "last_failure")) is (stops > UNSHOWN_MAX)
+            world.services.stop(URI, FailureCause.LEFT)
+            world.services.serve(URI, play.service)
         assert (await ended(worker, call.id)).outcome == Success(b"done")
-        assert min(later - earlier for earlier, later in pairwise(attempts[1:-1])) > 0.9
 
     run(main, 1)
