@@ -37,7 +37,7 @@ class Denied(Exception):
     def __init__(self, denial: Denial) -> None:
         super().__init__(denial.reason)
         self.status = denial.status
-        self.challenge = denial.challenge
+        self.header = denial.header
 
 
 class Gate:
@@ -83,8 +83,8 @@ class Gate:
         headers = others if is_ours else scope["headers"]
         return Visit(self, scope, caller, without_cookie(headers) if has_cookie else headers)
 
-    def identify(self, token: bytes) -> Principal | Stranger:
-        return self.keyring.by_token(token, self._unix_ms())
+    def identify(self, token: bytes, grace_ms: int = 0) -> Principal | Stranger:
+        return self.keyring.by_token(token, self._unix_ms(), grace_ms)
 
 
 class Visit:

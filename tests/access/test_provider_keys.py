@@ -7,6 +7,7 @@ import gzip
 import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,7 @@ from restate_node.runtime.real.key_download import download_key_set, redirected
 from restate_node.types.options.auth import AuthOptions, JwtOptions
 from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions
+from tests.access.guarded_node import Client, running, wait_for_line
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
 
 SIGNER = Signer("key")
@@ -139,3 +141,23 @@ async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:
             facts = keys.facts()
             assert facts is None if said == answer() else facts and facts.has_keys is is_accepted
             assert isinstance(live.gates.admin.identify(token), Principal) is is_accepted
+            assert live.settings.value.is_provider_down is (is_accepted and said != answer())
+
+
+@pytest.mark.slow
+@pytest.mark.process
+async def test_a_node_starts_while_its_provider_is_down(tmp_path: Path) -> None:
+    """Goal: clients retry, and keep their token. How: both ports, until the provider is back."""
+    answers = [answer(status=503)]
+    bearer = f"Bearer {SIGNER.token(roles='admin')}"
+    async with server(lambda _: answers[-1]) as url, Client() as client:
+        jwt = f'auth.jwt = {{jwks-url = "{url}", issuer = "{ISSUER}", audience = "{AUDIENCE}"}}'
+        with running(tmp_path, 'auth.mode = "require"', jwt) as node:
+            for port, request in ((node.admin, "GET /services"), (node.ingress, "POST /A/b")):
+                refused = await client.ask(port, request, authorization=bearer)
+                assert (refused.status, refused.headers["retry-after"]) == (503, "5")
+                assert "www-authenticate" not in refused.headers
+            answers.append(answer())
+            await asyncio.to_thread(wait_for_line, node, "identity provider fetched")
+            served = await client.ask(node.admin, "GET /services", authorization=bearer)
+            assert served.status == 200

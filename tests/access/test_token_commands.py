@@ -36,12 +36,13 @@ def test_create_list_revoke(tokens: Tokens, tmp_path: Path) -> None:
     assert read_tokens(file)[0].hash == hash_of(printed.strip())
     file.chmod(0o640)
     assert tokens("create shop --role invoke,read --service Cart --expires 2999-01-31")[0] == 0
-    assert tokens("create zoë --role read --expires 90d")[0] == 0
+    assert tokens("create zoë --role read --role serve:shop/Cart --expires 90d")[0] == 0
     assert tokens("revoke ada")[0] == 0
     shop, zoe = json.loads(tokens("list --json")[1])["tokens"]
     assert (shop["roles"], shop["services"]) == (["invoke", "read"], ["Cart"])
+    assert zoe["roles"] == ["read", "serve:shop/Cart"]
     assert shop["expires"].startswith("2999-01-31T00:00:00") and zoe["status"] == "valid"
-    assert "invoke,read  Cart" in tokens("list")[1]
+    assert "invoke,read Cart" in " ".join(tokens("list")[1].split())
     assert file.stat().st_mode & 0o777 == 0o640 and list(tmp_path.iterdir()) == [file]
 
 
@@ -54,6 +55,13 @@ def test_create_list_revoke(tokens: Tokens, tmp_path: Path) -> None:
         ("create bob --role read --service Cart", 2, "add that role"),
         ("create bob --role read --expires soon", 2, "2030-01-31"),
         ("create bob --role read --expires 2001-01-01", 2, "between now"),
+        ("create bob --role read:Cart", 2, "write a scope as"),
+        ("create bob --role invoke:", 2, "names of services"),
+        ("create bob --role serve:shop/", 2, "names of services"),
+        ("create bob --role serve:/Cart", 2, "not a name for an application"),
+        ("create bob --role invoke,invoke:Cart", 2, "invoke has no limit"),
+        ("create bob --role admin,serve:shop", 2, "admin has no limit"),
+        ("create bob --role serve:shop --service Cart", 2, "into the roles"),
         ("revoke bob", 1, "no token named bob"),
     ],
 )

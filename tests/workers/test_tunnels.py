@@ -118,6 +118,7 @@ def test_verdicts() -> None:
         for said, *expected in (
             ({}, "ok", "ok"),
             ({"authorization": "Bearer wrong"}, "unauthorized", "unauthorized"),
+            ({"authorization": f"Bearer {token('late')}"}, "the token cannot be verified now"),
             ({"tunnel-name": "shop/v1"}, "bad-tunnel-name", "bad-tunnel-name"),
             ({"environment-id": "env_"}, "bad-tunnel-name", "bad-tunnel-name"),
             ({"authorization": f"Bearer {token('mail')}"}, "ok", "unauthorized"),

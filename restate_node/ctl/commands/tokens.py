@@ -20,6 +20,7 @@ from restate_node.types.cluster.access import (
     hash_of,
     parse_moment,
     parse_roles,
+    parse_scoped_roles,
 )
 from restate_node.types.texts.durations import parse_duration_ms
 
@@ -29,7 +30,10 @@ LAST_MS: Final = 253_402_300_799_000
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Shown to handlers, and in the audit.")]
 File = Annotated[Path, typer.Option(metavar="PATH", help="The auth.tokens-file of the nodes.")]
-_ROLE = "invoke, serve, read, operate or admin. Repeatable."
+_ROLE = (
+    "invoke, serve, read, operate or admin; with a scope, invoke:SERVICE, serve:APPLICATION or "
+    "serve:APPLICATION/SERVICE. Repeatable."
+)
 _SERVICE = "Limit the roles invoke and serve to this service. Repeatable."
 _APPLICATION = "Limit the role serve to this application."
 _EXPIRES = "A duration such as 90d, or a time such as 2030-01-31. [default: never]"
@@ -43,7 +47,7 @@ def _columns(now_ms: int) -> Columns[TokenEntry]:
 
     return Columns(
         Column("NAME", "name", "name"),
-        Column("ROLES", "roles", "roles", ",".join),
+        Column("ROLES", "roles", "role_texts", ",".join),
         Column("SERVICES", "services", lambda token: token.services or None, ",".join),
         Column("EXPIRES", "expires", via("expires_at_ms", lambda at: Moment(at, is_planned=True))),
         Column("STATUS", "status", status),
@@ -75,8 +79,15 @@ async def create(
     token = TOKEN_PREFIX + secrets.token_hex(TOKEN_BYTES)
     expires_at_ms = None if expires is None else _expiry(expires, session.times.now_ms)
     with parsing():
-        roles, services = parse_roles(_words(role)), _words(service or [])
-        entry = TokenEntry(name, hash_of(token), roles, services, expires_at_ms, application)
+        entry = TokenEntry(
+            name,
+            hash_of(token),
+            parse_roles(_words(role)),
+            _words(service or []),
+            expires_at_ms,
+            application,
+            parse_scoped_roles(_words(role)),
+        )
     with edited_tokens(file, may_create=True) as tokens:
         if any(known.name == name for known in tokens):
             raise CtlError(f"{file} has a token named {name}: revoke it, or choose another name")

@@ -63,12 +63,12 @@ class Admission:
             node.cache, node.client, node.workers, node.clock, node.ports.stream(), node.synchronize
         )
 
-    def identify(self, credentials: Credentials) -> Principal:
-        """The owner of the token. Raises NotAdmitted."""
+    def identify(self, credentials: Credentials, grace_ms: int = 0) -> Principal:
+        """The owner of the token; see `Keyring.by_token`. Raises NotAdmitted."""
         if not self._gate.is_enforcing:
             return _ANYBODY
         token = bearer_token((credentials.authorization or "").encode())
-        caller = NO_TOKEN if token is None else self._gate.identify(token)
+        caller = NO_TOKEN if token is None else self._gate.identify(token, grace_ms)
         if isinstance(caller, Stranger):
             raise self.refused(caller.name, credentials, caller.denial(AccessRole.SERVE))
         return caller
@@ -121,7 +121,7 @@ class Admission:
 
     async def _register(self, candidate: Candidate, caller: Principal, found: Deployment) -> None:
         """A known version needs no metadata server, so its workers can return while none runs."""
-        granted = caller.services or frozenset()
+        granted = caller.takeovers(candidate.application)
         applicant = Applicant(candidate.application, candidate.version, granted)
         served = self._node.workers.served().get(candidate.uri, set())
 

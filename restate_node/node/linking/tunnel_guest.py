@@ -19,6 +19,7 @@ from restate_node.node.linking.admission import Candidate
 from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
 from restate_node.node.linking.session import Credentials, NotAdmitted
 from restate_node.protocol.access.principals import Denial
+from restate_node.protocol.access.unknown_credentials import FILE_GRACE_MS
 from restate_node.runtime.real.services.transport import transport_options
 from restate_node.runtime.real.services.tunnel import HAS_LEFT, Tunnel, tunnel_options
 from restate_node.runtime.services import FailureCause, ResponseHead, ServiceError
@@ -145,7 +146,9 @@ class TunnelGuest:
         admission, credentials = self._port.admission, self._credentials
         credentials.authorization = head.header("authorization")
         self._application = (head.header("environment-id") or "").removeprefix(ENVIRONMENT_PREFIX)
-        token, name = admission.identify(credentials).name, head.header("tunnel-name") or ""
+        # One final verdict ends the whole worker, also if all other nodes know its token.
+        token = admission.identify(credentials, FILE_GRACE_MS).name
+        name = head.header("tunnel-name") or ""
         if reason := why_no_application(self._application) or why_no_tunnel_name(name):
             raise admission.refused(token, credentials, Denial(400, reason))
         admission.authorize(credentials, self._application)

@@ -17,7 +17,8 @@ from typing import TypeVar
 import msgspec
 
 from restate_node.access.gate import Gates
-from restate_node.protocol.access.keyring import Keyring, Verify
+from restate_node.protocol.access.keyring import Keyring
+from restate_node.protocol.access.unknown_credentials import UnknownCredentials, key_digest
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
@@ -35,6 +36,8 @@ class Settings(msgspec.Struct, frozen=True):
     tokens: tuple[TokenEntry, ...] = ()
     key_set: bytes = b""
     """The public keys of the identity provider. Empty while they are not known."""
+    is_provider_down: bool = False
+    """The last request for those keys has failed."""
 
 
 class LiveSettings:
@@ -47,6 +50,7 @@ class LiveSettings:
         self.gates = Gates(clock, meters)
         self.lacks_key = False
         """A token has named a key that the key set lacks. The task that fetches keys resets it."""
+        self._unknown = UnknownCredentials()
         self._followers: list[Callable[[NodeOptions], None]] = []
         self.handler_defaults = self.part(HandlerDefaults.of)
         """One object for all callers: the schema caches resolved handlers for each object."""
@@ -74,15 +78,21 @@ class LiveSettings:
 
     def _configure_gates(self) -> None:
         settings = self.settings.value
-        keyring = Keyring(settings.options.auth, settings.tokens, self._verifier(settings))
+        auth = settings.options.auth
+        known = [token.digest for token in settings.tokens]
+        verify = None
+        if auth.jwt.is_on:
+            from restate_node.runtime.real.signed_tokens import TokenVerifier
+
+            verifier = TokenVerifier(auth.jwt, settings.key_set, self._miss_key)
+            known += map(key_digest, verifier.key_ids)
+            verify = verifier.claims
+        if auth.jwt.is_on and not settings.key_set:  # Keys that are not fetched are not revoked.
+            self._unknown = UnknownCredentials()
+        self._unknown.set_known(known)
+        is_current = bool(settings.key_set) and not settings.is_provider_down
+        keyring = Keyring(auth, settings.tokens, verify, self._unknown, are_keys_current=is_current)
         self.gates.configure(settings.options, keyring)
-
-    def _verifier(self, settings: Settings) -> Verify | None:
-        if not settings.options.auth.jwt.is_on:
-            return None
-        from restate_node.runtime.real.signed_tokens import TokenVerifier
-
-        return TokenVerifier(settings.options.auth.jwt, settings.key_set, self._miss_key).claims
 
     def _miss_key(self) -> None:
         self.lacks_key = True

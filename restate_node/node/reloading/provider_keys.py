@@ -76,11 +76,11 @@ class ProviderKeys:
             if self._failure is None:
                 logger.warning("keys of the identity provider not fetched", reason=reason)
             self._failure = reason
+            self._publish(options, self._live.settings.value.key_set, is_down=True)
             return
         settings = self._live.settings.value
         is_new = settings.options.auth.jwt == options and key_set != settings.key_set
-        if is_new:
-            self._live.apply(replace(settings, key_set=key_set))
+        self._publish(options, key_set, is_down=False)
         if is_new and key_set == NO_KEYS:
             logger.warning(
                 "identity provider has no usable key; its tokens are refused",
@@ -89,6 +89,13 @@ class ProviderKeys:
         elif is_new or self._failure is not None:
             logger.info("keys of the identity provider fetched", url=without_credentials(url))
         self._failure = None
+
+    def _publish(self, options: JwtOptions, key_set: bytes, *, is_down: bool) -> None:
+        """Put the outcome of a request in force, unless the options have changed during it."""
+        before = self._live.settings.value
+        after = replace(before, key_set=key_set, is_provider_down=is_down)
+        if before.options.auth.jwt == options and after != before:
+            self._live.apply(after)
 
 
 async def _fetch(url: str) -> bytes:

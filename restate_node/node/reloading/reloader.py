@@ -125,7 +125,8 @@ class Reloader:
         known, self._certificates = self._certificates, _certificate_stamps(after.options)
         provider = _provider(after.options)
         if provider is not None and provider == _provider(before.options):
-            after = replace(after, key_set=self._live.settings.value.key_set)
+            live = self._live.settings.value
+            after = replace(after, key_set=live.key_set, is_provider_down=live.is_provider_down)
         if after == self._live.settings.value and self._certificates == known and not is_asked:
             return
         if (keys := changed_keys(before.options, after.options)) or (is_asked and is_accepted):

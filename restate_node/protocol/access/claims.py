@@ -2,25 +2,23 @@
 
     {"sub": "ada", "roles": ["read", "invoke:Cart", "staff"], "exp": 1900000000}
 
-`invoke:Cart` is the role invoke for one service, and `serve:shop` the role serve for one
-application. Other words, such as `staff`, are ignored.
+Each word is the text of a `Grant`. Other words, such as `staff`, are ignored.
 
 Used by `protocol.access.keyring`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, cast
 from unicodedata import category
 
-from restate_node.protocol.access.principals import NEVER_MS, Principal, with_included
-from restate_node.types.cluster.access import AccessRole, InvalidToken
+from restate_node.protocol.access.principals import NEVER_MS, Principal
+from restate_node.types.cluster.access import Grant, InvalidToken
 from restate_node.types.options.auth import JwtOptions
 
 NAME_CHARACTERS_MAX: Final = 256
 CLAIMED_CHARACTERS_MAX: Final = 512
-_LIMITED: Final = (AccessRole.INVOKE, AccessRole.SERVE)
 _OTHER_NAMES: Final = ("sub", "client_id", "azp")
 """For a token without the name claim: those of programs have no `email`."""
 _JOINERS: Final = "\u200c\u200d"
@@ -39,17 +37,9 @@ def principal_of(claims: Mapping[str, Any], options: JwtOptions) -> Principal:
         raise InvalidToken("its claim exp is not a time")
     written, prefix = _words(_claim(claims, options.roles_claim)), options.role_prefix
     words = {word.removeprefix(prefix) for word in written if word.startswith(prefix)}
-    roles = with_included(role for role in AccessRole if role in words)
-    services, applications = (_limit(role, roles, words) for role in _LIMITED)
-    roles |= {role for role, limit in zip(_LIMITED, (services, applications), strict=True) if limit}
+    grants = list(filter(None, map(Grant.parse, words)))
     claimed = " ".join(written)[:CLAIMED_CHARACTERS_MAX] or f"none in {options.roles_claim}"
-    return Principal(name, roles, services, int(expires_s * 1000), claimed, applications)
-
-
-def _limit(role: AccessRole, roles: Set[AccessRole], words: Set[str]) -> frozenset[str] | None:
-    """The names after `role:`. None if there are none, or if the role is also there alone."""
-    names = {word.removeprefix(f"{role}:") for word in words if word.startswith(f"{role}:")}
-    return None if role in roles else frozenset(names) or None
+    return Principal.of(name, grants, int(expires_s * 1000), claimed=claimed)
 
 
 def _name(claims: Mapping[str, Any], name_claim: str) -> str:

@@ -3,7 +3,7 @@
 A token is looked up by its hash, so the time of a comparison tells nothing about it. A signed token
 is verified once, and then looked up in the same way.
 
-Invariant: a token that is not accepted leaves nothing behind.
+Invariant: tokens that are not accepted take a bounded amount of memory.
 
 Driven by `access.gate`. A change of the options or keys makes a new keyring.
 """
@@ -14,11 +14,24 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from hashlib import sha256
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from math import inf
 from typing import Any, Final, TypeAlias
 
 from restate_node.protocol.access.claims import principal_of
 from restate_node.protocol.access.principals import NEVER_MS, Principal, Stranger, with_included
-from restate_node.types.cluster.access import TOKEN_PREFIX, AccessRole, InvalidToken, TokenEntry
+from restate_node.protocol.access.unknown_credentials import (
+    KEY_FETCH_GRACE_MS,
+    UnknownCredentials,
+    key_digest,
+)
+from restate_node.types.cluster.access import (
+    TOKEN_PREFIX,
+    AccessRole,
+    Grant,
+    InvalidToken,
+    TokenEntry,
+    UnknownSigningKey,
+)
 from restate_node.types.options.auth import AuthOptions, NetworkOptions
 
 VERIFIED_MAX: Final = 4096
@@ -28,6 +41,8 @@ NO_TOKEN: Final = Stranger(
     "this needs a token: send the header Authorization: Bearer TOKEN", has_token=False
 )
 _UNKNOWN: Final = "the token is not known: it is wrong, or was revoked"
+_NOT_NOW: Final = "the token cannot be verified now: {}; try again"
+_SCOPED: Final = frozenset({AccessRole.INVOKE, AccessRole.SERVE})
 _LOCALHOST: Final = (ip_address("127.0.0.1"), ip_address("::1"))
 _PREFIX: Final = TOKEN_PREFIX.encode()
 
@@ -39,8 +54,19 @@ class Keyring:
     """The callers that a node knows."""
 
     def __init__(
-        self, options: AuthOptions, tokens: Iterable[TokenEntry] = (), verify: Verify | None = None
+        self,
+        options: AuthOptions,
+        tokens: Iterable[TokenEntry] = (),
+        verify: Verify | None = None,
+        unknown: UnknownCredentials | None = None,
+        *,
+        are_keys_current: bool = True,
     ) -> None:
+        """The keys are current if the last request to the identity provider has succeeded."""
+        self._unknown = unknown or UnknownCredentials()
+        self._key_grace_ms: float = 0
+        if options.jwt.jwks_url is not None:
+            self._key_grace_ms = KEY_FETCH_GRACE_MS if are_keys_current else inf
         self._jwt = options.jwt
         self._verify = verify
         self._listed = {token.digest: _principal(token) for token in tokens}
@@ -48,16 +74,23 @@ class Keyring:
         self._networks = list(_networks(options.networks))
         self.by_address = lru_cache(ADDRESSES_MAX)(self._by_address)
 
-    def by_token(self, token: bytes, now_ms: int) -> Principal | Stranger:
+    def by_token(self, token: bytes, now_ms: int, grace_ms: int = 0) -> Principal | Stranger:
+        """Its owner. For `grace_ms`, this node's files may just be late with the token or key."""
         digest = sha256(token).digest()
         found = self._listed.get(digest) or self._verified.get(digest)
         if found is None:
-            return self._by_signature(token, digest, now_ms)
+            return self._by_signature(token, digest, now_ms, grace_ms)
         return found if now_ms < found.expires_at_ms else _expired(found)
 
-    def _by_signature(self, token: bytes, digest: bytes, now_ms: int) -> Principal | Stranger:
+    def _by_signature(
+        self, token: bytes, digest: bytes, now_ms: int, grace_ms: int
+    ) -> Principal | Stranger:
         if self._verify is None or token.count(b".") != 2:
-            return Stranger(_UNKNOWN, token.startswith(_PREFIX))
+            is_ours = token.startswith(_PREFIX)
+            if is_ours and self._unknown.may_arrive(digest, now_ms, grace_ms):
+                reason = _NOT_NOW.format("it is not in this node's file")
+                return Stranger(reason, is_ours, is_retryable=True)
+            return Stranger(_UNKNOWN, is_ours)
         if len(token) > SIGNED_BYTES_MAX:
             return Stranger(f"the token is larger than {SIGNED_BYTES_MAX} bytes: leave out claims")
         claims = None
@@ -65,6 +98,10 @@ class Keyring:
             claims = self._verify(token)
             found = principal_of(claims, self._jwt)
         except InvalidToken as error:
+            if isinstance(error, UnknownSigningKey) and self._unknown.may_arrive(
+                key_digest(error.key_id), now_ms, max(grace_ms, self._key_grace_ms)
+            ):
+                return Stranger(_NOT_NOW.format(error), is_retryable=True)
             return Stranger(f"the token is not accepted: {error}", claims is not None)
         if now_ms >= found.expires_at_ms:
             return _expired(found)
@@ -93,10 +130,13 @@ class Keyring:
 
 def _principal(token: TokenEntry) -> Principal:
     expires_at_ms = NEVER_MS if token.expires_at_ms is None else token.expires_at_ms
-    services = frozenset(token.services) or None
-    applications = None if token.application is None else frozenset((token.application,))
-    roles = with_included(token.roles)
-    return Principal(token.name, roles, services, expires_at_ms, applications=applications)
+    grants = list(token.scoped_roles)
+    for role in token.roles:
+        application = token.application if role is AccessRole.SERVE else None
+        services = token.services if role in _SCOPED else ()
+        grants += (Grant(role, application, service) for service in services or (None,))
+    is_shared = bool(token.services) and _SCOPED.issubset(token.roles)
+    return Principal.of(token.name, grants, expires_at_ms, has_shared_scope=is_shared)
 
 
 def _expired(principal: Principal) -> Stranger:

@@ -4,19 +4,22 @@
            ├▶ invoke
            └▶ serve
 
+The roles invoke and serve each have a scope of their own: one never limits or widens the other.
+
 Driven by `access.gate`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 import msgspec
 
-from restate_node.types.cluster.access import AccessRole
+from restate_node.types.cluster.access import AccessRole, Grant
 
 NEVER_MS: Final = 1 << 63
+RETRY_AFTER_S: Final = 5
 ANONYMOUS: Final = "anonymous"
 _SERVICE_CHARACTERS_MAX: Final = 200
 _INCLUDED: Final = {
@@ -29,7 +32,9 @@ _INCLUDED: Final = {
 
 
 class Denial(NamedTuple):
-    """Why a request is refused: with 401 if its caller is unknown, with 403 if it lacks a role."""
+    """Why a request is refused: with 401 if its caller is unknown, with 403 if it lacks a role, and
+    with 503 if its token cannot be verified now.
+    """
 
     status: int
     reason: str
@@ -43,6 +48,13 @@ class Denial(NamedTuple):
         """The value of the header WWW-Authenticate."""
         return 'Bearer realm="restate"' + (f', error="{self.error}"' if self.error else "")
 
+    @property
+    def header(self) -> tuple[str, str]:
+        """What the client should do. A challenge would make it discard a token that may be good."""
+        if self.status == 503:
+            return "retry-after", str(RETRY_AFTER_S)
+        return "www-authenticate", self.challenge
+
 
 class Principal(msgspec.Struct, frozen=True):
     """A known caller."""
@@ -51,15 +63,41 @@ class Principal(msgspec.Struct, frozen=True):
     roles: frozenset[AccessRole]
     """With all roles that these include."""
     services: frozenset[str] | None = None
-    """The only services that it may invoke or serve. None: all."""
+    """The only services that it may invoke. None: all."""
     expires_at_ms: int = NEVER_MS
     claimed: str | None = None
     """The roles as a signed token has them, also those that mean nothing here."""
-    applications: frozenset[str] | None = None
-    """The only applications that it may serve. None: all."""
+    serve_grants: frozenset[Grant] = frozenset({Grant(AccessRole.SERVE)})
+    """What it may serve, if it has that role."""
+    has_shared_scope: bool = False
+    """One list of services limits both invoke and serve."""
+
+    @classmethod
+    def of(
+        cls,
+        name: str,
+        grants: Collection[Grant],
+        expires_at_ms: int,
+        *,
+        claimed: str | None = None,
+        has_shared_scope: bool = False,
+    ) -> Principal:
+        """The caller that may do whatever one of these grants allows."""
+        included = {one._replace(role=role) for one in grants for role in _INCLUDED[one.role]}
+        invoked = {one.service for one in included if one.role is AccessRole.INVOKE}
+        named = frozenset(service for service in invoked if service is not None)
+        return cls(
+            name,
+            frozenset(one.role for one in included),
+            named if invoked and None not in invoked else None,
+            expires_at_ms,
+            claimed,
+            frozenset(one for one in included if one.role is AccessRole.SERVE),
+            has_shared_scope,
+        )
 
     def denial(self, role: AccessRole, service: str | None = None) -> Denial | None:
-        """Why it may not act in that role, for that service if one is named; None if it may."""
+        """Why it may not act in that role, for the `service` that it invokes; None if it may."""
         if role not in self.roles:
             return self._lack(role)
         if self.services is None or service is None or service in self.services:
@@ -68,10 +106,23 @@ class Principal(msgspec.Struct, frozen=True):
 
     def denial_to_serve(self, application: str, services: Iterable[str]) -> Denial | None:
         """Why it may not serve these services of that application; None if it may."""
-        if self.applications is not None and application not in self.applications:
+        if AccessRole.SERVE not in self.roles:
+            return self._lack(AccessRole.SERVE)
+        if not (allowed := self._served_in(application)):
             return self._lack(f"serve for the application {application[:_SERVICE_CHARACTERS_MAX]}")
-        wanted = (None, *sorted(services)) if self.services is not None else (None,)
-        return next(filter(None, (self.denial(AccessRole.SERVE, one) for one in wanted)), None)
+        if None in allowed or not (others := set(services) - allowed):
+            return None
+        return self._lack(f"serve for {min(others)[:_SERVICE_CHARACTERS_MAX]}")
+
+    def takeovers(self, application: str) -> frozenset[str]:
+        """The services that it may take from HTTP deployments: those that its role serve names. A
+        shared scope grants none, since it may name a service only to allow calls.
+        """
+        named = filter(None, self._served_in(application))
+        return frozenset(() if self.has_shared_scope else named)
+
+    def _served_in(self, application: str) -> set[str | None]:
+        return {one.service for one in self.serve_grants if one.application in (None, application)}
 
     def _lack(self, wanted: str) -> Denial:
         reason = f"this needs the role {wanted}, which {self.name} does not have"
@@ -87,9 +138,13 @@ class Stranger(msgspec.Struct, frozen=True):
     """Its token was made for this cluster. Any other one may be meant for a handler."""
     name: str = ANONYMOUS
     has_token: bool = True
+    is_retryable: bool = False
+    """The token may be valid, but this node cannot verify it now."""
 
     def denial(self, role: AccessRole, service: str | None = None) -> Denial:
         del role, service
+        if self.is_retryable:
+            return Denial(503, self.reason)
         return Denial(401, self.reason, "invalid_token" if self.has_token else None)
 
 

@@ -340,7 +340,8 @@ def _why_not_its_own(
         if owner is None and name not in applicant.granted:
             text = (
                 f"the service {name} belongs to the deployment {other.id}: to take it over, use a "
-                f"token that was created with --service {name}, or remove that deployment"
+                f"token with the role serve:{applicant.application}/{name}, or remove that "
+                "deployment"
             )
             return RegistrationRefusal(RefusalKind.CONFLICT, text)
         if owner not in (None, applicant.application):

@@ -485,8 +485,8 @@ def _refused_for(error: Exception, request: IngressRequest) -> Refused:
         case Refused():
             return error
         case Denied():
-            challenge = ((b"www-authenticate", error.challenge.encode()),)
-            return Refused(error.status, str(error), challenge)
+            name, value = error.header
+            return Refused(error.status, str(error), ((name.encode(), value.encode()),))
         case BadPath():
             return Refused(error.status, str(error))
         case BadScope():

@@ -313,8 +313,8 @@ def _denial(gate: Gate, scope: Scope) -> tuple[StatusCode, str] | None:
 
 
 def _status(denied: Denied) -> tuple[StatusCode, str]:
-    code = StatusCode.UNAUTHENTICATED if denied.status == 401 else StatusCode.PERMISSION_DENIED
-    return code, str(denied)
+    codes = {401: StatusCode.UNAUTHENTICATED, 503: StatusCode.UNAVAILABLE}
+    return codes.get(denied.status, StatusCode.PERMISSION_DENIED), str(denied)
 
 
 async def _fail_at(stopping: asyncio.Event) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 import jwt
 
-from restate_node.types.cluster.access import InvalidToken
+from restate_node.types.cluster.access import InvalidToken, UnknownSigningKey
 from restate_node.types.options.auth import JwtOptions
 
 KEYS_MAX: Final = 64
@@ -56,10 +56,14 @@ class TokenVerifier:
     def has_keys(self) -> bool:
         return bool(self._keys)
 
+    @property
+    def key_ids(self) -> set[str | None]:
+        return {key.key_id for key in self._keys}
+
     def claims(self, token: bytes) -> Mapping[str, Any]:
         """The claims of a token of this provider, for this audience. Raises InvalidToken."""
         try:
-            *others, last = self._keys_for(jwt.get_unverified_header(token))
+            *others, last = self._keys_for(token)
             for key in others:
                 with suppress(jwt.InvalidSignatureError):
                     return self._decode(token, key)
@@ -67,7 +71,8 @@ class TokenVerifier:
         except _MALFORMED as error:
             raise InvalidToken(_REASONS.get(type(error), "it is malformed")) from None
 
-    def _keys_for(self, header: Mapping[str, Any]) -> list[jwt.PyJWK]:
+    def _keys_for(self, token: bytes) -> list[jwt.PyJWK]:
+        header = jwt.get_unverified_header(token)
         algorithm, name = header.get("alg"), header.get("kid")
         if str(header.get("typ")).lower().removeprefix("application/") in _NOT_FOR_ACCESS:
             raise InvalidToken("its type says that it is no access token")
@@ -80,8 +85,11 @@ class TokenVerifier:
             and (None in (name, key.key_id) or name == key.key_id)
         ]
         if not found:
+            unverified = jwt.decode(token, options={"verify_signature": False})
+            if unverified.get("iss") != self._options.issuer:  # No key would make it valid.
+                raise jwt.InvalidIssuerError
             self._on_unknown_key()
-            raise InvalidToken("this node does not have the key that signed it")
+            raise UnknownSigningKey(name)
         return found
 
     def _decode(self, token: bytes, key: jwt.PyJWK) -> Mapping[str, Any]:

@@ -8,6 +8,8 @@
     expires = 2030-01-31T00:00:00Z      optional
     roles = ["invoke"]
 
+In place of `services` and `application`, each role can have its own scope, as in a JWT: `Grant`.
+
 The file contains no token. A token has 256 random bits, so a fast hash without salt is enough.
 
 `protocol.access` decides what a token may do.
@@ -22,7 +24,7 @@ import tomllib
 from collections.abc import Iterable
 from datetime import UTC, date, datetime, time
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -36,6 +38,7 @@ TOKENS_MAX: Final = 10_000
 _NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
 _SERVICE: Final = re.compile(r"[\w.-]{1,256}", re.ASCII)
 _HASH: Final = re.compile(r"sha256:[0-9a-f]{64}")
+_NO_SERVICE: Final = "write the names of services, without handlers or patterns"
 _HEAD: Final = "# Hashes of tokens. `restatectl tokens` rewrites this file, without comments.\n"
 
 
@@ -49,8 +52,44 @@ class AccessRole(StrEnum):
     SERVE = "serve"
 
 
+class Grant(NamedTuple):
+    """A role and its scope. None means all.
+
+    Its text is `ROLE`, `invoke:SERVICE`, `serve:APPLICATION` or `serve:APPLICATION/SERVICE`.
+    """
+
+    role: AccessRole
+    application: str | None = None
+    service: str | None = None
+
+    @classmethod
+    def parse(cls, text: str) -> Grant | None:
+        """The grant with this text, if there is one."""
+        role, colon, scope = text.partition(":")
+        if not colon:
+            return cls(AccessRole(role)) if role in tuple(AccessRole) else None
+        if role == AccessRole.INVOKE:
+            return cls(AccessRole.INVOKE, service=scope)
+        if role == AccessRole.SERVE:
+            application, slash, service = scope.partition("/")
+            return cls(AccessRole.SERVE, application, service if slash else None)
+        return None
+
+    def __str__(self) -> str:
+        scope = "/".join(filter(None, (self.application, self.service)))
+        return f"{self.role}:{scope}" if scope else str(self.role)
+
+
 class InvalidToken(Exception):
     """A signed token is not accepted. The text says why, and contains nothing of the token."""
+
+
+class UnknownSigningKey(InvalidToken):
+    """The token names our issuer, and a key that this node lacks."""
+
+    def __init__(self, key_id: str | None) -> None:
+        super().__init__("this node does not have the key that signed it")
+        self.key_id = key_id
 
 
 class TokenEntry(msgspec.Struct, frozen=True):
@@ -64,13 +103,17 @@ class TokenEntry(msgspec.Struct, frozen=True):
     expires_at_ms: int | None = None
     application: str | None = None
     """The only application that it may serve. None: all."""
+    scoped_roles: tuple[Grant, ...] = ()
+    """Further roles, each with a scope of its own."""
 
     def __post_init__(self) -> None:
         if not _NAME.fullmatch(self.name) or self.name == "anonymous":
             raise ValueError("use up to 64 letters, digits and . @ + - for the name, not anonymous")
         if not _HASH.fullmatch(self.hash):
             raise ValueError("write the hash as sha256: and 64 hexadecimal digits")
-        if not self.roles:
+        for grant in self.scoped_roles:
+            self._check_scoped(grant)
+        if not (self.roles or self.scoped_roles):
             raise ValueError(f"give it a role: {', '.join(AccessRole)}")
         if self.services and {AccessRole.INVOKE, AccessRole.SERVE}.isdisjoint(self.roles):
             raise ValueError("services limit the role invoke, or serve: add that role")
@@ -82,7 +125,23 @@ class TokenEntry(msgspec.Struct, frozen=True):
         if self.services and AccessRole.ADMIN in self.roles:
             raise ValueError("the role admin may call all services: remove it, or the services")
         if not all(map(_SERVICE.fullmatch, self.services)):
-            raise ValueError("write the names of services, without handlers or patterns")
+            raise ValueError(_NO_SERVICE)
+
+    def _check_scoped(self, grant: Grant) -> None:
+        if grant.application is not None and (reason := why_no_name(grant.application)):
+            raise ValueError(reason)
+        if grant.service is not None and not _SERVICE.fullmatch(grant.service):
+            raise ValueError(_NO_SERVICE)
+        if self.services or self.application is not None:
+            raise ValueError(f"beside {grant}, write services and application into the roles, too")
+        for wider in (AccessRole.ADMIN, grant.role):
+            if wider in self.roles:
+                raise ValueError(f"the role {wider} has no limit: remove it, or {grant}")
+
+    @property
+    def role_texts(self) -> tuple[str, ...]:
+        """All roles, as the file has them."""
+        return tuple(map(str, (*self.roles, *self.scoped_roles)))
 
     @property
     def digest(self) -> bytes:
@@ -110,11 +169,20 @@ def hash_of(token: str) -> str:
 
 
 def parse_roles(names: Iterable[str]) -> tuple[AccessRole, ...]:
-    """The named roles, each once. Raises ValueError."""
+    """The named roles that have no scope, each once. Raises ValueError."""
+    plain = (name.strip().lower() for name in names if ":" not in name)
     try:
-        return tuple(dict.fromkeys(AccessRole(name.strip().lower()) for name in names))
+        return tuple(dict.fromkeys(map(AccessRole, plain)))
     except ValueError:
         raise ValueError(f"the roles are {', '.join(AccessRole)}") from None
+
+
+def parse_scoped_roles(names: Iterable[str]) -> tuple[Grant, ...]:
+    """The named roles that have a scope, each once. Raises ValueError."""
+    grants = [Grant.parse(name.strip()) for name in names if ":" in name]
+    if None in grants:
+        raise ValueError("write a scope as invoke:SERVICE or serve:APPLICATION[/SERVICE]")
+    return tuple(dict.fromkeys(filter(None, grants)))
 
 
 def parse_moment(written: object) -> int:
@@ -162,6 +230,7 @@ def _entry(number: int, written: _Written) -> TokenEntry:
             tuple(written.services or ()),
             None if written.expires is None else parse_moment(written.expires),
             written.application,
+            parse_scoped_roles(written.roles),
         )
     except ValueError as error:
         raise ValueError(f"token {number}: {error}") from None
@@ -183,4 +252,4 @@ def _table(entry: TokenEntry) -> str:
     if entry.expires_at_ms is not None:
         moment = datetime.fromtimestamp(entry.expires_at_ms // 1000, UTC)
         lines.append(f"expires = {moment.isoformat().replace('+00:00', 'Z')}")
-    return "\n".join(("[[tokens]]", *lines, f"roles = {json.dumps(entry.roles)}", ""))
+    return "\n".join(("[[tokens]]", *lines, f"roles = {json.dumps(entry.role_texts)}", ""))

@@ -89,7 +89,7 @@ def test_no_worker_takes_over_a_service() -> None:
     """Goal: only with consent, and never from an application. How: both kinds of owner."""
     granted = frozenset({"S"})
     of_http = registered(EMPTY, deployment(1)).schema
-    assert "--service S" in refused(offered(of_http, "v1"), RefusalKind.CONFLICT)
+    assert "serve:shop/S" in refused(offered(of_http, "v1"), RefusalKind.CONFLICT)
     assert latest(offered(of_http, "v1", granted=granted).schema) == "connect://shop/v1"
     other = offered(after(EMPTY, "v1"), "v1", application="other", granted=granted)
     assert "belongs to the application shop" in refused(other, RefusalKind.CONFLICT)

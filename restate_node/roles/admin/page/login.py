@@ -48,10 +48,9 @@ class Logins:
         token = wanted.token.strip().removeprefix("Bearer ")
         caller = self._admin.identify(token.encode(errors="replace"))
         denial = caller.denial(AccessRole.READ)
-        if denial is not None and (self._admin.is_enforcing or denial.status == 401):
+        if denial is not None and (self._admin.is_enforcing or not isinstance(caller, Principal)):
             visit_of(request).report(denial)
-            challenge = {"www-authenticate": denial.challenge}
-            return json_response(denial.status, ErrorAnswer(denial.reason), challenge)
+            return json_response(denial.status, ErrorAnswer(denial.reason), dict([denial.header]))
         if len(token) > SIGNED_BYTES_MAX or not _TOKEN.fullmatch(token):
             allowed = f"at most {SIGNED_BYTES_MAX} letters, digits and marks of base64"
             raise RequestRefused(400, f"this token does not fit into a cookie: use {allowed}")

@@ -113,6 +113,6 @@ def _refusal(visit: Visit, role: AccessRole) -> Response | None:
     try:
         visit.require(role)
     except Denied as denied:
-        headers = {"www-authenticate": denied.challenge}
+        headers = dict([denied.header])
         return json_response(denied.status, ErrorAnswer(str(denied)), headers)
     return None
