@@ -40,6 +40,7 @@ RENAMED: Final = {
     "bifrost.replicated.loglet_nodes": "LogletNodes.members=effective",
     "cluster.fact_collection": "ask_members=ask_nodes",
     "cluster.metadata_cache": "MetadataCache.is_member_address=is_node_address",
+    "ctl.client.node_client": "Link=NodeClient",
     "ctl.commands.metadata_server.voters": "membership_report=voters_report",
     "ctl.commands.nodes.configuration": "MEMBERS=NODES Member=NodeRow",
     "ctl.output.snapshot_rows": "Verdict=Verified",
@@ -84,6 +85,7 @@ RENAMED: Final = {
     "sim.diagnosis.trial": "Outcome=TrialResult",
     "sim.history.events": "Progress=ReplicaProgress",
     "sim.linearizability": "Outcome=StateAfter",
+    "sim.workloads.call_planner": "Wishes=CallPlanner",
     "types.diagnosis.facts": "Progress=ReplicaPosition",
     "types.messages.forming": "Standing.MEMBER=JOINED",
     "types.messages.metadata": (
@@ -133,7 +135,18 @@ class _MovedModules:
     def exec_module(self, module: ModuleType) -> None:
         """Replace a moved module by the one at its new path."""
         _warn(module.__name__, current := current_path(module.__name__))
-        sys.modules[module.__name__] = import_module(current)
+        moved = import_module(current)
+        if _had_modules(module.__name__):
+            # With the new package's path, Python would load its modules a second time.
+            vars(module).update(__path__=[], __getattr__=partial(getattr, moved))
+        else:
+            sys.modules[module.__name__] = moved
+
+
+def _had_modules(former: str) -> bool:
+    from restate_node.moved_modules import MOVED
+
+    return any((PACKAGE + path).startswith(f"{former}.") for path in MOVED)
 
 
 class _Package(ModuleType):

@@ -3,6 +3,7 @@
 import re
 import tomllib
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from setuptools import find_namespace_packages, setup
 
@@ -17,23 +18,25 @@ separate = {line for name in SEPARATE for line in extras[name]}
 source = (ROOT / "restate_node" / "__init__.py").read_text("utf-8")
 entry_points = project["entry-points"] | {"console_scripts": project["scripts"]}
 
-setup(
-    version=re.findall(r'^__version__ = "(.+)"', source, re.MULTILINE)[0],
-    long_description=(ROOT / project["readme"]).read_text("utf-8"),
-    long_description_content_type="text/markdown",
-    python_requires=project["requires-python"],
-    keywords=project["keywords"],
-    classifiers=[*project["classifiers"], "Programming Language :: Python :: 3.15"],
-    project_urls=project["urls"],
-    extras_require={
-        "node": [line for line in project["dependencies"] if line not in separate],
-        **{name: extras[name] for name in (*SEPARATE, "clouds", "kafka")},
-    },
-    entry_points={
-        group: [f"{name} = {target}" for name, target in targets.items()]
-        for group, targets in entry_points.items()
-    },
-    package_dir={"restate_node": (ROOT / "restate_node").as_posix()},
-    packages=find_namespace_packages(ROOT, **files["packages"]["find"]),
-    package_data=files["package-data"],
-)
+with TemporaryDirectory() as empty:  # `build/` may still have files of an earlier release.
+    setup(
+        options={"build": {"build_base": empty}},
+        version=re.findall(r'^__version__ = "(.+)"', source, re.MULTILINE)[0],
+        long_description=(ROOT / project["readme"]).read_text("utf-8"),
+        long_description_content_type="text/markdown",
+        python_requires=project["requires-python"],
+        keywords=project["keywords"],
+        classifiers=[*project["classifiers"], "Programming Language :: Python :: 3.15"],
+        project_urls=project["urls"],
+        extras_require={
+            "node": [line for line in project["dependencies"] if line not in separate],
+            **{name: extras[name] for name in (*SEPARATE, "clouds", "kafka")},
+        },
+        entry_points={
+            group: [f"{name} = {target}" for name, target in targets.items()]
+            for group, targets in entry_points.items()
+        },
+        package_dir={"restate_node": (ROOT / "restate_node").as_posix()},
+        packages=find_namespace_packages(ROOT, **files["packages"]["find"]),
+        package_data=files["package-data"],
+    )

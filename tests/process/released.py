@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import subprocess
 import tarfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -19,10 +20,20 @@ RELEASES: Final = {
 ROOT: Final = Path(__file__).parents[2]
 
 
-def unpack_release(directory: Path, release: str = "0.1.0") -> Path:
-    """The package of that release below `directory`; a node imports it with PYTHONPATH."""
+def modules_of(release: str) -> set[str]:
+    """The names of all modules in the package of that release."""
+    command = ["git", "ls-tree", "-r", "--name-only", RELEASES[release], "restate_node"]
+    files = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    paths = (file.removesuffix(".py") for file in files if file.endswith(".py"))
+    return {path.removesuffix("/__init__").replace("/", ".") for path in paths}
+
+
+def unpack_release(
+    directory: Path, release: str = "0.1.0", paths: Sequence[str] = ("restate_node",)
+) -> Path:
+    """Files of that release below `directory`; a node imports the package with PYTHONPATH."""
     commit = RELEASES[release]
-    command = ["git", "-C", str(ROOT), "archive", commit, "restate_node"]
+    command = ["git", "-C", str(ROOT), "archive", commit, *paths]
     packed = subprocess.run(command, capture_output=True)
     assert packed.returncode == 0, (
         f"{commit} is not in this clone: run `git fetch --unshallow`\n{packed.stderr.decode()}"

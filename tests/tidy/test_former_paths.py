@@ -14,15 +14,34 @@ import pytest
 from restate_node.former_paths import PACKAGE, RENAMED, current_path
 from restate_node.moved_modules import MOVED
 from restate_node.runtime.log_filter import parse_log_filter
+from tests.process.released import RELEASES, modules_of
 from tests.tidy.sources import ROOT, everything, imported
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated. use:DeprecationWarning")
+
+DELETED: frozenset[str] = frozenset()
+"""Released modules whose code no longer exists anywhere, below the package."""
+
+
+@pytest.mark.parametrize("release", [release for release in RELEASES if release >= "0.4.0"])
+def test_no_released_module_is_lost(release: str) -> None:
+    """Goal: a move without its row in `MOVED` fails here. How: the files of the release, in git."""
+
+    def exists(module: str) -> bool:
+        path = ROOT / module.replace(".", "/")
+        return path.with_suffix(".py").exists() or (path / "__init__.py").exists()
+
+    lost = {module for module in modules_of(release) if not exists(current_path(module))}
+    assert sorted({module.removeprefix(PACKAGE) for module in lost} - DELETED) == []
 
 
 @pytest.mark.parametrize("former", MOVED)
 def test_former_paths_lead_to_the_modules(former: str) -> None:
     """Goal: there is one module, with two names. How: import it by both."""
-    assert import_module(PACKAGE + former) is import_module(PACKAGE + MOVED[former])
+    found = import_module(PACKAGE + former)
+    is_moved_package = any(other.startswith(f"{former}.") for other in MOVED)
+    current = import_module(PACKAGE + MOVED[former])
+    assert found.__file__ == current.__file__ if is_moved_package else found is current
 
 
 def test_former_modules_that_are_packages_now_have_their_names() -> None:
@@ -47,6 +66,12 @@ def test_former_modules_that_are_packages_now_have_their_names() -> None:
         ("runtime.real.service_transport", "RealServiceTransport"),
         ("runtime.real.service_lambda", "LambdaTransport"),
         ("runtime.real.objects_s3", "S3Objects"),
+        ("embedding.errors", "EmbeddingError"),
+        ("embedding.node", "EmbeddedNode"),
+        ("embedding.block", "Embedding"),
+        ("embedding.blocking", "BlockingNode"),
+        ("embedding.blocking", "BlockingClient"),
+        ("testing.embedded", "Cluster"),
         ("roles.http_ingress.answers", "Refused"),
     ],
 )
