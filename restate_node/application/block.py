@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import atexit
-import inspect
 import json
 import math
 import os
+import sys
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
@@ -24,7 +24,7 @@ from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_log import logger
 from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
-from restate_node.application.sources import Sources
+from restate_node.application.sources import source_version
 from restate_node.application.web_servers import (
     UwsgiNode,
     check_server,
@@ -39,6 +39,8 @@ from restate_node.types.workers.link import Offer, why_no_name, why_no_version
 PORTS: Final = range(1, 65536)
 STOP_TIMEOUT_S: Final = 5.0
 """It fits into the 10 s that Docker gives."""
+OUTDATED_WORKER: Final = "this process runs no handlers: restart the program, or give version="
+"""Nodes of 0.5.0 would take its old code for the newest version."""
 
 _started: dict[object, StartedNode] = {}
 """The node that runs this program's handlers, for each destination of `start()`."""
@@ -81,9 +83,7 @@ def embedded(
                 "a process that only calls has no options: leave out page=, ingress= and config="
             )
         return Embedding(Opening(partial(LocalDialer, path, None), None, None, path))
-    if version is None:
-        sources, caller = Sources(app), inspect.stack(0)[1].filename
-        offer = replace(offer, sources=sources.digests(), program=sources.name_of(caller))
+    offer = _with_version(offer, app)
     handlers = Handlers(app, offer, has_own_threads=concurrency is not None)
     return Embedding(Opening(partial(LocalDialer, path, options), app, handlers, path))
 
@@ -117,8 +117,9 @@ def connect(
         raise EmbeddingError(reason)
     access = ClusterAccess.of(address, token, token_file, ca_file)
     handlers = None
-    if app is not None and (version := version or _derived_version(app)) is not None:
-        offer = replace(offer, version=version)
+    if app is not None and (offer := _with_version(offer, app)).is_outdated:
+        logger.error(OUTDATED_WORKER)
+    elif app is not None:
         handlers = Handlers(app, offer, has_own_threads=concurrency is not None)
     new_dialer = partial(ClusterDialer, access, name or "")
     return Embedding(Opening(new_dialer, app, handlers, (access.addresses, name)))
@@ -140,19 +141,17 @@ def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) 
     return Offer(None if version is None else str(version), concurrency, stop_timeout_s)
 
 
-def _derived_version(app: object) -> str | None:
-    """None if the files no longer say what this process has loaded. It must not serve then: its old
-    code would count as a new version.
-    """
-    version, outdated = Sources(app).version()
-    if not outdated:
-        return version
-    logger.error(
-        "this process runs no handlers: %s has changed since it was loaded. "
-        "Restart the program, or give version=",
-        outdated[0],
-    )
-    return None
+def _with_version(offer: Offer, app: object) -> Offer:
+    """Add what the source tree says. Only `embedded` and `connect` may call this."""
+    caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
+    found = source_version(app, caller.f_globals.get("__name__", ""))
+    offer = replace(offer, digest="" if found.problem else found.digest)
+    if offer.version is not None:
+        return offer
+    if found.problem:
+        logger.warning("cannot tell the version of the code: %s. Give version=", found.problem)
+    program = f"{caller.f_globals.get('__package__')}:{Path(caller.f_code.co_filename).name}"
+    return replace(offer, version=found.digest, program=program, is_outdated=found.is_outdated)
 
 
 def _directory(directory: Any) -> Path:
@@ -183,6 +182,11 @@ class Embedding:
         self._opening = opening
         self._blocks: list[AsyncExitStack] = []
         self._blocking_blocks: list[ExitStack] = []
+
+    @property
+    def runs_handlers(self) -> bool:
+        """False for a process that only makes calls."""
+        return self._opening.handlers is not None
 
     async def __aenter__(self) -> EmbeddedNode:
         async with AsyncExitStack() as block:

@@ -93,6 +93,6 @@ def _check_head(path: str, fields: Mapping[str, str]) -> None:
 async def sdk_client(ingress: LinkedIngress, application: object) -> RestateClient:
     """The client, with the application's codec for values. Raises EmbeddingError."""
     try:
-        return await python_sdk.new_client(ingress, application, ingress.calling)
+        return await python_sdk.new_client(ingress, application, ingress.calling, EmbeddingError)
     except python_sdk.UnusableSdk as error:
         raise EmbeddingError(str(error)) from error

@@ -1,16 +1,14 @@
 """Compares the code in this process's memory with the files on disk, which may be newer.
 
 A release may be copied over the files of a running program. A worker that the program forks after
-that has the old code, and must not report the digests of the new one.
+that has the old code, and must not report the version of the new one.
 """
 
 from __future__ import annotations
 
-import ast
 import logging
 import warnings
 import zlib
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, cast
@@ -29,11 +27,10 @@ def first_import_s() -> float:
 
 
 def is_loaded_from(module: ModuleType, path: str, source: bytes) -> bool:
-    """Whether the module's functions and constants are those of this source."""
+    """Whether the module's functions are those of this source. Variables may be overridden."""
     try:
         with warnings.catch_warnings(action="ignore"):
-            tree = ast.parse(source)
-            compiled = compile(tree, path, "exec", dont_inherit=True)
+            compiled = compile(source, path, "exec", dont_inherit=True)
     except (SyntaxError, ValueError, RecursionError):
         return False
     names, written = vars(module), list(_nested(compiled))
@@ -43,8 +40,7 @@ def is_loaded_from(module: ModuleType, path: str, source: bytes) -> bool:
         is_of_file = code.co_filename == path and code.co_qualname in titles
         if is_of_file and code_digest(code) not in digests:
             return False
-    # A module that is still being imported lacks its later names.
-    return all(names.get(name, value) == value for name, value in _constants(tree))
+    return True
 
 
 def code_digest(code: CodeType) -> str:
@@ -96,20 +92,3 @@ def _functions(values: Iterable[Any], module: str) -> Iterator[FunctionType]:
 
 def _is_class_of(module: str, value: object) -> bool:
     return type in type(value).__mro__ and vars(value).get("__module__") == module
-
-
-def _constants(tree: ast.Module) -> Iterator[tuple[str, object]]:
-    """The names in capitals that get a number or a text, once."""
-    stored = Counter(
-        node.id
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
-    )
-    for statement in tree.body:
-        match statement:
-            case ast.Assign([ast.Name(name)], ast.Constant(value)) | ast.AnnAssign(
-                ast.Name(name), _, ast.Constant(value)
-            ) if name.isupper() and stored[name] == 1 and value is not None:
-                yield name, value
-            case _:
-                pass

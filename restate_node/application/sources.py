@@ -1,27 +1,27 @@
-"""Digests of the application's code, by which a node tells its versions apart.
+"""Derives the version of an application from its source tree.
 
-    loaded modules ─▶ their whole packages ─▶ the modules and packages that those name ─▶ …
+    the modules with handlers ─▶ the directories from which they were imported, with all sources
+                              ─▶ what those name in other directories of `sys.path` ─▶ …
 
-So a module that a handler imports later counts, and a script that nothing imports does not.
-Libraries and unloaded tests do not count. An installed package does if it has a handler. A handler
+So it does not matter which program of a checkout runs, or what it has loaded so far. Libraries,
+tests and other projects do not count. An installed package does if it has a handler. A handler
 without a file, as in a notebook, counts with its compiled code.
 """
 
 from __future__ import annotations
 
 import hashlib
-import inspect
 import os
 import re
 import sys
 import sysconfig
-import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import SourceFileLoader
+from itertools import filterfalse, islice
 from pathlib import Path
 from types import ModuleType
-from typing import Final
+from typing import Final, NamedTuple
 
 from restate_node.application.loaded_code import (
     code_digest,
@@ -30,100 +30,116 @@ from restate_node.application.loaded_code import (
     is_loaded_from,
 )
 from restate_node.runtime import python_sdk
-from restate_node.types.workers.link import OUTDATED
 
 FILES_MAX: Final = 20_000
-"""Beyond these, only loaded modules count."""
 VERSION_DIGITS: Final = 12
+_FRAMEWORKS: Final = ("restate", "restate_node")
 _NOT_SOURCES: Final = frozenset({"__pycache__", "node_modules", "restate_node"})
+_OF_PROJECTS: Final = ("pyproject.toml", "setup.py", ".git")
 _INSTALLED: Final = tuple(sysconfig.get_path(name) + os.sep for name in ("stdlib", "scripts"))
 _TESTS: Final = re.compile(r"test_.*|.*_test|tests|conftest")
 
 
-class Sources:
-    """The code of one application, as this process has it."""
+class SourceVersion(NamedTuple):
+    """What the files say about the code of this process."""
 
-    def __init__(self, application: object) -> None:
-        functions = python_sdk.handler_functions(application)
-        behind = [found for function in functions for found in functions_behind(function)]
-        names = {getattr(function, "__module__", None) or "" for function in functions}
-        self._packages = {name.partition(".")[0] for name in names}
-        self._modules = dict(self._own_modules())
-        self._with_handlers = sorted(
-            path for path, module in self._modules.items() if module.__name__ in names
-        )
-        self._fileless = {
-            f"<{function.__qualname__}>": code_digest(function.__code__)
-            for function in behind
-            if "__file__" not in function.__globals__
-        }
-        tops = [_top_of(path, self._modules[path]) for path in self._with_handlers]
-        self._root = tops[0].parent if tops else Path.cwd()
+    digest: str
+    problem: str | None = None
+    """Why the digest may not identify the code."""
+    is_outdated: bool = False
+    """The process has loaded older code than the files have."""
 
-    def name_of(self, path: str | Path) -> str:
-        """The name of a file, which is the same for each copy of the application."""
-        return os.path.relpath(path, self._root)
 
-    def digests(self) -> dict[str, str]:
-        """One for each file. Processes load different modules, so they are not combined."""
-        return self._digests(list(self._modules))
+def source_version(application: object, caller: str) -> SourceVersion:
+    """`caller` is the name of the module that runs the application."""
+    functions = python_sdk.handler_functions(application)
+    loaded = dict(_loaded_modules())
+    anchors = _anchors(application, functions, caller, loaded)
+    digests = {
+        (function.__qualname__, code_digest(function.__code__))
+        for handler in functions
+        for function in functions_behind(handler)
+        if not os.path.isfile(function.__globals__.get("__file__") or "")
+    }
+    outdated: list[str] = []
+    for name, path, content in islice(_source_tree(anchors), FILES_MAX):
+        digests.add((name, hashlib.sha256(content).hexdigest()))
+        if path in loaded and _is_outdated(loaded[path], path, content):
+            outdated.append(name)
+    digest = hashlib.sha256(repr((sorted(digests), outdated)).encode()).hexdigest()[:VERSION_DIGITS]
+    if outdated:
+        return SourceVersion(digest, f"{outdated[0]} has changed since it was loaded", True)
+    if len(digests) >= FILES_MAX:
+        return SourceVersion(digest, f"its source tree has more than {FILES_MAX} files")
+    return SourceVersion(digest, None if digests else "its source files were not found")
 
-    def version(self) -> tuple[str, list[str]]:
-        """One name for the handlers' code, whichever program has loaded it. Also the files that
-        have changed since they were loaded: with these, the name means nothing.
-        """
-        digests = sorted(self._digests(self._with_handlers).items())
-        name = hashlib.sha256(repr(digests).encode()).hexdigest()[:VERSION_DIGITS]
-        return name, [file for file, digest in digests if digest.startswith(OUTDATED)]
 
-    def _own_modules(self) -> Iterator[tuple[Path, ModuleType]]:
-        for name, module in list(sys.modules.items()):
-            path = inspect.getattr_static(module, "__file__", None)
-            package = name.partition(".")[0]
-            if isinstance(path, str) and type(module) is ModuleType and not path.startswith("<"):
-                is_own = not _is_library(path) and package != "restate_node"
-                if is_own or package in self._packages:
-                    yield Path(os.path.abspath(path)), module
+def _loaded_modules() -> Iterator[tuple[Path, ModuleType]]:
+    for module in list(sys.modules.values()):
+        if type(module) is ModuleType and isinstance(path := vars(module).get("__file__"), str):
+            spec_name = getattr(vars(module).get("__spec__"), "name", "")
+            if not (path.startswith("<") or _is_framework(spec_name)):
+                yield Path(os.path.abspath(path)), module
 
-    def _digests(self, loaded: list[Path]) -> dict[str, str]:
-        since_s, digests, changed = first_import_s(), dict(self._fileless), set[str]()
-        for path, content in self._reachable(loaded):
-            name = self.name_of(path)
-            digests[name] = f"{zlib.crc32(content):08x}"
-            with suppress(OSError):
-                if path.stat().st_ctime > since_s:
-                    changed.add(name)
-                    if not self._is_current(path, content):
-                        digests[name] = OUTDATED + digests[name]
-        outdated = {name for name, digest in digests.items() if digest.startswith(OUTDATED)}
-        left_out = changed - outdated if outdated else set[str]()  # These are of the next version.
-        return {name: digest for name, digest in digests.items() if name not in left_out}
 
-    def _is_current(self, path: Path, content: bytes) -> bool:
-        """Other loaders, such as that of pytest, change the code that they load."""
-        module = self._modules.get(path)
-        loader = module and vars(module).get("__loader__")
-        if module is None or type(loader) is not SourceFileLoader:
-            return True
-        return is_loaded_from(module, str(module.__file__), content)
+def _anchors(
+    application: object, functions: Sequence[object], caller: str, loaded: dict[Path, ModuleType]
+) -> dict[Path, Path]:
+    """The files that define the application, each with its outermost package. A library may define
+    the handlers, as for an agent. Then the modules count that hold the application, or run it.
+    """
+    names = {getattr(function, "__module__", None) or "" for function in functions}
+    paths = [path for path, module in loaded.items() if module.__name__ in names]
+    if not names or any(map(_is_framework, names)) or any(map(_is_library, map(str, paths))):
+        paths += [
+            path
+            for path, module in loaded.items()
+            if module.__name__ != caller and id(application) in map(id, list(vars(module).values()))
+        ] or [path for path, module in loaded.items() if module.__name__ == caller]
+    return {path: _top_of(path, loaded[path]) for path in paths}
 
-    def _reachable(self, loaded: list[Path]) -> Iterator[tuple[Path, bytes]]:
-        """These files, and all that they may import, with their content."""
-        tops = {_top_of(path, self._modules[path]) for path in loaded}
-        unnamed = {top: top.stem.encode() for top in _importable() if top not in tops}
-        waiting, seen = [*(file for top in tops for file in _files_in(top)), *loaded], set[Path]()
-        while waiting and len(seen) < FILES_MAX:
-            if (path := waiting.pop()) in seen:
+
+def _source_tree(anchors: Mapping[Path, Path]) -> Iterator[tuple[str, Path, bytes]]:
+    """Each file with its content, and with a name that is the same in each copy of the tree."""
+    roots = {top.parent for top in anchors.values()}
+    tops = {*anchors.values(), *filterfalse(_is_project, _importable(roots))}
+    search_path = {Path(os.path.abspath(str(entry))) for entry in sys.path}
+    unnamed = set(_importable(search_path)) - tops
+    waiting = sorted(tops)  # A directory precedes its content, so a file gets its longest name.
+    seen: set[Path] = set()
+    for top in waiting:
+        for path in (*_files_in(top), *(path for path in anchors if anchors[path] == top)):
+            if path in seen or (content := _content(path)) is None:
                 continue
             seen.add(path)
-            try:
-                content = path.read_bytes()
-            except OSError:  # It was loaded from an archive, or has been removed.
-                continue
-            yield path, content
-            for top in [top for top, name in unnamed.items() if _names(content, name)]:
-                del unnamed[top]
-                waiting += _files_in(top)
+            yield str(path.relative_to(top.parent)), path, content
+            named = sorted(one for one in unnamed if _names(content, one.stem.encode()))
+            unnamed.difference_update(named)
+            waiting.extend(named)
+
+
+def _content(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes()
+    except OSError:  # It was loaded from an archive, or has been removed.
+        return None
+
+
+def _is_outdated(module: ModuleType, path: Path, content: bytes) -> bool:
+    """The time only spares the comparison. Other loaders, such as pytest's, rewrite the code."""
+    with suppress(OSError):
+        is_plain = type(vars(module).get("__loader__")) is SourceFileLoader
+        if is_plain and path.stat().st_ctime > first_import_s():
+            return not is_loaded_from(module, str(module.__file__), content)
+    return False
+
+
+def _is_framework(module: str) -> bool:
+    return module.partition(".")[0] in _FRAMEWORKS
+
+
+def _is_project(path: Path) -> bool:
+    return any(os.path.exists(path / name) for name in _OF_PROJECTS)
 
 
 def _is_library(path: str) -> bool:
@@ -140,13 +156,12 @@ def _top_of(path: Path, module: ModuleType) -> Path:
     return path.parents[depth - 1] if is_package else path
 
 
-def _importable() -> Iterator[Path]:
-    """The modules and packages on the application's own part of `sys.path`."""
-    for root in {os.path.abspath(entry) for entry in map(str, sys.path)}:
-        if not _is_library(root + os.sep):
-            for entry in _entries(Path(root)):
-                if _is_source(entry) or (entry.is_dir() and any(map(_is_source, _entries(entry)))):
-                    yield entry
+def _importable(roots: Iterable[Path]) -> Iterator[Path]:
+    """The modules and packages in these directories, except libraries."""
+    for root in roots:
+        for entry in () if _is_library(f"{root}{os.sep}") else _entries(root):
+            if not _TESTS.fullmatch(entry.stem) and any(map(_is_source, (entry, *_entries(entry)))):
+                yield entry
 
 
 def _entries(directory: Path) -> list[Path]:

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from restate_node.application.block import STOP_TIMEOUT_S, Embedding, connect
+from restate_node.application.block import OUTDATED_WORKER, STOP_TIMEOUT_S, Embedding, connect
 from restate_node.application.cluster_dialer import ClusterDialer
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.kept_link import STORED_S_MAX
@@ -53,6 +53,8 @@ def main(arguments: Sequence[str]) -> int:
     given = _parser().parse_args(arguments)
     try:
         block = _block(given)
+        if not block.runs_handlers:
+            raise EmbeddingError(OUTDATED_WORKER)
         logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
         if logger.level == logging.NOTSET:
             logger.setLevel(logging.INFO)

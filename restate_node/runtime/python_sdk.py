@@ -24,6 +24,8 @@ from types import FrameType
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
+from restate_node.runtime.sdk_endpoint import endpoint_of, is_codec_defined
+
 OLDEST: Final = (0, 18)
 LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions._driver")
 """They log a traceback for each failed attempt, and for each replay that a check ends."""
@@ -33,6 +35,10 @@ _PROBE: Final = ContextVar[object]("probe")
 _NUMBERS: Final = "restate_node_step_numbers"
 """The attribute of an attempt's state machine with the number of each step, by its handle."""
 _IN_URLS: Final = "%/?:@!$&'()*+,;="
+HIDDEN_CODEC: Final = (
+    "the call was not sent, because middleware hides whether the application has a journal codec: "
+    "keep what restate.app returns in an attribute of the middleware"
+)
 
 Function: TypeAlias = Callable[..., Any]
 Patch: TypeAlias = tuple[object, str, Callable[[Any], Any]]
@@ -115,11 +121,14 @@ def prepare() -> str | None:
 
 
 async def new_client(
-    http: object, application: object, calling: Callable[[], AbstractAsyncContextManager[None]]
+    http: object,
+    application: object,
+    calling: Callable[[], AbstractAsyncContextManager[None]],
+    refusal: Callable[[str], Exception] = UnusableSdk,
 ) -> Any:
     """The SDK's `RestateClient`, with the application's codec for values. It calls
     `http.post(path, headers=…, content=…)`, and does so within `calling` unless that is a send.
-    Includes `prepare`. Raises UnusableSdk.
+    A call raises `refusal` if middleware may hide a codec. Includes `prepare`. Raises UnusableSdk.
     """
     try:
         import_module("restate")
@@ -130,7 +139,8 @@ async def new_client(
         raise UnusableSdk(
             "the client of the SDK is not installed: pip install 'restate-sdk[client]'"
         ) from error
-    codec = getattr(_endpoint_of(application), "journal_value_codec", None)
+    endpoint = endpoint_of(application)
+    codec = getattr(endpoint, "journal_value_codec", None)
     if codec is None:
         made = client(_Escaping(http))  # Before 1.0.5 there are no codecs, and no argument for one.
     else:
@@ -139,6 +149,8 @@ async def new_client(
     plain_post = made.post
 
     async def post(*arguments: object, **named: object) -> Any:
+        if endpoint is None and application is not None and is_codec_defined():
+            raise refusal(HIDDEN_CODEC)
         async with nullcontext() if named.get("send", True) else calling():
             return await plain_post(*arguments, **named)
 
@@ -374,15 +386,8 @@ def _call_guarded(function: Function) -> Any:
         raise StrayCancellation from error
 
 
-def _endpoint_of(application: object) -> Any:
-    """The SDK's `Endpoint`, or None. `restate.app` returns a closure over it."""
-    if not inspect.isfunction(application):
-        return None
-    return inspect.getclosurevars(application).nonlocals.get("endpoint")
-
-
 def _services_of(application: object) -> dict[str, Any]:
-    return getattr(_endpoint_of(application), "services", {})
+    return getattr(endpoint_of(application), "services", {})
 
 
 def _is_of_sdk(serde: object) -> bool:

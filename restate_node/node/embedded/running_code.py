@@ -37,7 +37,7 @@ from restate_node.runtime.tasks import TaskKind
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.embedding import APPLICATION_URI
-from restate_node.types.workers.link import REFUSED, Accepted, Offer
+from restate_node.types.workers.link import OUTDATED, REFUSED, Accepted, Offer
 from restate_node.workers.worker import GiveWay, Worker, WorkerConnection, WorkerOrigin
 
 logger = structlog.get_logger(__name__)
@@ -100,7 +100,9 @@ class RunningCode:
             name: xxh3_64_hexdigest(repr((service, found.sdk_version)).encode())
             for name, service in found.services.items()
         }
-        code = Code(offer.version, offer.sources, offer.program, digests)
+        label = None if offer.program else offer.version
+        digest = OUTDATED * offer.is_outdated + str(offer.version)
+        code = Code(label, {"": digest}, offer.program, digests)
         process = self._history.identify(code, offer.since)
         worker = Worker(connection, APPLICATION_URI, frozenset(digests), offer.slots, origin)
         self._offers[worker] = _Offer(process, found)

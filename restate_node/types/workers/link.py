@@ -17,7 +17,7 @@ Applications import this module, so it MUST need only the standard library.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 MAGIC: Final = b"RSTL"
@@ -96,18 +96,18 @@ class Offer:
     """The code that a process runs."""
 
     version: str | None = None
-    """Its name. An embedded node needs none: it compares the `sources`."""
+    """Its name: the given one, or else one that follows from the source tree."""
     slots: int | None = None
     """None: any number of attempts."""
     stop_timeout_s: float = 5.0
-    sources: dict[str, str] = field(default_factory=dict[str, str])
-    """A digest of each file. One that begins with `OUTDATED` is that of a file which has changed
-    since the process loaded it.
-    """
     program: str = ""
-    """The file that has called `embedded`."""
+    """The file that has called `embedded`. Empty if it has given the version."""
     since: int | None = None
     """From the `Accepted` of the process's first offer."""
+    digest: str = ""
+    """Of the source tree. Empty if that is not known."""
+    is_outdated: bool = False
+    """The files have changed since the process loaded them, so its version is not a new one."""
 
 
 OUTDATED: Final = "!"

@@ -1,0 +1,49 @@
+"""Finds the SDK's `Endpoint`, which has the services and the codec, behind ASGI middleware.
+
+`restate.app` returns a closure over it, and ASGI has no convention for unwrapping. So this follows
+references, nearest first. It runs no code of the objects: a lazy one would set itself up.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+OBJECTS_MAX: Final = 50_000
+
+
+def endpoint_of(application: object) -> Any:
+    """None if there is none, or if several are equally near."""
+    wanted = getattr(sys.modules.get("restate.endpoint"), "Endpoint", None)
+    level = [application]
+    seen: dict[int, object] = {}
+    while wanted and level and len(seen) < OBJECTS_MAX:
+        if found := [one for one in level if issubclass(type(one), wanted)]:
+            return found[0] if len(found) == 1 else None
+        following = {id(to): to for one in level for to in _references(one) if id(to) not in seen}
+        seen |= following
+        level = list(following.values())
+    return None
+
+
+def is_codec_defined() -> bool:
+    """Whether this process has a class of journal codec."""
+    base = getattr(sys.modules.get("restate.entry_codec"), "JournalValueCodec", None)
+    return base is not None and bool(base.__subclasses__())
+
+
+def _references(value: object) -> list[object]:
+    """Of a module, only what a function names counts, and of a class only `__call__`."""
+    if type(value) is FunctionType:
+        names = value.__code__.co_names
+        named = [value.__globals__.get(name) for name in names]
+        modules = [vars(one) for one in named if type(one) is ModuleType]
+        named += [module.get(name) for module in modules for name in names]
+        return [*gc.get_referents(*value.__closure__ or ()), value.__defaults__, *named]
+    if issubclass(type(value), type):
+        return [vars(value).get("__call__")]
+    return [] if issubclass(type(value), ModuleType) else gc.get_referents(value)
