@@ -27,6 +27,7 @@ def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None)
         schedule_control(node, node.ports.stream()),
         transport or node.workers,
         node.cluster_format,
+        node.ports.disk.in_thread,
     )
 
 

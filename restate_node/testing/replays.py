@@ -36,7 +36,8 @@ async def misfit_of(node: Node, journal: Journal, timeout_s: float | None) -> Mi
     scope = CheckScope(schema, {target.service: latest} if latest else {}, frozenset(), frozenset())
     verdict = scope.obstacle(target.service, target.handler, target.kind.service_type.value)
     if verdict is None and latest is not None:
-        verdict = await Replayer(node.ports.services, timeout_s=timeout_s).verdict(journal, latest)
+        replayer = Replayer(node.ports.services, node.ports.disk.in_thread, timeout_s=timeout_s)
+        verdict = await replayer.verdict(journal, latest)
     if isinstance(verdict, Skipped):
         raise NotPossible(f"cannot replay {target.service}/{target.handler}: {verdict.reason}")
     return verdict

@@ -29,7 +29,7 @@ def test_a_node_starts_without_its_late_parts() -> None:
     """Goal: no start waits for them, and an embedded node without ports never loads them. How:
     a new interpreter.
     """
-    late = {"starlette", "connectrpc", "h2", "prometheus_client", METHODS_MODULE}
+    late = {"jsonschema", "starlette", "connectrpc", "h2", "prometheus_client", METHODS_MODULE}
     assert holds(
         "import restate_node.node.embedded.process; "
         f"found = {late} & set(sys.modules); assert not found, found"

@@ -12,7 +12,7 @@ import pytest
 import restate as sdk
 from pydantic import BaseModel
 
-from restate_node.node.replays import pause_misfits, replay_checks
+from restate_node.node.replays import fits, pause_misfits, replay_checks
 from restate_node.roles.admin.replay.checks import CheckRefused
 from restate_node.testing import Cluster, DoesNotFit, Invocation
 from restate_node.types.execution.replay_documents import CheckPage, MoveInvocations
@@ -214,6 +214,19 @@ async def test_the_input_of_a_delayed_call(restate: Cluster) -> None:
         found = await check(restate, payment(model))
         assert (reasons(found), found.fit) == (expected, not expected)
     assert steps == []
+
+
+async def test_unchanged_code_without_a_schema_fits(restate: Cluster) -> None:
+    """Goal: a delayed call fails no release gate. How: check the code that took it."""
+    await restate.register(payment(object))
+    await restate.time.advance(HOUR)
+    sent = await restate.send("Payment/refund", {"order": "o-1"}, delay=HOUR)
+    [deployment] = await on_node(restate, deployments)
+    assert await on_node(restate, lambda node: fits(node, deployment)) == {sent.id: Fit.FITS}
+
+
+async def deployments(node: Any) -> list[str]:
+    return list(node.cache.schema.value.deployments)
 
 
 async def test_a_lost_answer_keeps_the_count(restate: Cluster) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from restate_node.protocol.invocation.replay import Answer, Replay
 from restate_node.protocol.invocation.session import AttemptFailed, AttemptSuspended
-from restate_node.protocol.invocation.stored_input import input_misfit
+from restate_node.protocol.invocation.stored_input import INPUT_BYTES_MAX, input_misfit
 from restate_node.types.execution.attempts import AttemptFailure
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
@@ -18,6 +18,8 @@ from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.wire import replay_entries, service_commands
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
+DRAFT_7 = "http://json-schema.org/draft-07/schema#"
+TITLED = {"properties": {"title": {"type": "string", "pattern": "^a"}}}
 ITEM = {"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}}}
 ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/Item"}}
 
@@ -36,6 +38,18 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
         ({"type": "string", "format": "date"}, b'"a"', Fit.NOT_PROVEN),
         ({"$defs": {"A": {"$ref": "#/$defs/A"}}, "$ref": "#/$defs/A"}, b"1", Fit.NOT_PROVEN),
         ({"type": 7}, b"1", Fit.NOT_PROVEN),
+        ({"type": "string", "format": "date"}, b'"2030-01-31"', Fit.FITS),
+        ({"oneOf": [ITEM, {"type": "null"}]}, b'{"id": 1}', Fit.FITS),
+        ({"anyOf": [ITEM, {"required": ["name"]}]}, b"{}", Fit.DOES_NOT_FIT),
+        ({"anyOf": [ITEM, {"type": "string"}]}, b"{}", Fit.NOT_PROVEN),
+        ({"properties": {"id": True}}, b'{"id": 1}', Fit.NOT_PROVEN),
+        (ITEM | {"additionalProperties": True}, b'{"id": 1, "more": 2}', Fit.FITS),
+        ({"$schema": DRAFT_7, "items": [ITEM]}, b"[{}]", Fit.DOES_NOT_FIT),
+        ({"$ref": "data:application/json,{}"}, b"1", Fit.NOT_PROVEN),
+        ({"pattern": "(a+)+b"}, b'"%b"' % (b"a" * 60), Fit.NOT_PROVEN),
+        ({"patternProperties": {"(a+)+b": {}}}, b'{"%b": 1}' % (b"a" * 60), Fit.NOT_PROVEN),
+        pytest.param(ITEMS, b"[%b]" % b",".join([b'{"id":1}'] * 5000), Fit.NOT_PROVEN, id="long"),
+        pytest.param(ITEMS, b"[%b]" % (b" " * INPUT_BYTES_MAX), Fit.NOT_PROVEN, id="large"),
         (None, b"1", Fit.NOT_PROVEN),
     ],
 )
@@ -43,6 +57,26 @@ def test_inputs(schema: Any, value: bytes, expected: Fit) -> None:
     """Goal: only a tested rule proves, and only a missing field disproves. How: a table."""
     rules = InputRules((NoBody(), Body(ContentPattern(), schema)))
     assert Fit.of(input_misfit(value, rules, None)) is expected
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "at_other_address", "at_same_address"),
+    [
+        (None, None, Fit.FITS, Fit.FITS),
+        (TITLED, None, Fit.NOT_PROVEN, Fit.NOT_PROVEN),
+        (TITLED, TITLED | {"type": "object"}, Fit.FITS, Fit.FITS),
+        (TITLED, {"properties": {"title": {"pattern": "^b"}}}, Fit.NOT_PROVEN, Fit.NOT_PROVEN),
+        (TITLED, ITEM, Fit.DOES_NOT_FIT, Fit.DOES_NOT_FIT),
+        (ITEM, ITEM | {"description": "New."}, Fit.FITS, Fit.DOES_NOT_FIT),
+        ({"type": 7}, {"type": 7}, Fit.FITS, Fit.FITS),
+    ],
+)
+def test_changed_schemas(old: Any, new: Any, at_other_address: Fit, at_same_address: Fit) -> None:
+    """Goal: only a change of the rules can fail a release. How: a table for one input."""
+    after, before = (InputRules((Body(ContentPattern(), schema),)) for schema in (new, old))
+    for is_replaced, expected in ((False, at_other_address), (True, at_same_address)):
+        found = input_misfit(b'{"title": "abc"}', after, before, is_replaced=is_replaced)
+        assert Fit.of(found) is expected
 
 
 def ending(commands: list[Entry], *answers: Answer) -> Any:

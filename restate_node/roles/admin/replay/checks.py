@@ -38,7 +38,7 @@ from restate_node.protocol.invocation.check_scope import (
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
-from restate_node.roles.admin.replay.replayer import HandlerNotes, Replayer
+from restate_node.roles.admin.replay.replayer import HandlerNotes, InThread, Replayer
 from restate_node.roles.admin.replay.stored import (
     COMPLETED,
     JournalTooLarge,
@@ -158,6 +158,7 @@ class Checks:
     schedules: ScheduleControl
     transport: ServiceTransport
     cluster_format: ClusterFormat
+    in_thread: InThread
 
     async def check_all(
         self, address: DeploymentAddress, wanted: CheckDeployment, act: Act | None = None
@@ -290,7 +291,7 @@ class _Page:
         self._position = position
         self._act = act
         self._follower = follower
-        self._replayer = Replayer(checks.transport, position.notes)
+        self._replayer = Replayer(checks.transport, checks.in_thread, position.notes)
         self._report = CheckReport()
 
     async def check_schedules(self) -> None:
@@ -392,6 +393,8 @@ class _Page:
         if scope.is_move and journal.deployment not in scope.sources:
             return None if journal.deployment == code.id else _ENDED
         own = scope.schema.deployments.get(scope.home_of(one.service, journal.deployment) or "")
+        if own is not None and own.uri == code.uri and own.created_at_ms >= one.created_at_ms:
+            own = None  # The new code is registered already, and other code took the call.
         verdict = await self._replayer.proof(journal, code, own)
         if self._act is None or one.status == COMPLETED:
             return verdict

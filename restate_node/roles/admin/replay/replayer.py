@@ -17,8 +17,9 @@ from __future__ import annotations
 import asyncio
 import warnings
 from collections import defaultdict
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -68,6 +69,8 @@ SILENCES_MAX: Final = 2
 _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
 """These SDKs execute no step while a command is left to replay."""
 
+InThread: TypeAlias = Callable[[Callable[[], Verdict]], Awaitable[Verdict]]
+
 
 class NoAnswer(Exception):
     """The service has not answered as an SDK does."""
@@ -91,10 +94,12 @@ class Replayer:
     def __init__(
         self,
         transport: ServiceTransport,
+        in_thread: InThread,
         notes: HandlerNotes | None = None,
         timeout_s: float | None = TIMEOUT_S,
     ) -> None:
         self._transport = transport
+        self._in_thread = in_thread
         self._notes = notes or HandlerNotes()
         self._timeout_s = timeout_s
         self._first = defaultdict[str, asyncio.Lock](asyncio.Lock)
@@ -104,13 +109,10 @@ class Replayer:
         """Whether the code fits the journal. It must have the handler. `own` is the deployment on
         which the invocation runs now. It gets the journal if the partition knows too little.
         """
+        if not has_progress(journal):
+            return await self._in_thread(partial(_input_misfit, journal, code, own))
         if own is not None and (own.uri == code.uri or _input_of(journal, own) is None):
             own = None
-        if not has_progress(journal):
-            rules = _input_of(journal, code)
-            assert rules is not None, "the code has the handler"
-            value, _ = service_commands.argument(journal.entries[0])
-            return input_misfit(value, rules, own and _input_of(journal, own))
         new = await self._ending(journal, code)
         if not isinstance(new, Ending):
             return new
@@ -242,6 +244,15 @@ class Replayer:
             assert handler is not None, f"the code has {name}"
             self._destinations[name, version] = Destination(code, handler, version, pins=False)
         return self._destinations[name, version]
+
+
+def _input_misfit(journal: Journal, code: Deployment, own: Deployment | None) -> Misfit | None:
+    rules = _input_of(journal, code)
+    assert rules is not None, "the code has the handler"
+    value, _ = service_commands.argument(journal.entries[0])
+    if own is None:
+        return input_misfit(value, rules, None)
+    return input_misfit(value, rules, _input_of(journal, own), is_replaced=own.uri == code.uri)
 
 
 def _input_of(journal: Journal, code: Deployment) -> InputRules | None:
