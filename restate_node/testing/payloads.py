@@ -8,7 +8,7 @@ a result has both (`two_forms`). Bytes are always passed unchanged.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeAlias, cast
@@ -17,7 +17,8 @@ import msgspec
 from pydantic import BaseModel, TypeAdapter
 
 from restate_node.runtime.python_sdk import Serdes
-from restate_node.testing.two_forms import ReturnedBytes, ReturnedDict
+from restate_node.testing.errors import NotPossible
+from restate_node.testing.two_forms import ReturnedBytes, ReturnedCollection, ReturnedDict
 
 JSON: Final = "application/json"
 _ANY: Final = TypeAdapter[Any](Any)
@@ -38,13 +39,15 @@ class Payloads:
     """Called for each value whose forms differ, if the test has not chosen one."""
     has_model: bool = False
     """The argument of the call is a model, so its result is one, too."""
+    has_bytes: bool = False
+    """The argument of the call is bytes, so the items of its result are bytes, too."""
 
     def encode(self, argument: object) -> tuple[bytes, Payloads]:
         """The body of a call, and what decodes its result. Raises NotPossible."""
         if argument is None:
             return b"", self
         if isinstance(argument, bytes):
-            return bytes(argument), self
+            return bytes(argument), replace(self, has_bytes=True)
         is_returned = isinstance(argument, ReturnedDict)
         plain = (argument.as_json() or _converted(argument)) if is_returned else _as_json(argument)
         if self.serdes is None or self.form == "json":
@@ -58,7 +61,7 @@ class Payloads:
             return plain, self
         if self.form == "typed" and not is_returned:
             return self.serdes.input.serialize(argument), self
-        return self._for_own_serde(plain, _written(self.serdes, argument, Exception))
+        return self._for_own_serde(self.serdes, argument, plain)
 
     def decode(self, result: bytes) -> Any:
         """What the handler has returned."""
@@ -75,16 +78,37 @@ class Payloads:
             self.on_doubt()
         if isinstance(plain, dict):
             return ReturnedDict(cast("dict[str, Any]", plain), typed, self.serdes.output)
-        return ReturnedBytes(plain, typed) if isinstance(plain, bytes) else plain
+        if not isinstance(plain, bytes):
+            return plain
+        has_items = issubclass(type(typed), Collection) and not self.has_bytes
+        return (ReturnedCollection if has_items else ReturnedBytes)(plain, typed)
 
-    def _for_own_serde(self, plain: bytes, written: bytes | None) -> tuple[bytes, Payloads]:
-        """A JSON value goes as JSON, unless the serde writes another format than that."""
+    def _for_own_serde(
+        self, serdes: Serdes, argument: object, plain: bytes
+    ) -> tuple[bytes, Payloads]:
+        """A JSON value has the form in which a round trip through the serde keeps it unchanged.
+        Raises NotPossible if that does not decide.
+        """
+        written = _written(serdes, argument, Exception)
         if written is None or json_or_bytes(written) == json.loads(plain):
             return plain, self
         self.on_doubt()
-        if _kind(written) is _kind(plain):
+        if _kind(written) is not _kind(plain):
+            return written, replace(self, form="typed")
+        if_json = _read(serdes, plain)
+        if_typed = _read(serdes, written)
+        if if_json == if_typed or isinstance(argument, ReturnedDict):
             return plain, self
-        return written, replace(self, form="typed")
+        if if_json is None:
+            return written, self
+        is_json = _is_same(json_or_bytes(_written(serdes, if_json, Exception) or b""), argument)
+        if is_json == _is_same(if_typed, argument):
+            raise NotPossible(
+                f"the argument is ambiguous: the handler gets {if_json!r:.80} with "
+                f"payloads='json', and {if_typed!r:.80} with payloads='typed'; give the marker or "
+                "the cluster one of them"
+            )
+        return plain if is_json else written, self
 
     @staticmethod
     def _typed(serdes: Serdes, result: bytes) -> object:
@@ -120,6 +144,20 @@ def _written(serdes: Serdes, argument: object, *refusals: type[Exception]) -> by
         if isinstance(body := serdes.input.serialize(argument), bytes):
             return body
     return None
+
+
+def _read(serdes: Serdes, body: bytes) -> object:
+    """What the handler gets for this body, or None if its serde rejects it."""
+    with suppress(Exception):
+        return serdes.input.deserialize(body)
+    return None
+
+
+def _is_same(one: object, other: object) -> bool:
+    """Whether they are the same JSON value. 25 and 25.0 differ."""
+    with suppress(TypeError):
+        return json.dumps(one, sort_keys=True) == json.dumps(other, sort_keys=True)
+    return False
 
 
 def _kind(body: bytes) -> type:

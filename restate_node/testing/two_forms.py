@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from abc import abstractmethod
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -68,7 +69,7 @@ class ReturnedBytes(_TwoForms, bytes):
         return made
 
     def _plain(self) -> bytes:
-        return self[:]
+        return bytes(memoryview(self))
 
     @property
     def __dict__(self) -> dict[str, Any]:  # type: ignore[override]  # Models compare these.
@@ -76,6 +77,28 @@ class ReturnedBytes(_TwoForms, bytes):
 
     def __hash__(self) -> int:
         return bytes.__hash__(self)
+
+
+class ReturnedCollection(ReturnedBytes):
+    """Bytes whose typed form has items, as a list has. Length and items are those of that form."""
+
+    _typed: Any
+
+    def __len__(self) -> int:
+        return len(self._typed)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._typed)
+
+    def __contains__(self, item: Any) -> bool:
+        return item in (self._plain() if isinstance(item, bytes) else self._typed)
+
+    def __getitem__(self, key: Any) -> Any:
+        if not isinstance(key, slice):
+            return self._typed[key]
+        with suppress(TypeError, KeyError):  # Only sequences have slices.
+            return ReturnedCollection(self._plain()[key], self._typed[key])
+        return self._plain()[key]
 
 
 class ReturnedDict(_TwoForms, dict[str, Any]):

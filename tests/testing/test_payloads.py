@@ -46,6 +46,14 @@ class Csv(Serde[list[str]]):
         return buf.decode().split(",")
 
 
+class Reversed(Serde[str]):
+    def serialize(self, obj: Any) -> bytes:
+        return json.dumps(obj[::-1]).encode()
+
+    def deserialize(self, buf: bytes) -> str:
+        return json.loads(buf)[::-1]
+
+
 class OnlyWrites(Csv):
     def deserialize(self, buf: bytes) -> list[str]:
         raise ValueError("it only writes")
@@ -60,7 +68,7 @@ async def save(ctx: sdk.Context, cart: Any) -> Any:
 
 save.__annotations__ |= {"cart": Cart, "return": Cart}
 shop.handler()(save)
-for serde in (Cents(), CamelCase(), Csv(), OnlyWrites()):
+for serde in (Cents(), CamelCase(), Csv(), OnlyWrites(), Reversed()):
 
     @shop.handler(type(serde).__name__, input_serde=serde, output_serde=serde)
     async def echo(ctx: sdk.Context, given: Any) -> Any:
@@ -78,6 +86,10 @@ def payloads(handler: str, form: Form | None = None) -> Payloads:
     ("handler", "form", "argument", "body"),
     [
         ("Cents", None, 250, b"250"),
+        ("Cents", None, 25.0, b"2500"),
+        ("CamelCase", None, {"user_name": "Ada"}, b'{"userName": "Ada"}'),
+        ("Reversed", "json", "ab", b'"ab"'),
+        ("Reversed", "typed", "ab", b'"ba"'),
         ("Cents", "typed", 2.5, b"250"),
         ("CamelCase", None, {"userName": "Ada"}, b'{"userName": "Ada"}'),
         ("CamelCase", "typed", {"user_name": "Ada"}, b'{"userName": "Ada"}'),
@@ -107,6 +119,22 @@ def test_results(handler: str, form: Form | None, body: bytes, equals: list[obje
     """Goal: a result equals each form that a test may expect, and no other. How: a table."""
     result = payloads(handler, form).decode(body)
     assert [result] * len(equals) == equals and result != b"other"
+
+
+@pytest.mark.parametrize(("handler", "argument"), [("Reversed", "ab"), ("Cents", 0.125)])
+def test_an_ambiguous_argument_is_refused(handler: str, argument: object) -> None:
+    """Goal: the error names the option. How: a value that has both forms, and one with neither."""
+    with pytest.raises(NotPossible, match=r"ambiguous: .*payloads='json'.*payloads='typed'"):
+        payloads(handler).encode(argument)
+
+
+def test_a_returned_list_has_its_items() -> None:
+    """Goal: what claims to be a list acts as one, and still has its bytes. How: a line of CSV."""
+    names = payloads("Csv").decode(b"Ada,Grace")
+    assert (len(names), names[0], [*names], names[1:]) == (2, "Ada", ["Ada", "Grace"], ["Grace"])
+    assert "Ada" in names and b"a,G" in names and names[:3] == b"Ada"
+    body, of_bytes = payloads("Csv").encode(names)
+    assert body == b"Ada,Grace" and len(of_bytes.decode(body)) == len(body)
 
 
 @pytest.mark.restate(app=app)
