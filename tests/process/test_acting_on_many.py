@@ -203,6 +203,8 @@ def test_text_stays_text(invocations: Invocations, node: NodeProcess) -> None:
         (("purge", id), "use --yes"),
     ):
         assert error in invocations.text(*arguments).stderr
+    assert invocations.text("purge", "--service", "Removed").code == 0
+    assert invocations("purge", "--service", "Removed")["matched"] == 0
     assert invocations("purge", id)["done"] == 1
     assert "there is no invocation" in invocations.text("purge", id, "--yes").stderr
 

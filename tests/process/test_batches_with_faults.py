@@ -50,7 +50,10 @@ def test_older_nodes_work_or_refuse_in_one_line(tmp_path: Path) -> None:
         first, *_, last = [node.wait_ready() for node in nodes]
         shop.register(first, serve_here(mail))
         id = send(first, "Mail/remind")
-        assert "needs nodes of 0.5.0" in first.ctl("invocations", "kill", id).err
+        assert "needs nodes of 0.5.0" in first.ctl("invocations", "cancel", id).err
+        other = send(first, "Mail/remind")
+        for action in ("kill", "purge"):
+            assert first.ctl_json("invocations", action, other)["done"] == 1
         assert first.ctl_json("invocations", "list", "--status", "failed")["invocations"] == []
         assert last.terminate().code == 0
         last.release = None

@@ -84,6 +84,8 @@ class BatchPlan(msgspec.Struct, frozen=True):
     has_workflows: bool
     notes: list[str]
     """Sentences that the operator must read before confirming."""
+    warnings: list[str] = []
+    """Why the selection may be a mistake."""
 
 
 class BatchPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import Final
 
-from restate_node.ctl.client.admin_api import call_admin_api
+from restate_node.ctl.client.admin_api import NodesTooOld, call_admin_api
 from restate_node.ctl.command import Session, emit
 from restate_node.ctl.commands.invocations.listing import COLUMNS, newest
 from restate_node.ctl.commands.invocations.selection import Filter
@@ -31,7 +31,10 @@ from restate_node.types.execution.batches import (
     Refusal,
 )
 from restate_node.types.execution.selections import Selection
+from restate_node.types.nodes import Role
 from restate_node.types.texts.plurals import counted
+from restate_node.wire.pb.invocations_pb2 import ActRequest, Subject
+from restate_node.wire.pb.methods import InvocationsSvc
 
 EXAMPLES_MAX: Final = 5
 LINES_MAX: Final = 10
@@ -103,9 +106,15 @@ async def act(
         raise UsageError("give ids or a filter; --where true selects all invocations")
     request = BatchRequest(action, chosen.selection(session.times.now_ms), **options)
     timeout_ms = max(PLAN_TIMEOUT_MS_MIN, session.settings.long_request_timeout_ms)
-    plan = await call_admin_api(
-        session.cluster, f"POST {PLAN_PATH}", request, BatchPlan, timeout_ms
-    )
+    try:
+        plan = await call_admin_api(
+            session.cluster, f"POST {PLAN_PATH}", request, BatchPlan, timeout_ms
+        )
+    except NodesTooOld:
+        is_one_id = request.selection == Selection(request.selection.ids[:1])
+        if dry_run or not is_one_id or action in (BatchAction.CANCEL, BatchAction.RESTART):
+            raise  # Such a node would apply a repeated cancellation or restart twice.
+        return await _act_without_plan(session, request)
     tally = _Tally(action, plan, list(plan.refusals))
     await _show(session, plan)
     if not plan.matched:
@@ -127,6 +136,21 @@ async def act(
     return tally.report(tally.summary)
 
 
+async def _act_without_plan(session: Session, request: BatchRequest) -> Report:
+    """Act on one id through a node of 0.4.0, which makes no plans."""
+    [id] = request.selection.ids
+    session.require(f"{request.action.capitalize()} {id}?")
+    wanted = ActRequest(
+        action=request.action.value, invocations=[Subject(id=id)], deployment=request.deployment
+    )
+    timeout_ms = session.settings.long_request_timeout_ms
+    answer = await session.cluster.try_each(InvocationsSvc.Act, wanted, Role.ADMIN, timeout_ms)
+    refusals = [Refusal(id, one.error) for one in answer.results if one.HasField("error")]
+    plan = BatchPlan(0, [], [], matched=1, left_alone=0, has_workflows=False, notes=[])
+    tally = _Tally(request.action, plan, refusals, done=1 - len(refusals))
+    return tally.report(tally.summary)
+
+
 async def _show(session: Session, plan: BatchPlan) -> None:
     if examples := tuple(one.id for one in plan.subjects[:EXAMPLES_MAX]):
         rows = await newest(session, Selection(examples), EXAMPLES_MAX)
@@ -135,6 +159,8 @@ async def _show(session: Session, plan: BatchPlan) -> None:
         session.show(f"… and {len(plan.subjects) - EXAMPLES_MAX} more")
     for note in plan.notes:
         session.show(note)
+    for warning in plan.warnings:
+        emit(f"warning: {warning}\n", to_stderr=True)
 
 
 async def _send(session: Session, tally: _Tally, request: BatchRequest, rate: int | None) -> None:

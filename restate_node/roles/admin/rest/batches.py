@@ -152,12 +152,12 @@ class Batches:
         selection = request.selection
         condition = selection.condition(self._formats()) & _needed(request)
         rows = await select(condition, SELECTED_MAX + 1)
-        if not rows:
-            await self._require_known_names(selection, select)
         callees: list[ChainRow] = []
         if rows and request.action is BatchAction.RESTART and not selection.ids:
             callees = await select(_HANDLED_CALLEES, SELECTED_MAX)
         plan = await self.plan_for(request, rows[:SELECTED_MAX], callees)
+        if not rows and (warning := await self._unknown_name(selection, select)):
+            plan.warnings.append(warning)
         if len(rows) > SELECTED_MAX:
             plan.notes.append(f"More match than these {SELECTED_MAX}: repeat this for the rest.")
         return plan
@@ -185,8 +185,8 @@ class Batches:
                 "act on single invocations, on the page or with the admin API",
             )
 
-    async def _require_known_names(self, selection: Selection, select: Select) -> None:
-        """A name is known if it is registered, or if a retained invocation has it."""
+    async def _unknown_name(self, selection: Selection, select: Select) -> str | None:
+        """A warning about a name that is not registered, and that no retained invocation has."""
         deployments = self._schema.value.deployments
         services = [
             service
@@ -204,7 +204,8 @@ class Batches:
             if name is None or is_registered:
                 continue
             if not await select(named.condition(self._formats()), 1):
-                raise RequestRefused(400, f"there is no {noun} {_shown(name)}: correct the name")
+                return f"there is no {noun} {_shown(name)}: it was removed, or is misspelt"
+        return None
 
     async def plan_for(
         self, request: BatchRequest, rows: list[ChainRow], callees: list[ChainRow]
