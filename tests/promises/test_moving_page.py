@@ -15,6 +15,7 @@ from tests.process.node_processes import NodeProcess, eventually
 from tests.tidy.sources import ROOT
 
 SCRIPT = re.compile(r"```python\n# copy_state\.py\n(.*?)```", re.DOTALL)
+SCOPES = ("acme", "globex")
 STATE = {"k1": b"1", "ü/x": bytes(range(256))}
 
 
@@ -35,7 +36,10 @@ def test_state_is_copied(tmp_path: Path) -> None:
             eventually(lambda node=node: node.register_counter() == 201, 10, "a service", [node])
         for key, value in STATE.items():
             eventually(lambda key=key, value=value: old.patch_state(key, value) == 202, 10, key)
-        eventually(lambda: len(rows(old)) == len(STATE), 10, "state to copy", [old])
+        for scope in SCOPES:
+            state = {"scope": scope, "object_key": "k1", "new_state": {"tenant": scope}}
+            post(f"{old.admin}/services/counter/state", state)
+        eventually(lambda: len(rows(old)) == len(STATE) + len(SCOPES), 10, "state to copy", [old])
         command = [sys.executable, "copy_state.py", old.admin, new.admin]
         subprocess.run(command, cwd=tmp_path, check=True, timeout=60)
         eventually(lambda: rows(new) == rows(old), 10, "copied state", [new])
@@ -46,7 +50,11 @@ def test_state_is_copied(tmp_path: Path) -> None:
 
 def rows(node: NodeProcess) -> list[object]:
     """All state of all objects, in order."""
-    query = json.dumps({"query": "SELECT service_key, key, value FROM state ORDER BY 1, 2"})
+    query = "SELECT scope, service_key, key, value FROM state ORDER BY 1, 2, 3"
+    return json.loads(post(f"{node.admin}/query", {"query": query}))["rows"]
+
+
+def post(url: str, document: object) -> bytes:
     types = {"content-type": "application/json", "accept": "application/json"}
-    with urlopen(Request(f"{node.admin}/query", query.encode(), types), timeout=10) as answer:
-        return json.load(answer)["rows"]
+    with urlopen(Request(url, json.dumps(document).encode(), types), timeout=10) as answer:
+        return answer.read()
