@@ -12,6 +12,9 @@ blob files, the names of operators, updated schedules, rates per day, and a back
 
 `stored/format-4-killed.tar.gz` was written by 51db0a69, by an embedded node. It also holds
 counts of failed attempts, moved and restarted invocations, events, and an exported journal.
+
+`stored/format-5-killed.tar.gz` was written by 3a192dc7, by a node with connected workers. It also
+holds versions, stranded and stopped invocations, and streams.
 """
 
 from __future__ import annotations
@@ -182,3 +185,19 @@ def test_everything_of_format_4_is_there(tmp_path: Path, without: str) -> None:
         assert events == expected["delivered"]
     with (tmp_path / "misfit.journal").open("rb") as file:
         assert [str(journal.target) for journal in read_journals(file)] == ["Fragile/change"]
+
+
+@pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
+def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.5.0. How: as above."""
+    held = "worker.disable-scheduler = true"
+    with started("format-5-killed", tmp_path, held, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+        assert rows.keys() >= set(expected["invocations"])
+        for name, former in expected["rows"].items():
+            row = rows[expected["ids"][name]]
+            for column in former.keys() - {"operations_json"}:
+                assert row.get(column) == former[column], name
+        deployments = {row["id"] for row in query(node, "SELECT id FROM sys_deployment")}
+        assert deployments >= {version["deployment"] for version in expected["versions"]}

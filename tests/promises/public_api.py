@@ -94,7 +94,7 @@ def _restatectl() -> Listing:
 
     def below(title: str, group: Any) -> Listing:
         for name in group.list_commands(context):
-            command = group.get_command(context, name)
+            command = group._loaded(context, name)  # A group that is not loaded has no commands.
             yield f"{title} {name}", names(command) - names(root)
             if hasattr(command, "list_commands"):
                 yield from below(f"{title} {name}", command)

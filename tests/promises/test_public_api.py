@@ -19,4 +19,5 @@ def test_the_public_api_of_each_release_is_there() -> None:
         owner, _, names = line.partition(" =")
         missing += [owner] * (owner not in today)
         missing += [f"{owner}: {name}" for name in set(names.split()) - today.get(owner, set())]
+    assert "--dry-run" in today["restatectl invocations purge"]
     assert RECORDED and missing == []

@@ -27,6 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 UV = Path(sys.executable).with_name("uv")
 SDK = "restate-sdk[client]"
+STALE = "restate_node/deleted.py"
 NODE_BYTES_MAX = 180_000_000
 APPLICATION = """
 import datetime, json, subprocess, sys, restate, restate_node
@@ -110,14 +111,16 @@ def hint(extra: str) -> str:
 
 @pytest.fixture(scope="module")
 def wheels(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
-    """The full one and the slim one, from a copy of the tree without the rests of other builds."""
+    """The full one and the slim one, from a copy of the tree with the rests of an earlier build."""
     source = tmp_path_factory.mktemp("source")
     for name in ("restate_node", "docs", "config"):
         ignored = shutil.ignore_patterns("__pycache__", "build", "*.egg-info")
         shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
-    for name in ("pyproject.toml", "LICENSE"):
+    for name in ("pyproject.toml", "setup.py", "LICENSE"):
         shutil.copy(ROOT / name, source)
     for project in (source, source / "config/slim"):
+        (project / "build/lib/restate_node").mkdir(parents=True)
+        (project / "build/lib" / STALE).touch()
         subprocess.run([UV, "build", "-q", "--wheel", "-o", source / "dist", project], check=True)
     return sorted((source / "dist").glob("*.whl"))
 
@@ -128,7 +131,7 @@ def test_both_wheels_have_the_same_files(wheels: list[Path]) -> None:
         {one.filename: one.CRC for one in _files(wheel) if ".dist-info/" not in one.filename}
         for wheel in wheels
     )
-    assert full == slim
+    assert full == slim and STALE not in full
     pages = {f"restate_node/manual/{page.name}" for page in (ROOT / "docs").glob("*.md")}
     assert {name for name in full if name.startswith("restate_node/manual/")} == pages
 
