@@ -130,6 +130,7 @@ class Settings:
     long_request_timeout_ms: int = LONG_REQUEST_TIMEOUT_MS_DEFAULT
     time_format: TimeFormat = TimeFormat.HUMAN
     tls: Credentials = Credentials()
+    data_dir: str | None = None
 
     @staticmethod
     def of(given: GivenOptions, environment: Mapping[str, str]) -> Settings:
@@ -149,6 +150,7 @@ class Settings:
             request_timeout_ms=given.request_timeout or REQUEST_TIMEOUT_MS_DEFAULT,
             long_request_timeout_ms=given.request_timeout or LONG_REQUEST_TIMEOUT_MS_DEFAULT,
             time_format=given.time_format or TimeFormat.HUMAN,
+            data_dir=given.data_dir,
             tls=Credentials(
                 given.tls_ca or environment.get(TLS_CA_VARIABLE) or None,
                 given.tls_cert,

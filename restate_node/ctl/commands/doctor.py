@@ -15,7 +15,7 @@ from restate_node.ctl.client.connection import Cluster
 from restate_node.ctl.client.facts import collect_facts
 from restate_node.ctl.command import Session, command, emit, single
 from restate_node.ctl.errors import CtlError, UsageError, one_line, parsing
-from restate_node.ctl.output.findings import diagnosis_lines
+from restate_node.ctl.output.findings import diagnosis_lines, for_directory
 from restate_node.ctl.output.render import Report
 from restate_node.protocol.diagnosis.catalog import PASSING
 from restate_node.protocol.diagnosis.judge import judge
@@ -78,7 +78,7 @@ async def doctor(
     except CtlError as error:
         sys.stderr.write(f"Error: {one_line(str(error))}\n")
         raise typer.Exit(EXIT_CODES[Verdict.UNKNOWN]) from None
-    diagnosis = judge(facts)
+    diagnosis = for_directory(judge(facts), session.settings.data_dir)
     lines = [*diagnosis_lines(diagnosis, facts), *([f"\nWrote {bundle}"] if bundle else [])]
     document = msgspec.to_builtins(diagnosis)
     return Report(document, tuple(lines), exit_code=EXIT_CODES[diagnosis.verdict])

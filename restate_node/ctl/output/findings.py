@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
+
+from msgspec.structs import replace
 
 from restate_node.ctl.errors import one_line
 from restate_node.protocol.diagnosis.backups import backup_of, proof_text
@@ -15,6 +18,21 @@ from restate_node.types.diagnosis.findings import (
     Verdict,
 )
 from restate_node.types.texts.plurals import counted
+
+
+def for_directory(diagnosis: Diagnosis, data_dir: str | None) -> Diagnosis:
+    """Let the commands of the remedies reach a node that may have no port."""
+    if data_dir is None:
+        return diagnosis
+    program = shlex.join(["restatectl", "--data-dir", data_dir])
+
+    def addressed(finding: Finding) -> Finding:
+        command = finding.remedy.command
+        if "--address" not in command:
+            command = command.replace("restatectl", program, 1)
+        return replace(finding, remedy=replace(finding.remedy, command=command))
+
+    return replace(diagnosis, findings=tuple(map(addressed, diagnosis.findings)))
 
 
 def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:

@@ -111,12 +111,12 @@ def _advice(cause: Standing) -> list[str]:
         return []
     if cause.status == "paused" and cause.operator == KEEPER:
         return ["It continues by itself when its version has a worker, or a later version fits."]
-    resume = f"restate invocations resume {cause.id}"
+    resume = f"restatectl invocations resume {cause.id}"
     if cause.newer_deployment:
         return [
             f"It does not use the newer deployment {cause.newer_deployment}. If that has your fix, "
             f"{'' if cause.status == 'paused' else 'pause the invocation and '}run "
-            f"`{resume} --deployment latest`."
+            f"`{resume} --to latest`."
         ]
     if cause.status == "paused" and cause.operator in (CHECK, CHECK_OF_WAIT):
         return [

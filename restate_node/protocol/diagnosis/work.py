@@ -225,12 +225,11 @@ def paused(situation: Situation) -> Iterator[Finding]:
 
 
 def _resumption(first: Failing, count: int) -> Remedy:
-    """`restate` would take the handler of an object for a key, so this names only the service."""
-    action, service = "When the cause is gone, run", first.handler.partition("/")[0]
+    action = "When the cause is gone, run"
     if count == 1:
-        return Remedy(action, f"restate invocations resume {first.example}")
-    risk = f"It concerns all handlers of {service}. It lists the invocations, and asks first."
-    return Remedy(action, f"restate invocations resume {service}", risk)
+        return Remedy(action, f"restatectl invocations resume {first.example}")
+    service, _, handler = first.handler.partition("/")
+    return Remedy(action, f"restatectl invocations resume --service {service} --handler {handler}")
 
 
 def held_keys(situation: Situation) -> Iterator[Finding]:
@@ -267,7 +266,10 @@ def paused_queues(situation: Situation) -> Iterator[Finding]:
             f"An operator has paused {counted(len(queues), 'queue')}: the calls in "
             f"{by_number(queues, 'it', 'them')} wait.",
             (f"a call has waited in {queue} for {span(ms)}" for queue, ms in queues.items()),
-            Remedy("To start them, run", f"restate vqueues resume {min(queues)}"),
+            Remedy(
+                f"Resume it in the web UI, or with POST /vqueues/{min(queues)}/resume. See",
+                "restatectl docs flow-control",
+            ),
         )
 
 
@@ -298,7 +300,7 @@ def backlogs(situation: Situation) -> Iterator[Finding]:
             (f"N{n} has {w.backlog:,}, and had {w.earlier_backlog:,}" for n, w in work.items()),
             Remedy(
                 "Give the services more capacity, or send less. To see the calls, run",
-                "restate invocations list --status ready",
+                "restatectl invocations list --status ready",
             ),
         )
 
@@ -330,7 +332,7 @@ def hooks(situation: Situation) -> Iterator[Finding]:
             [situation.layout.cluster_name],
             f"Failures are not announced: {problems[0]}.",
             problems[:FINDINGS_MAX],
-            Remedy("To see the registered handlers, run", "restate services list"),
+            Remedy("To see the registered services, run", "restatectl deployments list"),
         )
 
 

@@ -13,7 +13,7 @@ from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standin
 @pytest.mark.parametrize(
     ("fields", "advice"),
     [
-        ({"operator": "ops"}, "`restate invocations resume inv_1` lets it continue."),
+        ({"operator": "ops"}, "`restatectl invocations resume inv_1` lets it continue."),
         ({"failure": "boom"}, "Fix the cause"),
         ({"operator": KEEPER}, "It continues by itself"),
         ({"operator": CHECK}, "The changed code does not fit"),

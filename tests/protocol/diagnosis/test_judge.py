@@ -272,7 +272,11 @@ TABLE: list[tuple[list[Change], str, str]] = [
         "warning handler-fails",
         "14 calls wait",
     ),
-    ([work(paused=failing(Blame.HANDLER, 1))], "warning invocations-paused", 'resume Cart"'),
+    (
+        [work(paused=failing(Blame.HANDLER, 1))],
+        "warning invocations-paused",
+        "resume --service Cart --handler add",
+    ),
     (
         [work(paused=(f.Failing(Blame.HANDLER, "Cart/add", 1, "inv_1", 1),))],
         "note invocations-paused",
@@ -283,7 +287,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([held("paused", 5000)], "warning key-held", f"inv_1 is paused and holds Cart/{SECRET}"),
     ([held("suspended", 5000)], "", ""),
     ([held("suspended", DAY_MS)], "warning key-held", "24 h"),
-    ([work(paused_queues={"vq_1": 5})], "note queue-paused", "resume vq_1"),
+    ([work(paused_queues={"vq_1": 5})], "note queue-paused", "vq_1/resume"),
     ([work(outboxes=(f.Undelivered(0, 60_000),))], "error outbox-stuck", "partition 0"),
     ([work(backlog=9000, earlier_backlog=10)], "warning backlog-grows", "9,000 calls"),
     ([work(backlog=9, earlier_backlog=10)], "", ""),

@@ -1,0 +1,29 @@
+"""The commands that `doctor` advises."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any
+
+from typer.main import get_command
+
+from restate_node.ctl.app import build_app
+from restate_node.ctl.groups import PrefixGroup
+from restate_node.ctl.output.findings import for_directory
+from restate_node.protocol.diagnosis.judge import judge
+from tests.protocol.diagnosis.test_judge import TABLE, changed
+
+
+def test_each_remedy_is_a_command_of_this_installation() -> None:
+    """Goal: also for a node without a port. How: parse those of all kinds of finding."""
+    diagnoses = [for_directory(judge(changed(changes)), "my data") for changes, *_ in TABLE]
+    lines = {finding.remedy.command for one in diagnoses for finding in one.findings}
+    root = get_command(build_app())
+    assert [line for line in lines if not line.startswith("restatectl ")] == []
+    for line in lines:
+        assert ("--data-dir 'my data'" in line) != ("--address" in line)
+        command: Any = root
+        words = shlex.split(line.replace("--data-dir 'my data'", ""))[1:]
+        while words and isinstance(command, PrefixGroup):
+            _, command, words = command.resolve_command(None, words)
+        command.make_context(line, words)
