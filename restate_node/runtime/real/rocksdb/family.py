@@ -9,6 +9,7 @@ All methods raise rocksdict's plain exceptions. `store` maps them, and lists the
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from time import thread_time
 from traceback import clear_frames
@@ -83,8 +84,13 @@ class Family:
             self.empty.add(before + b"\x00", end)
 
     def close(self) -> None:
-        """Drop the handles explicitly: a retained exception may still refer to this object."""
+        """Flush, and drop the handles: a retained exception may still refer to this object.
+        Blocks, but without the interpreter lock.
+        """
+        rows = self.rows
         del self.column, self.rows
+        with suppress(Exception):  # It is closed all the same, and no caller waits for these rows.
+            rows.close()
 
 
 class _BoundedIterator:

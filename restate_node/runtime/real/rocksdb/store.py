@@ -15,6 +15,8 @@ The binding has traps that lose data without an error; each was reproduced, each
     `flush()` flushes one column family             see below
     handles keep the files locked after `close()`,  `Family` owns them and drops them
       also those in the frames of a traceback
+    a dropped handle flushes, and holds the         `Family` closes it first, which releases
+      interpreter lock meanwhile                    the lock
     the default mode pickles                        raw mode everywhere
     it reads the options of column families         each column family is named, with its options
       from a file, unless they are given
@@ -486,11 +488,15 @@ class RocksStore:
 
     def _close_database(self) -> None:
         database = self._database
-        self._drop_handles()
+        families = list(self._families.values())
+        self._families.clear()
+        self._database = None
         if database is None:
             return
         try:
             self._blobs.stop(database)
+            for home in families:
+                home.close()
             database.close()
         except Exception as error:
             # It is closed all the same. What callers wait for was synced before, or never will be.
@@ -569,12 +575,6 @@ class RocksStore:
         """A family for each column, whatever the number of families in it."""
         homes = list(self._families.values())
         return homes[:1] if homes and homes[0].prefix else homes
-
-    def _drop_handles(self) -> None:
-        for home in self._families.values():
-            home.close()
-        self._families.clear()
-        self._database = None
 
     def _error(self, error: Exception, doing: str) -> StoreError:
         if isinstance(error, StoreError):

@@ -470,3 +470,22 @@ async def test_a_cancelled_checkpoint_writes_nothing_later(tmp_path: Path, monke
     await asyncio.wait([copying])
     assert not has_returned and copying.cancelled() and (tmp_path / "copy").exists()
     await store.close()
+
+
+async def test_a_close_flushes_without_the_interpreter_lock(tmp_path: Path) -> None:
+    """Goal: the loop runs meanwhile. How: it must see the sorted file while that is incomplete."""
+    store = RocksStore(
+        tmp_path, StoreOptions(("data",), write_buffer_bytes=64 << 20), StoreMemory()
+    )
+    for number in range(4000):
+        put(store, b"%d" % number, bytes(10_000))
+    closing = asyncio.ensure_future(store.close())
+    sizes: set[int] = set()
+    while not closing.done():
+        sizes.add(sorted_bytes(tmp_path))
+        await asyncio.sleep(0)
+    assert any(1_000_000 < size < 39_000_000 for size in sizes)
+
+
+def sorted_bytes(directory: Path) -> int:
+    return sum(file.stat().st_size for file in directory.glob("*.sst"))
