@@ -35,6 +35,11 @@ the latest.
 """
 ADVANCE_MIN: Final = 2
 """A new point needs at least this distance, because the former point's record also uses an LSN."""
+NEEDS_ARCHIVE: Final = frozenset((
+    DurabilityMode.BALANCED,
+    DurabilityMode.SNAPSHOT_ONLY,
+    DurabilityMode.SNAPSHOT_AND_REPLICA_SET,
+))  # fmt: skip
 
 
 def mode_of(

@@ -28,6 +28,7 @@ import structlog
 
 from restate_node.bifrost.errors import LogError
 from restate_node.protocol.log.durability import (
+    NEEDS_ARCHIVE,
     TrimQueue,
     durable_point,
     is_worth_proposing,
@@ -48,12 +49,6 @@ logger = structlog.get_logger(__name__)
 PROPOSE_INTERVAL_S: Final = 5.0
 ROUNDS_PER_TRIM: Final = 6
 FEWER_COPIES: Final = "partitions have fewer copies than logs: raise the partition replication"
-
-NEEDS_ARCHIVE: Final = frozenset((
-    DurabilityMode.BALANCED,
-    DurabilityMode.SNAPSHOT_ONLY,
-    DurabilityMode.SNAPSHOT_AND_REPLICA_SET,
-))  # fmt: skip
 
 
 class LedPartition(msgspec.Struct, frozen=True):

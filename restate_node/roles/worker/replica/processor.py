@@ -116,7 +116,7 @@ class ProcessorLife:
         repository = context.snapshots
         self.snapshots: PartitionSnapshots | None = None
         if repository is not None:
-            self.snapshots = PartitionSnapshots(partition, store, context, repository)
+            self.snapshots = PartitionSnapshots(partition, store, context, repository, replicas)
 
     @property
     def differs_at_lsn(self) -> Lsn | None:

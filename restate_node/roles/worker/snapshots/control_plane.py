@@ -21,7 +21,8 @@ from typing import Final
 
 from restate_node.roles.worker.reporting import with_progress
 from restate_node.roles.worker.snapshots.errors import SnapshotError
-from restate_node.roles.worker.snapshots.repository import ListedSnapshot, SnapshotRepository
+from restate_node.roles.worker.snapshots.repository import SnapshotRepository
+from restate_node.roles.worker.snapshots.results import ListedSnapshot
 from restate_node.roles.worker.snapshots.transfer import Nowhere
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.runtime.tasks import TaskCenter

@@ -46,6 +46,12 @@ from restate_node.roles.worker.snapshots.errors import (
     SnapshotError,
     SnapshotTooOld,
 )
+from restate_node.roles.worker.snapshots.results import (
+    BadSnapshot,
+    DownloadedSnapshot,
+    ListedSnapshot,
+    PublishedSnapshot,
+)
 from restate_node.roles.worker.snapshots.transfer import (
     Nowhere,
     SnapshotSource,
@@ -118,43 +124,6 @@ class RepositoryLayout(msgspec.Struct, frozen=True):
     num_retained: int = 1
 
 
-class PublishedSnapshot(msgspec.Struct, frozen=True):
-    """The result of publishing."""
-
-    snapshot: RetainedSnapshot
-    """The new one, or the stored one that made it superfluous."""
-    is_new: bool
-    status: LatestSnapshot
-    uploaded_bytes: int
-
-
-class BadSnapshot(msgspec.Struct, frozen=True):
-    """A snapshot that was passed over."""
-
-    snapshot: RetainedSnapshot
-    reason: str
-
-
-class DownloadedSnapshot(msgspec.Struct, frozen=True):
-    """A complete, verified snapshot in the target; `passed_over` are newer ones with damage."""
-
-    metadata: SnapshotMetadata
-    passed_over: tuple[BadSnapshot, ...]
-
-    @property
-    def min_applied_lsn(self) -> Lsn:
-        return self.metadata.snapshot.min_applied_lsn
-
-
-@dataclass(frozen=True, slots=True)
-class ListedSnapshot:
-    """One retained snapshot; without its manifest, `problem` says why."""
-
-    snapshot: RetainedSnapshot
-    metadata: SnapshotMetadata | None
-    problem: str | None = None
-
-
 @dataclass(frozen=True, slots=True)
 class _StoredLatest:
     """`latest.json` as it was read."""
@@ -195,6 +164,8 @@ class SnapshotRepository:
         self._rng = rng
         self._tasks = tasks
         self._in_doubt: dict[PartitionId, _Uploaded] = {}
+        self._incomplete: dict[PartitionId, RetainedSnapshot] = {}
+        """See `check_newest`."""
         self._undeleted: dict[tuple[PartitionId, str], str] = {}
         """Why a snapshot that nothing names could not be deleted, by partition and path."""
 
@@ -211,6 +182,26 @@ class SnapshotRepository:
     async def status(self, partition: PartitionId) -> LatestSnapshot | None:
         """The published snapshots, or None. Raises ForeignSnapshot, SnapshotCorrupt."""
         return (await self._read_latest(partition)).latest
+
+    async def check_newest(self, partition: PartitionId) -> None:
+        """Look for the files of the newest snapshot, without reading them. If one has vanished,
+        the next `publish` replaces that snapshot, also at the same position.
+        """
+        if (latest := await self.status(partition)) is None:
+            return
+        above = self._key(partition, latest.newest.path, "")
+        async with aclosing(self._objects.list_objects(above)) as listed:
+            names = {row.key.removeprefix(above) async for row in listed}
+        metadata = await self._manifest(partition, latest.newest)
+        files = () if isinstance(metadata, str) else metadata.files
+        if names >= {METADATA_FILE, *(file.name for file in files)}:
+            self._incomplete.pop(partition, None)
+        else:
+            self._incomplete[partition] = latest.newest
+
+    def is_incomplete(self, latest: LatestSnapshot) -> bool:
+        """Whether `check_newest` has missed files of its newest snapshot."""
+        return latest.newest == self._incomplete.get(latest.owner.partition_id)
 
     async def publish(
         self,
@@ -229,7 +220,7 @@ class SnapshotRepository:
         """
         await self._settle_doubt(partition)
         stored = await self._read_latest(partition)
-        if stored.latest is not None and stored.latest.newest.min_applied_lsn >= min_applied_lsn:
+        if stored.latest is not None and not self._is_superseded(stored.latest, min_applied_lsn):
             return PublishedSnapshot(stored.latest.newest, False, stored.latest, 0)
         now = self._clock.unix_ms()
         snapshot = RetainedSnapshot(
@@ -354,13 +345,18 @@ class SnapshotRepository:
             if _is_hopeless(failures):
                 raise failures[-1]
             known = () if stored.latest is None else stored.latest.retained
-            kept = (snapshot, *known)[: min(self._layout.num_retained, RETAINED_SNAPSHOTS_MAX)]
+            usable = (old for old in known if old != self._incomplete.get(partition))
+            kept = (snapshot, *usable)[: min(self._layout.num_retained, RETAINED_SNAPSHOTS_MAX)]
             latest = LatestSnapshot(owner=owner, node_name=self._identity.node_name, retained=kept)
             uploaded.open_puts += 1
             if (failure := await self._swap(partition, latest, stored.condition)) is None:
                 self._evict(partition, tuple(old for old in known if old not in kept))
                 return PublishedSnapshot(snapshot, True, latest, uploaded.size_bytes)
             failures.append(failure)
+
+    def _is_superseded(self, latest: LatestSnapshot, by: Lsn) -> bool:
+        newest = latest.newest.min_applied_lsn
+        return newest < by or (newest == by and self.is_incomplete(latest))
 
     def _settled(
         self,
@@ -374,7 +370,7 @@ class SnapshotRepository:
             return None
         if snapshot in latest.retained:  # a former put happened, only its answer was lost
             return PublishedSnapshot(snapshot, True, latest, uploaded_bytes)
-        if latest.newest.min_applied_lsn < snapshot.min_applied_lsn:
+        if self._is_superseded(latest, snapshot.min_applied_lsn):
             return None
         # The precondition of our earlier puts no longer holds, so none can still succeed.
         self._prune_later(partition, (snapshot,))

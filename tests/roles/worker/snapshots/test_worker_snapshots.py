@@ -56,6 +56,54 @@ def test_a_leader_publishes_what_it_has_applied() -> None:
     run(main)
 
 
+@pytest.mark.parametrize("gone", ["prefix/", "latest.json", "metadata.json", "files"])
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_a_snapshot_that_vanishes_is_published_again(gone: str, is_asked: bool) -> None:
+    """Goal: once, without a policy or new calls, and a replica starts from it. How: delete objects
+    behind a trimmed log, and wait, or ask for a snapshot at the same position."""
+
+    async def main(world: World) -> None:
+        one = await leader_with_records(world)
+        assert world.bucket is not None
+        world.log.trimmed = (await one.snapshot()).min_applied_lsn
+        await asyncio.sleep(1)
+        for key in list(world.bucket.objects):
+            if gone in key or (gone == "files" and not key.endswith(".json")):
+                world.bucket.remove(key)
+        with structlog.testing.capture_logs() as lines:
+            await (one.snapshot() if is_asked else asyncio.sleep(700))
+        assert [line["event"] for line in lines if "snapshot" in line["event"]] == [
+            "snapshot missing from the repository; publishing a new one",
+            "snapshot published",
+        ]
+        two = world.workers[1]
+        await two.boot()
+        await world.order(one)
+        await world.caught_up(two)
+        assert two.hash() == one.hash()
+
+    run(main)
+
+
+@pytest.mark.parametrize(("records", "running_s"), [(None, 20), (1000, 0)])
+def test_a_snapshot_vanishes_while_the_nodes_are_down(records: int | None, running_s: int) -> None:
+    """Goal: it is published again. How: only the durable point, or the trim point, tells of it."""
+
+    async def main(world: World) -> None:
+        one = await leader_with_records(world)
+        world.log.trimmed = (await one.snapshot()).min_applied_lsn
+        await asyncio.sleep(running_s)
+        one.kill()
+        bucket = world.add_bucket()
+        await one.boot()
+        await world.elect(one, to=[one])
+        await asyncio.sleep(10)
+        assert "prefix/0/latest.json" in bucket.objects
+
+    snapshots = SnapshotOptions(snapshot_interval_num_records=records)
+    run(main, options=WorkerOptions(snapshots=snapshots))
+
+
 def test_requests_that_cannot_be_met_say_why() -> None:
     """Goal: no leader here, not that far, store away: an error each, and the leader goes on.
     How: ask a follower, ask beyond the log, ask during an outage."""
