@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 from restate_node.runtime.terminal import visible
 
+UNKNOWN_HOST = "unavailable: the host name is unknown: add an address of that node to --address"
 CONNECTION_REFUSED = "unavailable: connection refused"
 
 

@@ -24,7 +24,7 @@ import grpc.aio
 
 from restate_node.ctl.client.address import Address
 from restate_node.ctl.client.tls_tunnel import TlsTunnel
-from restate_node.ctl.errors import CONNECTION_REFUSED, CallFailed, CtlError, one_line
+from restate_node.ctl.errors import CONNECTION_REFUSED, UNKNOWN_HOST, CallFailed, CtlError, one_line
 from restate_node.ctl.settings import Credentials
 from restate_node.types.messages.grpc_methods import (
     COMMAND_HEADER,
@@ -50,9 +50,7 @@ NOT_A_NODE = "no Restate node answers there: use a node's advertised address, by
 _CONNECT_TEXTS = {
     r"Failed parsing HTTP/2|http1\.x server|GOAWAY": NOT_A_NODE,
     r"Connection refused": CONNECTION_REFUSED,
-    r"Domain name not found|resolving|name resolution|not known": (
-        "unavailable: the host name is unknown"
-    ),
+    r"Domain name not found|resolving|name resolution|not known": UNKNOWN_HOST,
     r"No such file": "unavailable: there is no such socket",
     r"certificate has expired": "unavailable: its certificate has expired: replace it on the node",
     r"certificate is not yet valid": (

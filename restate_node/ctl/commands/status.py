@@ -26,6 +26,7 @@ from restate_node.ctl.output.findings import verdict_lines
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
 from restate_node.ctl.output.times import compact
 from restate_node.protocol.diagnosis.judge import judge
+from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.diagnosis.findings import Diagnosis
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.chains import Logs, ReplicatedSegment
@@ -74,8 +75,15 @@ async def status(
         configuration = await session.cluster.nodes_configuration()
     except NotProvisioned as error:
         return unprovisioned_report(session.cluster.direct_answers(), error)
-    tables = _long_form(session) if extra else _short_form(session, configuration)
-    report, facts = await asyncio.gather(tables, collect_facts(session.cluster))
+    cluster = session.cluster
+    if extra:
+        report, facts = await asyncio.gather(_long_form(session), collect_facts(cluster))
+    else:
+        logs, state, facts = await asyncio.gather(
+            cluster.logs(), cluster.state(), collect_facts(cluster)
+        )
+        metadata = await _metadata_states(session, configuration, state, facts)
+        report = status_report(configuration, logs, state, metadata)
     return _with_verdict(report, judge(facts))
 
 
@@ -84,14 +92,6 @@ def _with_verdict(report: Report, diagnosis: Diagnosis) -> Report:
     document = {**report.document, **msgspec.to_builtins(diagnosis)}
     blocks = (*report.blocks, *notes(list(verdict_lines(diagnosis))))
     return replace(report, document=document, blocks=blocks)
-
-
-async def _short_form(session: Session, configuration: NodesConfiguration) -> Report:
-    logs = await session.cluster.logs()
-    state = await session.cluster.state()
-    return status_report(
-        configuration, logs, state, await _metadata_states(session, configuration, state)
-    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,16 +219,23 @@ def _generational(alive: AliveNode) -> str:
 
 
 async def _metadata_states(
-    session: Session, configuration: NodesConfiguration, state: ClusterState
+    session: Session, configuration: NodesConfiguration, state: ClusterState, facts: ClusterFacts
 ) -> MetadataStates:
-    cluster = session.cluster
+    """Ask only the nodes without facts: their advertised addresses may not work from here."""
+    votes = {node.name: node.vote for node in facts.nodes if node.is_ready}
     servers = [
         node
         for node in configuration.with_role(Role.METADATA_SERVER)
         if node.id in state.nodes and state.nodes[node.id].HasField("alive")
     ]
-    answers = await cluster.ask_nodes(servers, MetadataServerSvc.Status, Empty())
-    return {
+    known = {
+        node.id: "Member" if vote.votes else "Standby"
+        for node in servers
+        if (vote := votes.get(node.name)) is not None
+    }
+    others = [node for node in servers if node.id not in known]
+    answers = await session.cluster.ask_nodes(others, MetadataServerSvc.Status, Empty())
+    return known | {
         node: "ERR!"
         if isinstance(answer, CtlError)
         else status_text(MetadataServerStatus.Name(answer.status))

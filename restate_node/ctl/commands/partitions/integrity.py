@@ -12,7 +12,7 @@ from restate_node.ctl.arguments import OnePartition, RangesOrAll
 from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.epochs import chosen_partitions
-from restate_node.ctl.errors import CtlError, UsageError
+from restate_node.ctl.errors import UNKNOWN_HOST, CtlError, UsageError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
 from restate_node.ctl.output.columns import ABSENT, Column, Columns
 from restate_node.ctl.output.progress import Progress, ProgressBar, bar_line
@@ -189,6 +189,8 @@ def _error_text(error: CtlError) -> str:
         return error.failures[-1].reason
     if any(failure.status == "UNIMPLEMENTED" for failure in error.failures):
         return "upgrade all nodes to release 0.3.0 first"
+    if hidden := [failure for failure in error.failures if failure.reason == UNKNOWN_HOST]:
+        return str(CallsFailed(hidden))
     return "no leader answers: see `restatectl partitions list`"
 
 
