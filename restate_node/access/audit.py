@@ -19,9 +19,10 @@ from restate_node.protocol.access.refusals import RefusalLines
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.telemetry import AUDIT_LOGGER
 from restate_node.types.monitoring import metrics
 
-logger = structlog.get_logger(__name__)
+logger = structlog.get_logger(AUDIT_LOGGER)
 
 TEXT_CHARACTERS_MAX: Final = 512
 TARGETS_MAX: Final = 1000

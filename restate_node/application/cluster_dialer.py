@@ -2,8 +2,8 @@
 
     all addresses of all names, shuffled ─▶ TCP ─▶ TLS ─▶ `MAGIC` ─▶ `JOIN` with the token
 
-It reads the files of the token and of the authorities for each join, and sends a renewed token on
-the open link.
+It resolves all names at once, so a slow one delays no other. It reads the files of the token and of
+the authorities for each join, and sends a renewed token on the open link.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import random
 import socket
 import ssl
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -29,8 +29,12 @@ from restate_node.application.socket_pipe import SocketPipe
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
+from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
 from restate_node.types.workers.link import JOIN, MAGIC, PING_S, SILENT_S_MAX, TOKEN, Joining
 
+RESOLUTION_DELAY_S: Final = 0.05
+RESOLVE_S_MAX: Final = 3.0
+"""The lookup goes on after that, and the next join gets its result."""
 CONNECT_S_MAX: Final = 3.0
 JOIN_S_MAX: Final = 5.0
 TICK_S: Final = 1.0
@@ -60,17 +64,22 @@ class ClusterDialer:
     async def join(self, owner: LinkOwner) -> tuple[LinkConnection, int]:
         """See `Dialer`. One node's refusal is not final: a new token may not have reached all."""
         self._sent, problems = self._access.authorization(), list[Exception]()
-        for address in self._shuffled(self._access.addresses):
-            try:
-                resolved = await _in_thread(partial(_resolve, address))
-            except NotNow as problem:
-                problems.append(problem)
-                continue
-            for target in self._shuffled(resolved):
-                try:
-                    return await self._join_at(address, target, owner.new_link()), 0
-                except (NotNow, EmbeddingError) as problem:
-                    problems.append(problem)
+        lookups = {asyncio.create_task(_resolve(one)): one for one in self._access.addresses}
+        try:
+            while lookups:
+                lookup = await self._any_finished(lookups)
+                address = lookups.pop(lookup)
+                if isinstance(resolved := lookup.result(), NotNow):
+                    problems.append(resolved)
+                    continue
+                for target in self._shuffled(resolved):
+                    try:
+                        return await self._join_at(address, target, owner.new_link()), 0
+                    except (NotNow, EmbeddingError) as problem:
+                        problems.append(problem)
+        finally:
+            for lookup in lookups:
+                lookup.cancel()
         raise max(problems, key=lambda problem: isinstance(problem, EmbeddingError))
 
     async def watch(self, link: LinkConnection) -> None:
@@ -95,6 +104,13 @@ class ClusterDialer:
 
     def _shuffled(self, items: tuple[Result, ...]) -> list[Result]:
         return self._random.sample(items, len(items))
+
+    async def _any_finished(self, tasks: Collection[asyncio.Task[Result]]) -> asyncio.Task[Result]:
+        """A random one of the fast ones: the very first would lead all workers to one node."""
+        done, _ = await asyncio.wait(tasks, timeout=RESOLUTION_DELAY_S)
+        if not done:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return self._random.choice(list(done))
 
     async def _renew(self, link: LinkConnection, token: str) -> None:
         """A token that the node refuses is sent again: the node may not know it yet."""
@@ -134,11 +150,14 @@ def _explained(error: BaseException, address: NodeAddress, link: LinkConnection)
     return error
 
 
-def _resolve(address: NodeAddress) -> tuple[tuple[Any, ...], ...]:
+async def _resolve(address: NodeAddress) -> tuple[AddressInfo, ...] | NotNow:
     try:
-        return tuple(socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM))
+        async with asyncio.timeout(RESOLVE_S_MAX):
+            return tuple(await getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM))
+    except TimeoutError:
+        return NotNow(f"the DNS lookup for {address} has timed out: check the name server")
     except (OSError, UnicodeError) as error:
-        raise NotNow(f"the name of {address} is not known ({error}): correct it") from None
+        return NotNow(f"the name of {address} is not known ({error}): correct it")
 
 
 def _connect(address: NodeAddress, target: tuple[Any, ...], access: ClusterAccess) -> socket.socket:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import atexit
 import logging
 import math
 import os
@@ -25,6 +26,7 @@ from restate_node.application.errors import EmbeddingError
 from restate_node.application.kept_link import STORED_S_MAX
 from restate_node.application.node_log import logger
 from restate_node.application.program_end import reset_in_forks
+from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.real.host.applications import (
     NamedApplication,
     NoApplication,
@@ -55,9 +57,7 @@ def main(arguments: Sequence[str]) -> int:
         block = _block(given)
         if not block.runs_handlers:
             raise EmbeddingError(OUTDATED_WORKER)
-        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-        if logger.level == logging.NOTSET:
-            logger.setLevel(logging.INFO)
+        _configure_log()
         asyncio.run(_serve(block, given))
     except (NoApplication, EmbeddingError) as error:
         print(f"{PROGRAM}: {visible(_with_flags(str(error)))}", file=sys.stderr)
@@ -65,6 +65,16 @@ def main(arguments: Sequence[str]) -> int:
     except (asyncio.CancelledError, KeyboardInterrupt):
         pass
     return 0
+
+
+def _configure_log() -> None:
+    """An application that has set up its logging keeps that."""
+    if not logging.root.handlers:
+        writer = LogWriter(sys.stderr, lambda lines, _: logger.error("%d log lines dropped", lines))
+        atexit.register(writer.drain)
+        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=writer)
+    if logger.level == logging.NOTSET:
+        logger.setLevel(logging.INFO)
 
 
 def _block(given: argparse.Namespace) -> Embedding:

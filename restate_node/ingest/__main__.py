@@ -11,8 +11,8 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Callable, Generator, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, cast
@@ -32,6 +32,7 @@ from restate_node.ingest.credentials import (
 from restate_node.ingest.properties import parse_properties
 from restate_node.ingest.routes import Route
 from restate_node.installation import Extra
+from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.tasks import task_group
 
 logger = structlog.get_logger(__name__)
@@ -44,11 +45,24 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = _parse(argv)
     code = 0
     try:
-        asyncio.run(_run(arguments))
+        with _queued_log():
+            asyncio.run(_run(arguments))
     except* CannotIngest as errors:
         print(f"restate-ingest: {_first(errors)}", file=sys.stderr)
         code = 1
     return code
+
+
+@contextmanager
+def _queued_log() -> Generator[None]:
+    writer = LogWriter(sys.stdout, lambda lines, _: logger.error("log lines dropped", total=lines))
+    former = structlog.get_config()["logger_factory"]
+    structlog.configure(logger_factory=structlog.WriteLoggerFactory(writer))
+    try:
+        yield
+    finally:
+        writer.drain()
+        structlog.configure(logger_factory=former)
 
 
 def _first(error: BaseException) -> BaseException:

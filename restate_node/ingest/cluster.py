@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import cycle
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
@@ -28,6 +29,8 @@ _PERMANENT: Final = (
     grpc.StatusCode.UNAUTHENTICATED,
     grpc.StatusCode.PERMISSION_DENIED,
 )
+CONNECT_DELAY_S: Final = 0.5
+_CONNECTING: Final = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
 _CHANNEL_OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.keepalive_time_ms", 20_000),
@@ -76,6 +79,18 @@ class Cluster:
         first %= len(self._channels)
         return cycle([*self._channels[first:], *self._channels[:first]])
 
+    async def next_channel(self, channels: Iterator[grpc.aio.Channel]) -> grpc.aio.Channel:
+        """The next of `channels` that has connected or failed. One that takes longer, as with a
+        slow host name, goes on connecting while the others have their turn.
+        """
+        while True:
+            channel = next(channels)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CONNECT_DELAY_S):
+                    while (state := channel.get_state(try_to_connect=True)) in _CONNECTING:
+                        await channel.wait_for_state_change(state)
+                return channel
+
     async def last_records(self, producer_ids: Sequence[str]) -> list[pb.LastRecord]:
         """The last record of each producer that the cluster knows. Retries until a node answers.
         Raises CannotIngest.
@@ -90,7 +105,8 @@ class Cluster:
         encode, decode = pb.LastRecordsRequest.SerializeToString, pb.LastRecordsResponse.FromString
         channels, failures = self.channels(), 0
         while True:
-            call = next(channels).unary_unary(LAST_RECORDS_PATH, encode, decode)
+            channel = await self.next_channel(channels)
+            call = channel.unary_unary(LAST_RECORDS_PATH, encode, decode)
             headers = self.headers()
             try:
                 response = await call(request, timeout=ANSWER_TIMEOUT_S, metadata=headers)

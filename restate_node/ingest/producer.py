@@ -83,7 +83,7 @@ class Producer:
         node reports a wrong handler at once. Raises CannotIngest.
         """
         channels = self._cluster.channels(first_node)
-        channel = next(channels)
+        channel = await self._cluster.next_channel(channels)
         while True:
             async with self._cluster.streams:
                 failure = await self._stream(channel)
@@ -96,7 +96,7 @@ class Producer:
             logger.warning("stream ended, retrying", producer=name, reason=failure)
             await asyncio.sleep(RETRIES.exact_pause_s(self._failures))
             self._failures += 1
-            channel = next(channels)
+            channel = await self._cluster.next_channel(channels)
 
     async def _until_unsent(self) -> None:
         while not self._unsent:

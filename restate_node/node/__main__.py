@@ -99,6 +99,7 @@ def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_termina
     """Run the node, and return the exit code. `text` is that of the configuration file."""
     prepare_imports()
     logger = _begin_log(loaded)
+    from restate_node.node.log_setup import print_failure
     from restate_node.node.process import StartError, run_process
     from restate_node.node.reloading.reloader import ConfigFile
     from restate_node.runtime.real.loop import run
@@ -109,9 +110,10 @@ def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_termina
     try:
         return run(run_process(loaded.options, file, ends_with_terminal=ends_with_terminal))
     except StartError as error:
-        if loaded.options.log_format is not LogFormat.JSON:
-            return _fail(str(error))
-        logger.error(str(error))
+        if loaded.options.log_format is LogFormat.JSON:
+            logger.error(str(error))
+        else:
+            print_failure(str(error))
         return EXIT_FAILED
     except KeyboardInterrupt:
         return 130

@@ -13,7 +13,6 @@ import asyncio
 import os
 import random
 import signal
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -33,6 +32,7 @@ from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.diagnosing.details import read_details
 from restate_node.node.job_child import start_job_process
+from restate_node.node.log_setup import print_failure
 from restate_node.node.marker import MarkerError
 from restate_node.node.members.first import member_processes, plan_host, supervise, why_not_started
 from restate_node.node.node import Node
@@ -85,7 +85,6 @@ from restate_node.runtime.real.sockets.front_address import AddressUnusable, Lis
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.request_identity import Unsigned
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
-from restate_node.runtime.terminal import visible
 from restate_node.types.archives.snapshots import DirectoryDestination, parse_destination
 from restate_node.types.data_format import NewerFormat
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
@@ -458,8 +457,7 @@ def exit_code(cause: ShutdownCause, log_format: LogFormat) -> int:
     logger.error(line, exc_info=None if expected else cause.error)
     if log_format is not LogFormat.JSON:
         shown = cause.error if expected else cause.reason
-        # The members of a host share standard error, so the line and its end are one write.
-        print(f"restate-node: {visible(str(shown))}\n", end="", file=sys.stderr)
+        print_failure(str(shown))
     return EXIT_FAILED
 
 

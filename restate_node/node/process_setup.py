@@ -24,6 +24,7 @@ from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
 from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
 from restate_node.runtime.summary import WINDOW_S
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.telemetry import log_queue
 from restate_node.runtime.tracing import Tracer
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
@@ -114,6 +115,9 @@ def _read_process(watchdog: LoopWatchdog) -> Readings:
         yield metrics.RESIDENT_MEMORY, resident
     for cause, stalls in watchdog.stalls.items():
         yield (metrics.LOOP_STALLS, cause.value), stalls
+    if (queue := log_queue()) is not None:
+        yield metrics.DROPPED_LOG_LINES, queue.dropped
+        yield metrics.DROPPED_AUDIT_RECORDS, queue.dropped_audit_records
 
 
 def _report_stall(serving: asyncio.Event, stall: LoopStall) -> None:

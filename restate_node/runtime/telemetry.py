@@ -24,9 +24,12 @@ import structlog
 from structlog.typing import EventDict
 
 from restate_node.runtime.log_filter import LogFilter
+from restate_node.runtime.log_queue import LogLine, LogQueue
 from restate_node.runtime.recent_lines import RECENT_LINES
 from restate_node.runtime.terminal import visible
 
+AUDIT_LOGGER: Final = "restate_node.access.audit"
+"""Its lines of the level `info` are the audit records."""
 _LEVELS: Final = logging.getLevelNamesMapping()
 _COLOURS: Final[Mapping[str, str]] = {
     "error": "\x1b[31m",
@@ -105,6 +108,18 @@ def change_filter(admitted: LogFilter) -> None:
         logging.getLogger(name).setLevel(level)
 
 
+def log_queue() -> LogQueue | None:
+    """The output of `configure`, if that is a queue."""
+    logger = structlog.get_config()["logger_factory"]()
+    return logger.queue if isinstance(logger, _Output) else None
+
+
+def report_drops(lines: int, audit_records: int) -> None:
+    """See `ReportDrops`."""
+    logger = structlog.get_logger("restate_node")
+    logger.error("log lines dropped", total=lines, audit_records=audit_records)
+
+
 def log_uncaught_exceptions() -> None:
     """Write uncaught exceptions to the log, instead of as bare text to standard error."""
     logger = structlog.get_logger("restate_node")
@@ -133,13 +148,20 @@ class _Output(structlog.WriteLogger):
     def __init__(self, stream: TextIO, name: str = "") -> None:
         super().__init__(stream)
         self.name = name
+        self.queue = stream if isinstance(stream, LogQueue) else None
 
     def msg(self, message: str) -> None:
         """Drop a line that cannot be written: a closed terminal must not make the caller fail."""
         with suppress(OSError):
             super().msg(message)
 
-    debug = info = warning = error = critical = exception = msg
+    def info(self, message: str) -> None:
+        if self.queue is not None and self.name == AUDIT_LOGGER:
+            self.queue.put(LogLine(f"{message}\n", is_audit=True))
+        else:
+            self.msg(message)
+
+    debug = warning = error = critical = exception = msg
 
 
 class _Admission:

@@ -21,6 +21,7 @@ from tests.access.guarded_node import ENTRIES, entry, running, token, wait_for_l
 from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess
 from tests.runtime.authority import Authority
+from tests.runtime.slow_names import slow_names
 from tests.waiting import until
 from tests.workers.shop_app import ONE_ATTEMPT, Steps
 
@@ -91,6 +92,16 @@ def test_both_forms_serve_over_tls(site: Site) -> None:
         assert node.request("POST", "/Shop/work", ["step", 0]) == "worker"
         assert asyncio.run(call(large := "x" * 3_000_000)) == large
     wait_for_line(site.node, "audit", "register_worker", "connect://shop/v1", "who=shop")
+
+
+@pytest.mark.process
+async def test_slow_names_do_not_delay_a_join(site: Site) -> None:
+    """Goal: the good address is used at once. How: twenty other names never resolve."""
+    hosts = [*(f"slow-{number}.test" for number in range(20)), "127.0.0.1"]
+    addresses = [f"https://{host}:{site.port}" for host in hosts]
+    with slow_names() as names:
+        async with asyncio.timeout(10), site.connect(None, address=addresses):
+            assert len(names.asked) == 20
 
 
 @pytest.mark.process

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from restate_node.application.errors import StreamError
 from restate_node.runtime.link.requests import LinkResponse
+from restate_node.runtime.real.resolver import open_connection
 
 REFUSAL_BYTES_MAX: Final = 4096
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
@@ -84,4 +85,4 @@ class HttpCarrier:
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         is_tls = self._url.scheme == "https"
         port = self._url.port or (443 if is_tls else 80)
-        return await asyncio.open_connection(self._url.hostname, port, ssl=is_tls or None)
+        return await open_connection(self._url.hostname or "", port, is_tls)

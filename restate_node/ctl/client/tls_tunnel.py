@@ -24,6 +24,7 @@ from typing import Final
 
 from restate_node.ctl.client.address import Address
 from restate_node.ctl.settings import Credentials
+from restate_node.runtime.real.resolver import open_connection
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.trust import with_usual_trust
 
@@ -65,7 +66,7 @@ class TlsTunnel:
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect with TLS. Raises OSError, also for a certificate that is not accepted."""
         context = _context(self._tls)
-        reader, writer = await asyncio.open_connection(self._host, self._port, ssl=context)
+        reader, writer = await open_connection(self._host, int(self._port), context)
         self._resources.callback(writer.transport.abort)
         if context.verify_mode is ssl.CERT_REQUIRED and not context.check_hostname:
             names = writer.get_extra_info("peercert").get("subjectAltName", ())

@@ -19,6 +19,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
+from restate_node.runtime.real.resolver import use_resolver
+
 CLOSE_SECONDS_MAX: Final = 5.0
 
 Result = TypeVar("Result")
@@ -58,6 +60,7 @@ class AwsThread:
 
     def _started(self) -> asyncio.AbstractEventLoop:
         loop = asyncio.new_event_loop()
+        use_resolver(loop)
         ended = self._ended = Future()
 
         def live() -> None:

@@ -35,6 +35,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, TypeVar
 
+from restate_node.runtime.real.resolver import use_resolver
 from restate_node.runtime.summary import Summary
 
 try:
@@ -67,6 +68,7 @@ def run(main: Coroutine[Any, Any, T]) -> T:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _spare_what_was_imported()
     with asyncio.Runner(debug=False, loop_factory=new_event_loop) as runner:
+        use_resolver(runner.get_loop())
         return runner.run(main)
 
 

@@ -186,6 +186,12 @@ LOOP_STALLS: Final = _NODE.counter(
     "Times that the event loop was late by more than 20 ms.",
     "cause",
 )
+DROPPED_LOG_LINES: Final = _NODE.counter(
+    "restate_dropped_log_lines_total", "Log lines that a blocked or failing output did not take."
+)
+DROPPED_AUDIT_RECORDS: Final = _NODE.counter(
+    "restate_dropped_audit_records_total", "Audit records among the dropped log lines."
+)
 
 _PARTITIONS: Final = Topic("Partitions")
 PARTITIONS: Final = _PARTITIONS.gauge("restate_num_partitions", "Partitions of the cluster.")

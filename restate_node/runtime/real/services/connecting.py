@@ -13,6 +13,7 @@ import socket
 import ssl
 from typing import cast
 
+from restate_node.runtime.real.resolver import getaddrinfo
 from restate_node.runtime.real.services.http1 import Http1Connection
 from restate_node.runtime.real.services.http2 import Http2Connection
 from restate_node.runtime.real.services.stream import (
@@ -108,9 +109,8 @@ def _written_address(host: str) -> list[Address]:
 
 async def _resolve(peer: Peer) -> list[Address]:
     uri = peer.next_hop
-    loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
+        found = await getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
         detail = f"cannot resolve {uri.host}: {_reason(error)}"
         raise peer.unreachable(FailureCause.NAME, detail) from error

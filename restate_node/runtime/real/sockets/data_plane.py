@@ -31,6 +31,7 @@ import errno
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from struct import Struct
 from typing import Final, cast
 from urllib.parse import urlsplit
@@ -44,6 +45,7 @@ from restate_node.runtime.ports import (
     Swimlane,
     Unreachable,
 )
+from restate_node.runtime.real.resolver import connect_to_host, getaddrinfo
 from restate_node.runtime.real.sockets.keep_alive import keep_alive, limit_unacknowledged
 from restate_node.runtime.real.sockets.tls import TlsCalls
 from restate_node.runtime.waiters import Waiters
@@ -365,10 +367,7 @@ class DataPlane:
             endpoint = parse_address(address)
             if endpoint.path:
                 return (address,)
-            loop = asyncio.get_running_loop()
-            found = await loop.getaddrinfo(
-                endpoint.host, endpoint.port, type=socket.SOCK_STREAM, proto=socket.IPPROTO_TCP
-            )
+            found = await getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
             raise Unreachable(f"cannot resolve {address}: {error}") from error
         return addresses_of(address, [str(socket_address[0]) for *_, socket_address in found])
@@ -390,7 +389,7 @@ class DataPlane:
                 f"{address} does not answer within {self._options.connect_timeout_ms} ms"
             ) from error
         except (OSError, ValueError) as error:
-            # For a name with several addresses, the loop joins their errors into one text.
+            # For a name with several addresses, the error has the texts of all.
             kind = NoListener if f"[Errno {errno.ECONNREFUSED}]" in str(error) else Unreachable
             raise kind(f"cannot connect to {address}: {error}") from error
         return connection
@@ -402,15 +401,17 @@ class DataPlane:
         elif (endpoint := parse_address(address)).path:
             await loop.create_unix_connection(factory, endpoint.path)
         elif tls is not None and (endpoint.is_secure or tls.is_required):
-            transport, _ = await loop.create_connection(
-                factory, endpoint.host, endpoint.port, ssl=tls.context()
+            connect = partial(
+                loop.create_connection, factory, ssl=tls.context(), server_hostname=endpoint.host
             )
+            transport, _ = await connect_to_host(endpoint.host, endpoint.port, connect)
             tls.check(transport)
         elif endpoint.is_secure:
             raise ValueError("the address begins with https://, and tls.mode is off here")
         else:
             # Both event loops set TCP_NODELAY on their own.
-            await loop.create_connection(factory, endpoint.host, endpoint.port)
+            connect = partial(loop.create_connection, factory)
+            await connect_to_host(endpoint.host, endpoint.port, connect)
 
     def accept(self, acceptor: FrameAcceptor) -> None:
         """Pass every incoming connection to `acceptor` from now on."""

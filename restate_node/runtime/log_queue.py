@@ -1,0 +1,186 @@
+"""Log lines wait in a bounded queue, so that a stalled reader of the log blocks no event loop.
+
+    put ─▶ newest lines ─ full ─▶ the oldest is dropped and counted,
+                                  or, if it is an audit record, moves to a reserve of its own
+
+Lines leave in their order. The newest is never dropped, so a fatal error is not.
+
+Nodes, workers and `restate-ingest` use it, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import select
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextvars import copy_context
+from itertools import count
+from typing import Final, NamedTuple, TextIO, TypeAlias
+
+QUEUED_CHARACTERS_MAX: Final = 4 * 1024 * 1024
+"""For the newest lines, and again for older audit records."""
+WRITE_BYTES_MAX: Final = getattr(select, "PIPE_BUF", 512)
+"""The members of a host share their output, and a pipe may interleave longer writes."""
+WRITES_PER_REPORT: Final = 64
+"""A reader that never catches up must learn of dropped lines, too."""
+DRAIN_S_MAX: Final = 2.0
+
+ReportDrops: TypeAlias = Callable[[int, int], object]
+"""Logs how many lines were dropped since the start, and how many of them were audit records."""
+
+
+class LogLine(NamedTuple):
+    """One event, with its line break."""
+
+    text: str
+    is_audit: bool = False
+
+
+class _Lines:
+    """A queue that knows its size."""
+
+    def __init__(self) -> None:
+        self.lines = deque[LogLine]()
+        self._characters = 0
+
+    def push(self, line: LogLine) -> list[LogLine]:
+        """Returns the old lines that no longer fit."""
+        self.lines.append(line)
+        self._characters += len(line.text)
+        evicted: list[LogLine] = []
+        while self._characters > QUEUED_CHARACTERS_MAX and len(self.lines) > 1:
+            evicted.append(self.pop())
+        return evicted
+
+    def pop(self) -> LogLine:
+        line = self.lines.popleft()
+        self._characters -= len(line.text)
+        return line
+
+
+class LogQueue(io.StringIO):
+    """A stream to which any thread may write whole lines. A subclass delivers them."""
+
+    def __init__(self, report: ReportDrops | None = None) -> None:
+        super().__init__()
+        self._report = report
+        self._changed = threading.Condition()
+        self._newest = _Lines()
+        self._reserve = _Lines()
+        self._reported = 0
+        self.dropped = 0
+        self.dropped_audit_records = 0
+
+    def write(self, s: str, /) -> int:
+        self.put(LogLine(s))
+        return len(s)
+
+    def put(self, line: LogLine) -> None:
+        """Add a line. Never waits for the reader."""
+        with self._changed:
+            for old in self._newest.push(line):
+                self.count_dropped(self._reserve.push(old) if old.is_audit else [old])
+            self._changed.notify_all()
+
+    def take(self) -> LogLine | None:
+        """Remove the oldest line."""
+        with self._changed:
+            return self._oldest.pop() if self._oldest.lines else None
+
+    def count_dropped(self, lines: Iterable[LogLine]) -> None:
+        """These lines will never reach the reader."""
+        with self._changed:
+            for line in lines:
+                self.dropped += 1
+                self.dropped_audit_records += line.is_audit
+
+    def report_drops(self) -> None:
+        """Log the counts, if they have grown."""
+        if self._report is not None and self.dropped > self._reported:
+            self._reported = self.dropped
+            self._report(self.dropped, self.dropped_audit_records)
+
+    @property
+    def _oldest(self) -> _Lines:
+        return self._reserve if self._reserve.lines else self._newest
+
+
+class LogWriter(LogQueue):
+    """Writes the lines to a stream, on a thread of its own. Call `drain` before the exit."""
+
+    def __init__(self, stream: TextIO, report: ReportDrops | None = None) -> None:
+        super().__init__(report)
+        self._stream = stream
+        self._pid = os.getpid()
+        self._writing: list[LogLine] = []
+        self._is_stopped = False
+        run = copy_context().run
+        threading.Thread(target=run, args=(self._run,), name="log writer", daemon=True).start()
+
+    def put(self, line: LogLine) -> None:
+        if os.getpid() == self._pid:
+            super().put(line)
+        else:  # A forked child lacks the thread.
+            self._write(line.text)
+
+    def drain(self, timeout_s: float = DRAIN_S_MAX) -> bool:
+        """Block until all lines are written. False after the timeout."""
+        if os.getpid() != self._pid:
+            return True
+        with self._changed:
+            return self._changed.wait_for(
+                lambda: not self._writing and not self._oldest.lines, timeout_s
+            )
+
+    def stop(self) -> list[LogLine]:
+        """Write no more. Removes and returns all lines, also those of a write that is blocked."""
+        with self._changed:
+            self._is_stopped = True
+            return [*self._writing, *iter(self.take, None)]
+
+    def _run(self) -> None:
+        for batch in count():
+            if not self._write(self._next_batch()):
+                self.count_dropped(self._writing)
+            elif not self._oldest.lines or batch % WRITES_PER_REPORT == 0:
+                self.report_drops()
+
+    def _next_batch(self) -> str:
+        """Several lines share a write, because each write waits for the interpreter lock."""
+        with self._changed:
+            self._writing = []
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: self._oldest.lines and not self._is_stopped)
+            size_bytes = 0
+            while lines := self._oldest.lines:
+                size_bytes += len(lines[0].text.encode(errors="replace"))
+                if self._writing and size_bytes > WRITE_BYTES_MAX:
+                    break
+                self._writing.append(self._oldest.pop())
+            return "".join(line.text for line in self._writing)
+
+    def _write(self, text: str) -> bool:
+        """False if the stream fails, as a closed terminal or a full disk does."""
+        try:
+            _write_unbuffered(self._stream, text)
+        except (OSError, ValueError):
+            return False
+        return True
+
+
+def _write_unbuffered(stream: TextIO, text: str) -> None:
+    """A blocked write to the stream itself would hold a lock that Python needs for its exit."""
+    try:
+        descriptor = stream.fileno()
+    except (AttributeError, io.UnsupportedOperation):
+        stream.write(text)
+        return
+    data = text.encode(stream.encoding, stream.errors or "replace")
+    while data:
+        try:
+            data = data[os.write(descriptor, data) :]
+        except BlockingIOError:
+            select.select([], [descriptor], [])

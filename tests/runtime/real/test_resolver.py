@@ -1,0 +1,87 @@
+"""A slow host name delays only those who ask for it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from restate_node.runtime.real import resolver
+from restate_node.runtime.real.aws_thread import AwsThread
+from restate_node.runtime.real.resolver import getaddrinfo, open_connection
+from restate_node.runtime.real.sockets.data_plane import DataPlane
+from tests.ports import free_ports
+from tests.runtime.slow_names import SlowNames, slow_names
+from tests.waiting import WAIT_S_MAX, until
+
+
+@pytest.fixture
+def names() -> Iterator[SlowNames]:
+    with slow_names() as names:
+        yield names
+
+
+async def give_up_on(name: str) -> None:
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(getaddrinfo(name, 80), 0.001)
+
+
+async def test_slow_names_delay_no_other(names: SlowNames) -> None:
+    """Goal: also in libraries. How: more slow names than any pool has threads."""
+
+    async def as_a_library(name: str) -> object:
+        return await asyncio.get_running_loop().getaddrinfo(name, 80)
+
+    thread = AwsThread("test")
+    waiting = [thread.start(as_a_library(f"slow-{number}.test")) for number in range(40)]
+    await until(lambda: len(names.asked) == 40)
+    async with asyncio.timeout(WAIT_S_MAX):
+        assert await thread.run(as_a_library("fast.test"))
+        assert await DataPlane().resolve("http://fast.test:5122/")
+    names.answer.set()
+    await asyncio.gather(*map(asyncio.wrap_future, waiting))
+    await thread.close(lambda: asyncio.sleep(0))
+
+
+async def test_retries_share_a_lookup(names: SlowNames) -> None:
+    """Goal: one thread for a name, whose answer no timeout spoils. How: callers that give up."""
+    patient = asyncio.create_task(getaddrinfo("slow.test", 80))
+    for _ in range(5):
+        await give_up_on("slow.test")
+    names.answer.set()
+    assert await patient
+    assert names.asked == ["slow.test"]
+
+
+@pytest.mark.parametrize(("slow_s", "lookups"), [(0, 1), (60, 2)])
+async def test_only_a_slow_answer_is_kept(
+    names: SlowNames, monkeypatch: pytest.MonkeyPatch, slow_s: int, lookups: int
+) -> None:
+    """Goal: a retry gets what came too late, and changed addresses are seen. How: ask twice."""
+    monkeypatch.setattr(resolver, "SLOW_S", slow_s)
+    asyncio.get_running_loop().call_later(0 if slow_s else 0.5, names.answer.set)
+    assert await getaddrinfo("slow.test", 80) == await getaddrinfo("slow.test", 80)
+    assert len(names.asked) == lookups
+
+
+async def test_lookups_are_bounded(names: SlowNames, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: an error for a further name, but not for an IP address. How: a limit of one."""
+    await give_up_on("slow.test")
+    monkeypatch.setattr(resolver, "LOOKUPS_MAX", 1)
+    with pytest.raises(socket.gaierror, match="have no answer yet"):
+        await getaddrinfo("fast.test", 80)
+    assert await getaddrinfo("127.0.0.1", 80)
+
+
+async def test_each_address_is_tried(names: SlowNames) -> None:
+    """Goal: a connection, or all reasons. How: only the second address listens, and then none."""
+    names.addresses = ["127.0.0.2", "127.0.0.1"]
+    (port,) = free_ports(1)
+    with socket.create_server(("127.0.0.1", port)):
+        _, writer = await open_connection("fast.test", port)
+        writer.close()
+        await writer.wait_closed()
+    with pytest.raises(OSError, match=r"\[Errno 111\]"):
+        await open_connection("fast.test", port)
