@@ -4,6 +4,9 @@
 #
 # Any one node may fail. Each has all five roles, which is the default of a node.
 # compose.workers.yml adds workers that dial in.
+#
+# The file has no `name:`. The project's name is part of the names of the volumes, so another one
+# starts an empty cluster.
 
 x-environment: &environment
   RESTATE_CLUSTER_NAME: "restate-cluster"
@@ -20,9 +23,9 @@ x-environment: &environment
 
 x-node: &node
   image: ${RESTATE_IMAGE:-localhost/restate-node:latest}
-  build:
-    context: ..
-    dockerfile: docker/Dockerfile
+  restart: unless-stopped
+  extra_hosts:
+    - "host.docker.internal:${HOST_IP:-host-gateway}"  # for services that run on the host
   # Each node writes below a directory with its own name.
   volumes:
     - restate-data:/restate-data
@@ -30,6 +33,9 @@ x-node: &node
 services:
   restate-1:
     <<: *node
+    build:  # for all three nodes
+      context: ..
+      dockerfile: docker/Dockerfile
     ports:
       - "8080:8080"  # clients
       - "9070:9070"  # admin
@@ -44,6 +50,7 @@ services:
 
   restate-2:
     <<: *node
+    pull_policy: never
     ports:
       - "28080:8080"
       - "29070:9070"
@@ -57,6 +64,7 @@ services:
 
   restate-3:
     <<: *node
+    pull_policy: never
     ports:
       - "38080:8080"
       - "39070:9070"
@@ -68,13 +76,38 @@ services:
       RESTATE_ADVERTISED_ADDRESS: "http://restate-3:5122"
       RESTATE_AUTO_PROVISION: "false"
 
+  # The S3 store is SeaweedFS, or MinIO if S3_IMAGE names an image of that. The service's name, port
+  # and credentials are the same for both.
   minio:
-    image: ${S3_IMAGE:-quay.io/minio/minio}
-    entrypoint: "/bin/sh"
-    # Every directory is a bucket.
-    command: "-c 'mkdir -p /data/restate && exec /usr/bin/minio server --quiet /data'"
+    image: ${S3_IMAGE:-docker.io/chrislusf/seaweedfs:4.18}
+    restart: unless-stopped
+    environment:
+      AWS_ACCESS_KEY_ID: "minioadmin"
+      AWS_SECRET_ACCESS_KEY: "minioadmin"
+    entrypoint: ["/bin/sh", "-ec"]
+    command:
+      - |
+        if command -v minio > /dev/null; then
+          mkdir -p /data/restate
+          exec minio server --quiet /data
+        fi
+        until curl -fso /dev/null http://127.0.0.1:8888/buckets/restate/; do
+          echo s3.bucket.create -name restate | weed shell -master=127.0.0.1:9333 || sleep 1
+        done &
+        exec /entrypoint.sh server -ip=127.0.0.1 -master.peers=none -master.telemetry=false \
+          -volume.max=1000 -volume.preStopSeconds=0 \
+          -s3 -s3.ip.bind=0.0.0.0 -s3.port=9000 -s3.port.iceberg=0
+    healthcheck:
+      test: >-
+        command -v minio || { curl -fso /dev/null http://127.0.0.1:8888/buckets/restate/
+        && curl -fs http://127.0.0.1:9000/healthz; }
+      interval: 5s
+      start_period: 60s
     ports:
       - "9000:9000"
+    volumes:
+      - snapshots:/data
 
 volumes:
   restate-data:
+  snapshots:

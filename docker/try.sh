@@ -51,10 +51,12 @@ build() {
 }
 
 choose_store() {
-    store=${S3_IMAGE:-quay.io/minio/minio}
+    named=$(grep -Eo '[a-z./]*(chrislusf/seaweedfs|minio/minio)[^ }"]*' "$compose_file" | head -1)
+    store=${S3_IMAGE:-${named:-quay.io/minio/minio}}
     "$engine" image inspect "$store" > "$scratch/pull" 2>&1 && return
     "$engine" pull "$store" > "$scratch/pull" 2>&1 && return
-    echo "$store cannot be pulled: $stand_in replaces it"
+    untested="$store cannot be pulled and was NOT tested: a stand-in in memory replaced it"
+    echo "warning: $untested" >&2
     build Dockerfile.s3 "$stand_in"
     store=$stand_in
 }
@@ -66,6 +68,7 @@ prepare() {
         -e "s|image: *quay.io/minio/minio[^ ]*|image: $store|" "$compose_file" > "$scratch/compose.yml"
     if ! "$engine" run --rm --add-host host:host-gateway --entrypoint true "$image" \
         > "$scratch/run" 2>&1; then
+        echo "warning: $engine does not know host-gateway, so extra_hosts is left out" >&2
         sed -i "/extra_hosts:/d; /host-gateway/d" "$scratch/compose.yml"
     fi
     if [ "${PUBLISH:-yes}" = no ]; then
@@ -266,4 +269,8 @@ if has_snapshots; then
     await "$victim has taken partition stores from snapshots" has_downloaded
     ask "the snapshots are still whole" snapshots verify all
 fi
-say "everything worked: $checks checks"
+if [ -n "${untested:-}" ]; then
+    say "$checks checks passed, but $untested"
+else
+    say "everything worked: $checks checks, with the store $store"
+fi

@@ -54,6 +54,25 @@ jobs:
       - run: docker exec node restatectl doctor --wait 2m
       - run: docker exec node restatectl docs install
 
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      RESTATECTL: docker compose -f docker/compose.yml exec -T restate-1 restatectl
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker compose -f docker/compose.yml up --build --wait
+      - run: $RESTATECTL doctor --wait 2m
+      - run: $RESTATECTL snapshots create-snapshot all --trim-log
+      - run: docker compose -f docker/compose.yml down
+      - run: docker compose -f docker/compose.yml up --build --wait
+      - run: $RESTATECTL doctor --wait 2m
+      - run: $RESTATECTL snapshots verify
+      - run: docker compose -f docker/compose.yml down --volumes
+      - run: ENGINE=docker docker/try.sh
+      - run: docker compose -f docker/compose.yml logs --tail 100
+        if: failure()
+
   audit:
     runs-on: ubuntu-24.04
     timeout-minutes: 10

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import yaml
@@ -14,6 +15,27 @@ from tests.tidy.sources import ROOT
 
 def services(name: str) -> dict[str, Any]:
     return yaml.safe_load((ROOT / "docker" / name).read_text())["services"]
+
+
+def test_up_works_on_a_new_machine() -> None:
+    """Goal: one build, no pull of our image, a pinned store, and the workflow runs the documented
+    command. How: read the files.
+    """
+    *nodes, store = services("compose.yml").values()
+    assert ["build" in node for node in nodes] == [True, False, False]
+    assert [node.get("pull_policy") for node in nodes] == [None, "never", "never"]
+    assert re.search(r"/seaweedfs:\d+\.\d+}$", store["image"])
+    command = re.findall(r"`(docker compose .*?)`", (ROOT / "docker/README.md").read_text())[0]
+    assert f"- run: {command}\n" in (ROOT / ".github/workflows/tests.yml").read_text()
+
+
+def test_data_outlives_the_containers() -> None:
+    """Goal: also that of 0.5.0's file. How: the names of project and volumes, and the policies."""
+    file = yaml.safe_load((ROOT / "docker/compose.yml").read_text())
+    assert "name" not in file and file["volumes"] == {"restate-data": None, "snapshots": None}
+    mounts = [mount for one in file["services"].values() for mount in one["volumes"]]
+    assert mounts == [*["restate-data:/restate-data"] * 3, "snapshots:/data"]
+    assert {one["restart"] for one in file["services"].values()} == {"unless-stopped"}
 
 
 def test_workers_are_added_to_a_running_cluster() -> None:
