@@ -5,15 +5,20 @@
 
 Lines leave in their order. The newest is never dropped, so a fatal error is not.
 
+While the reader keeps up, a caller waits for its line, so that a crash loses none. These waits take
+at most `WAIT_S_MAX` at a time, and `WAIT_SHARE_MAX` of all time.
+
 Nodes, workers and `restate-ingest` use it, so it MUST need only the standard library.
 """
 
 from __future__ import annotations
 
 import io
+import math
 import os
 import select
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextvars import copy_context
@@ -26,6 +31,8 @@ WRITE_BYTES_MAX: Final = getattr(select, "PIPE_BUF", 512)
 """The members of a host share their output, and a pipe may interleave longer writes."""
 WRITES_PER_REPORT: Final = 64
 """A reader that never catches up must learn of dropped lines, too."""
+WAIT_S_MAX: Final = 0.015
+WAIT_SHARE_MAX: Final = 0.05
 DRAIN_S_MAX: Final = 2.0
 
 ReportDrops: TypeAlias = Callable[[int, int], object]
@@ -79,7 +86,7 @@ class LogQueue(io.StringIO):
         return len(s)
 
     def put(self, line: LogLine) -> None:
-        """Add a line. Never waits for the reader."""
+        """Add a line."""
         with self._changed:
             for old in self._newest.push(line):
                 self.count_dropped(self._reserve.push(old) if old.is_audit else [old])
@@ -117,29 +124,42 @@ class LogWriter(LogQueue):
         self._pid = os.getpid()
         self._writing: list[LogLine] = []
         self._is_stopped = False
+        self._waited_until_s = -math.inf
+        """Earlier waits have used the share of all time before this."""
         run = copy_context().run
         threading.Thread(target=run, args=(self._run,), name="log writer", daemon=True).start()
 
     def put(self, line: LogLine) -> None:
-        if os.getpid() == self._pid:
-            super().put(line)
-        else:  # A forked child lacks the thread.
+        if os.getpid() != self._pid:  # A forked child lacks the thread.
             self._write(line.text)
+            return
+        keeps_up = self._is_idle()
+        super().put(line)
+        if keeps_up:
+            self._wait_briefly()
 
     def drain(self, timeout_s: float = DRAIN_S_MAX) -> bool:
         """Block until all lines are written. False after the timeout."""
         if os.getpid() != self._pid:
             return True
         with self._changed:
-            return self._changed.wait_for(
-                lambda: not self._writing and not self._oldest.lines, timeout_s
-            )
+            return self._changed.wait_for(self._is_idle, timeout_s)
 
     def stop(self) -> list[LogLine]:
         """Write no more. Removes and returns all lines, also those of a write that is blocked."""
         with self._changed:
             self._is_stopped = True
             return [*self._writing, *iter(self.take, None)]
+
+    def _is_idle(self) -> bool:
+        return not self._writing and not self._oldest.lines
+
+    def _wait_briefly(self) -> None:
+        now_s = time.monotonic()
+        since_s = max(self._waited_until_s, now_s - WAIT_S_MAX / WAIT_SHARE_MAX)
+        if since_s < now_s:
+            self.drain((now_s - since_s) * WAIT_SHARE_MAX)
+            self._waited_until_s = since_s + (time.monotonic() - now_s) / WAIT_SHARE_MAX
 
     def _run(self) -> None:
         for batch in count():

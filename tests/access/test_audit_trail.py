@@ -21,7 +21,7 @@ from tests.access.guarded_node import (
     wait_for_line,
     write_tokens,
 )
-from tests.process.node_processes import NodeProcess, run
+from tests.process.node_processes import NodeProcess, eventually, run
 from tests.process.sdk_services import serve_here
 
 SECRET = "a secret of some length"
@@ -31,7 +31,8 @@ def with_secrets(uri: str) -> str:
     return uri.replace("//", "//me:private@") + "/?code=private"
 
 
-def events(node: NodeProcess, after: int = 0) -> list[str]:
+def events(node: NodeProcess, after: int, count: int) -> list[str]:
+    eventually(lambda: len(logged(node, "INFO  audit ")) >= after + count, 30, "events", [node])
     return [line.partition(" audit ")[2] for line in logged(node, "INFO  audit ")[after:]]
 
 
@@ -67,7 +68,7 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
             await client.ask(node.admin, f"PATCH /invocations/{call}/purge")
             await client.rows(node, "SELECT 1")
             start = "who=anonymous from=127.0.0.1 what="
-            assert [event.partition(" node=")[0] for event in events(node)] == [
+            assert [event.partition(" node=")[0] for event in events(node, 0, 3)] == [
                 f'{start}create_deployment target="{uri}/ {deployment}" '
                 "result=ok via=admin-api status=201",
                 f"{start}pause_invocation target={call} result=ok via=admin-api status=200",
@@ -82,7 +83,7 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
                 await client.ask(
                     node.admin, batch, name, {"invocation_ids": [call]}, origin=node.admin
                 )
-            [killed] = events(node, 3)
+            [killed] = events(node, 3, 1)
             assert killed.startswith("who=operate ") and f"{call} result=ok via=page" in killed
             assert logged(node, "WARN  request refused who=read from=127.0.0.1", "status=403")
             [row] = await client.rows(node, "SELECT * FROM sys_invocation")
@@ -92,7 +93,7 @@ async def test_changes_and_their_callers(tmp_path: Path) -> None:
         assert ctl(*schedule, "--body", '"private"').code == 0
         assert ctl("logs", "trim", "0", "--trim-point", "1").code == 0
         assert ctl("schedules", "pause", "none").code == ctl("status", secret="wrong").code == 1
-        created, trimmed, failed = events(node, 4)
+        created, trimmed, failed = events(node, 4, 3)
         assert created.startswith("who=cluster-secret from=127.0.0.1 what=Create target=name=daily")
         assert "user=zoë@" in created and 'command="schedules create"' in created
         assert 'what=TrimLog target="log_id=0 trim_point=1" result=ok via=restatectl' in trimmed

@@ -32,7 +32,7 @@ def test_a_full_queue(logged: str, kept: str, audit_records: int) -> None:
 
 @pytest.mark.parametrize("is_blocking", [True, False])
 def test_a_reader_stalls_and_returns(is_blocking: bool) -> None:
-    """Goal: no caller waits, and each line arrives or is counted. How: 6 MB into a full pipe."""
+    """Goal: no caller blocks, and each line arrives or is counted. How: 6 MB into a full pipe."""
     with full_pipe() as (source, sink):
         os.set_blocking(sink.fileno(), is_blocking)
         writer = LogWriter(sink, lambda lines, _: writer.write(f"dropped {lines}\n"))
@@ -45,6 +45,18 @@ def test_a_reader_stalls_and_returns(is_blocking: bool) -> None:
         assert writer.drain(WAIT_S_MAX)
     assert numbers == sorted(set(numbers)) and numbers[-1] == 599
     assert line == f"dropped {600 - len(numbers)}\n"
+
+
+def test_a_healthy_output_has_each_line_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Goal: a crash loses none. How: read the file after each; a busy machine gets more time."""
+    monkeypatch.setattr("restate_node.runtime.log_queue.WAIT_S_MAX", WAIT_S_MAX)
+    with (tmp_path / "log").open("w", encoding="utf-8") as file:
+        writer = LogWriter(file)
+        for size_bytes in range(1, 100):
+            writer.write("\n")
+            assert os.fstat(file.fileno()).st_size == size_bytes
 
 
 def test_a_failed_write_is_counted() -> None:

@@ -48,6 +48,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/ctl/commands/schedules.py": "a program for people: it draws a ticket",
     "restate_node/ctl/commands/tokens.py": "a program for people: it draws a token",
     "restate_node/ctl/client/node_client.py": "a program for people: it signs calls with the time",
+    "restate_node/runtime/log_queue.py": "it bounds the waits for a real output",
     "restate_node/sim/__main__.py": "tells people how long the runs took, outside of them",
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
