@@ -47,6 +47,9 @@ anything, also zeros or holes, which RocksDB's strict recovery takes for damage.
 replayed up to there. `SyncedMark` then tells whether writes that were synced are missing, too. If
 so, the damaged log stays beside the store, under another name.
 
+Opening and the links of a checkpoint hold the interpreter lock for a few fsyncs: the binding has no
+other way.
+
 Driven by the loop, except for the commit, `flush`, `compact` and `close`, which run on threads.
 """
 

@@ -26,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections import OrderedDict
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from restate_node.runtime.meters import Meters
@@ -57,7 +58,7 @@ class ServicePool:
         self,
         peer: Peer,
         options: ServiceTransportOptions,
-        security: ssl.SSLContext | None,
+        security: Callable[[], Awaitable[ssl.SSLContext]] | None,
         meters: Meters | None = None,
     ) -> None:
         self.peer = peer
@@ -142,7 +143,8 @@ class ServicePool:
         self._opening_count += 1
         exchange_count = self._exchange_count
         try:
-            connection = await connect(self.peer, self._options, self, self._security)
+            security = None if self._security is None else await self._security()
+            connection = await connect(self.peer, self._options, self, security)
         except ServiceUnreachable as error:
             self._opening_count -= 1
             self._counts[metrics.CONNECTIONS_FAILED] += 1

@@ -20,6 +20,7 @@ import re
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from time import monotonic
 from typing import Final
 
@@ -38,6 +39,7 @@ from restate_node.runtime.real.services.stream import (
     ServiceStream,
     ServiceTransportOptions,
 )
+from restate_node.runtime.real.threads import in_own_thread
 from restate_node.runtime.request_identity import RequestSigner, Unsigned
 from restate_node.runtime.service_addresses import is_listed, parse_service_uri
 from restate_node.runtime.services import (
@@ -188,6 +190,7 @@ class RealServiceTransport:
         self._signer = signer or Unsigned()
         self._make_security = security
         self._security: dict[HttpVersion, ssl.SSLContext] = {}
+        self._loading_security = asyncio.Lock()
         self._pools: dict[EndpointAddress, ServicePool] = {}
         self._closed = False
         self._meters = meters or Meters()
@@ -264,17 +267,18 @@ class RealServiceTransport:
         if len(self._pools) >= POOLS_SWEPT:
             used = {where: pool for where, pool in self._pools.items() if not pool.is_unused}
             self._pools = used
-        security = self._context(address.http_version) if peer.next_hop.secure else None
+        security = partial(self._context, address.http_version) if peer.next_hop.secure else None
         pool = self._pools[address] = ServicePool(peer, self._options, security, self._meters)
         return pool
 
-    def _context(self, version: HttpVersion) -> ssl.SSLContext:
+    async def _context(self, version: HttpVersion) -> ssl.SSLContext:
         """The TLS context of a version. It is cached, because loading the authorities is slow."""
-        context = self._security.get(version)
-        if context is None:
-            context = self._security[version] = self._make_security()
-            context.set_alpn_protocols(ALPN[version])
-        return context
+        async with self._loading_security:
+            if version not in self._security:
+                context = await in_own_thread(self._make_security, "authorities")
+                context.set_alpn_protocols(ALPN[version])
+                self._security[version] = context
+        return self._security[version]
 
 
 class _RepeatedOnce:
