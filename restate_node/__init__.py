@@ -4,11 +4,13 @@ import sys
 from typing import TYPE_CHECKING
 
 from restate_node.former_paths import keep_former_paths
+from restate_node.import_hook import after_import
 from restate_node.installation import check_distributions, installed
 
 if TYPE_CHECKING:
     from restate_node.application import connect as connect
     from restate_node.application import embedded as embedded
+    from restate_node.application import should_stop as should_stop
     from restate_node.application import stream as stream
 
 __version__ = "0.6.0"
@@ -38,16 +40,20 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
     def __getattr__(name: str) -> object:
         """Import these at their first use: nodes and commands do not need them."""
-        if name not in ("embedded", "connect", "stream"):
+        if name not in ("embedded", "connect", "should_stop", "stream"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from restate_node import application
 
         return getattr(application, name)
 
 
+def _number_steps() -> None:
+    """A service over HTTP calls nothing of ours before its first step."""
+    from restate_node.runtime import sdk_hooks
+
+    sdk_hooks.number_steps()
+
+
 check_distributions(installed())
 keep_former_paths(__name__)
-if "restate" in sys.modules:  # A service over HTTP calls nothing of ours before its first step.
-    from restate_node.runtime import python_sdk as _python_sdk
-
-    _python_sdk.follow_steps()
+after_import("restate.server_context", _number_steps)

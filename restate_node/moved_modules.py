@@ -3,6 +3,7 @@
 from typing import Final
 
 MOVED: Final = {
+    "application.step_threads": "application.steps.threads",
     "cluster.places": "cluster.address_round",
     "ctl.address": "ctl.client.address",
     "ctl.chain_rows": "ctl.output.chain_rows",

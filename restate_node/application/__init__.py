@@ -22,7 +22,7 @@ The handlers:
     attempts         runs them within the limit, and ends them in order
     late_attempts    drops those that the node has taken back while the loop was blocked
     loop_hooks       follows their threads and tasks
-    step_threads     runs their plain steps, in the blocking form
+    steps            the step runner
     program_end      stops them at SIGTERM, and before Python closes its thread pools
     sources          digests of their code, which tell versions apart; `loaded_code` checks them
     tracing          passes the caller's OpenTelemetry context on
@@ -34,5 +34,6 @@ standard library, the SDK and light modules of ours. `restate_node.embedding` ha
 
 from restate_node.application.block import connect, embedded
 from restate_node.application.streams.block import stream
+from restate_node.runtime.sdk_hooks import should_stop
 
-__all__ = ["connect", "embedded", "stream"]
+__all__ = ["connect", "embedded", "should_stop", "stream"]

@@ -1,17 +1,15 @@
 """Runs the attempts that nodes send to this process, within its limit, and ends them in order.
 
-An attempt is over when its task has ended, and all its threads have. A thread cannot be stopped. So
-at a stop, an attempt with a running thread stays until its step is stored, and the step does not
-begin again in another process.
+An invocation holds its slot while its handler or one of its steps runs.
 
-The node counts the slots of its own link. This process subtracts those of attempts that the node no
-longer knows, and waits for a free slot itself in case the node has not heard of that yet.
+The node counts the slots of its own link. This process subtracts those of steps that have
+outlived their attempts, and waits for a free slot itself until the node has heard of that.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from contextvars import Context
 from dataclasses import dataclass
@@ -19,22 +17,36 @@ from typing import Any, Final, Protocol
 
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.late_attempts import LateAttempts
-from restate_node.application.loop_hooks import CURRENT, Attempt
+from restate_node.application.loop_hooks import fail_unless_signalled
 from restate_node.application.node_log import logger
 from restate_node.application.quiet_checks import quiet_if_check
-from restate_node.application.step_threads import CALLS_MAX, StepThreads
+from restate_node.application.steps.attempt import CURRENT, Attempt
+from restate_node.application.steps.backpressure import Backpressure
+from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.runner import StepRunner
+from restate_node.application.steps.threads import CALLS_MAX, THREADS_MIN, Job, StepThreads
 from restate_node.application.tracing import continue_trace
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.asgi_calls import request_scope
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import answer_with
 from restate_node.runtime.link.stream import LinkStream
+from restate_node.runtime.step_host import STEP_HOST
 from restate_node.runtime.waiters import Waiters, wait_at_most
-from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, LEFT, WAITING, Offer
+from restate_node.types.execution.streams import STREAM_HEADER
+from restate_node.types.workers.link import (
+    BUSY,
+    CHECK_HEADER,
+    INVOCATION_HEADER,
+    LEASE_HEADER,
+    LEFT,
+    WAITING,
+    Offer,
+)
 
 END_POLL_S: Final = 0.05
-RESULT_S_MAX: Final = 1.0
-"""After the thread of a step has ended, for its result to reach the node."""
+CANCELLED_S_MAX: Final = 1.0
+"""For a cancelled step to end."""
 ENDED_IN_CALL: Final = "the process ends, and the call goes on without this step: call through ctx"
 NO_ROOM: Final = (
     "a handler cannot wait for node.client here, because the callee might get no {}: call "
@@ -48,8 +60,6 @@ class Handlers:
 
     application: AsgiApplication
     offer: Offer
-    has_own_threads: bool = False
-    """Whether plain `def` steps get a pool of their own, instead of the loop's."""
 
 
 class TaskOwner(Protocol):
@@ -66,44 +76,78 @@ class Attempts:
     """Those of one process, on all its links."""
 
     def __init__(self, handlers: Handlers, tasks: TaskOwner, on_slots: Callable[[], None]) -> None:
-        """`on_slots` runs when `slots_for` may have changed."""
+        """`on_slots` runs when `slots_for` or `limits` may have changed."""
         self._handlers = handlers
         self._tasks = tasks
         self._on_slots = on_slots
+        self._now_s = asyncio.get_running_loop().time
         self._limit = handlers.offer.slots
-        self._threads = StepThreads(self._limit) if handlers.has_own_threads else None
-        self._running: dict[Attempt, asyncio.Task[None]] = {}
-        self._in_slots: dict[Attempt, None] = {}
-        self._lingering: set[Attempt] = set()
-        """Only their threads still run."""
-        self._calls: dict[asyncio.Timeout, Attempt] = {}
+        self._threads = StepThreads(max(THREADS_MIN, self._limit or _default_pool_size()))
+        self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
+        self.runner = StepRunner(self._follow)
+        self._in_slots: dict[Execution, None] = {}
+        self._calls: dict[asyncio.Timeout, Execution] = {}
         """The open ones of `node.client`, by what can end their wait."""
-        self._ends = Waiters()
-        self._is_ending = False
+        self._changes = Waiters()
+        self.longest_steps_s: dict[str, float] = {}
+        self.is_ending = handlers.offer.is_leaving
+        self._end_s = 0.0
+
+    @property
+    def limits(self) -> dict[str, int]:
+        """See `LIMITS`."""
+        return dict(self._backpressure.limits) if self._backpressure else {}
+
+    @property
+    def in_threads(self) -> list[Execution]:
+        """The invocations that wait for a thread of this process."""
+        return [one for one in self.runner.executions.values() if one.has_thread]
 
     def slots_for(self, link: LinkConnection) -> int | None:
         """How many attempts the node of this link may send at a time."""
         if self._limit is None:
             return None
-        unknown = sum(one.link is not link or one in self._lingering for one in self._in_slots)
-        return self._limit - unknown
+        others = (one for one in self._in_slots if one.link is not link)
+        return self._limit - sum(one.link is not None or one.is_working for one in others)
 
     def accept(self, link: LinkConnection, stream: LinkStream, late: LateAttempts | None) -> None:
         """Answer a request that is meant for the SDK."""
-        if self._is_ending:
-            stream.abort(LEFT)
-            return
         headers = dict(stream.head[2])
         invocation = None if CHECK_HEADER in headers else headers.get(INVOCATION_HEADER)
-        attempt = Attempt(link, stream, invocation, self._threads, self._over)
+        if invocation is None:
+            execution = Execution("a discovery or a check", stream.head[1], self._follow)
+        elif self.is_ending and invocation not in self.runner.executions:
+            stream.abort(BUSY if LEASE_HEADER in headers else LEFT)
+            return
+        else:
+            execution = self.runner.attach(invocation, link, stream)
+            execution.is_leased = LEASE_HEADER in headers
+            execution.stream_address = headers.get(STREAM_HEADER, "")
+            stream.ends_by_itself = not execution.is_leased
+            self._follow(execution)
+        attempt = Attempt(stream, execution, self)
         context = self._tasks.new_context()
         context.run(CURRENT.set, attempt)
         application = self._handlers.application
         if late is not None:
             application = late.guarded(application, stream)
-        self._running[attempt] = self._tasks.spawn(
-            self._run(attempt, application, headers), context
+        running = self._run(attempt, application, headers, is_attempt=invocation is not None)
+        self._tasks.spawn(running, context)
+
+    def submit(self, handler: str, job: Job) -> None:
+        """See `AttemptOwner`."""
+        self._threads.submit(handler, job)
+        if job.thread is None and self._backpressure is not None:
+            self._backpressure.check_soon(handler)
+
+    def has_time_for(self, handler: str) -> bool:
+        """See `AttemptOwner`. A step may be longer than any so far, so it gets at least half of the
+        stop timeout.
+        """
+        needed_s = max(
+            self.longest_steps_s.get(handler, 0), self._handlers.offer.stop_timeout_s / 2
         )
+        return self._now_s() + needed_s < self._end_s
 
     @asynccontextmanager
     async def calling(self) -> AsyncGenerator[None]:
@@ -111,18 +155,19 @@ class Attempts:
         waits here, so some slot and thread must stay for the callee. Raises EmbeddingError.
         """
         attempt = CURRENT.get()
-        if attempt is None or attempt not in self._in_slots:
+        if attempt is None or attempt.execution not in self._in_slots:
             yield
             return
-        if self._limit and len({attempt, *self._calls.values()}) >= self._limit:
+        asks_from_thread = attempt.execution.has_thread
+        if self._limit and len({attempt.execution, *self._calls.values()}) >= self._limit:
             raise EmbeddingError(NO_ROOM.format(f"slot of concurrency={self._limit}"))
-        if self._threads and len(self._calls) >= CALLS_MAX:
+        if asks_from_thread and len(self._calls) >= CALLS_MAX:
             raise EmbeddingError(NO_ROOM.format("thread"))
         wait = asyncio.timeout(None)
         try:
-            with self._threads.with_one_more() if self._threads else nullcontext():
+            with self._threads.with_one_more() if asks_from_thread else nullcontext():
                 async with wait:
-                    self._calls[wait] = attempt
+                    self._calls[wait] = attempt.execution
                     yield
         except TimeoutError:
             if not wait.expired():
@@ -131,94 +176,126 @@ class Attempts:
         finally:
             self._calls.pop(wait, None)
 
-    async def end(self, *, waits_for_threads: bool) -> None:
-        """Take no further attempt, and give the running ones their time to end."""
-        self._is_ending = True
-        await wait_at_most(self._handlers.offer.stop_timeout_s, self._until_unasked())
-        now_s = asyncio.get_running_loop().time
-        in_threads: dict[Attempt, float] = {}
-        while asked := [one for one in self._running if not one.stream.is_over]:
+    async def end(self) -> None:
+        """Take no further invocation, and give the running ones the stop timeout. Afterwards only
+        those `in_threads` are left.
+        """
+        if not self.is_ending:
+            self.is_ending = True
+            self._end_s = self._now_s() + self._handlers.offer.stop_timeout_s
+        await wait_at_most(self._end_s - self._now_s(), self._until_empty())
+        for execution in self.runner.executions.values():
+            execution.cancel_steps()
+        had_threads = self.in_threads
+        await wait_at_most(CANCELLED_S_MAX, self._until_cancelled(had_threads))
+        self._give_up(except_for=had_threads)
+
+    async def outlast_threads(self, stored_s_max: float) -> None:
+        """Wait for the threads that `end` has left, and then for their results to be stored."""
+        while self.in_threads:
             self._end_calls_of_threads()
-            for attempt in asked:
-                if attempt.thread_count and waits_for_threads:
-                    if attempt not in in_threads:
-                        logger.warning("waiting for the thread of a step of %s", attempt.invocation)
-                    in_threads[attempt] = now_s()
-                elif attempt not in in_threads or now_s() - in_threads[attempt] > RESULT_S_MAX:
-                    self._give_up(attempt, even_in_thread=not waits_for_threads)
-            await wait_at_most(END_POLL_S, self._until_unasked())
+            await asyncio.sleep(END_POLL_S)
+        await wait_at_most(stored_s_max, self._until_empty())
+        self._give_up(except_for=())
 
     def resume(self) -> None:
         """Undo `end`."""
-        self._is_ending = False
+        self.is_ending = False
 
     def close(self) -> None:
-        if self._threads is not None:
-            self._threads.shutdown(wait=False)
+        self._give_up(except_for=self.in_threads)
+        self._threads.close()
+
+    async def _until_empty(self) -> None:
+        while self.runner.executions:
+            await self._changes.wait()
+
+    async def _until_cancelled(self, in_threads: list[Execution]) -> None:
+        executions = self.runner.executions.values()
+        while any(one.running or one in in_threads for one in executions):
+            self._end_calls_of_threads()
+            await asyncio.sleep(END_POLL_S)
 
     def _end_calls_of_threads(self) -> None:
         """Their callees may need this process, which takes no further attempt."""
-        for wait, attempt in self._calls.items():
-            if attempt.thread_count and not wait.expired():
+        for wait, execution in self._calls.items():
+            if execution.has_thread and not wait.expired():
                 wait.reschedule(0)
 
-    def _give_up(self, attempt: Attempt, *, even_in_thread: bool) -> None:
-        """The end of the process, which follows at once, ends an attempt that is in a thread."""
-        if attempt.forbid_threads():
-            attempt.stream.abort(LEFT)
-            self._running[attempt].cancel()
-        elif even_in_thread:
-            attempt.stream.end()
-
-    async def _until_unasked(self) -> None:
-        for attempt in list(self._running):
-            await attempt.stream.ended()
+    def _give_up(self, *, except_for: Sequence[Execution]) -> None:
+        for execution in list(self.runner.executions.values()):
+            if execution not in except_for:
+                execution.drop_steps()
+                execution.hand_back()
+                self.runner.release(execution)
+                for task in execution.handlers:
+                    task.cancel()
 
     async def _run(
-        self, attempt: Attempt, application: AsgiApplication, headers: dict[str, str]
+        self,
+        attempt: Attempt,
+        application: AsgiApplication,
+        headers: dict[str, str],
+        *,
+        is_attempt: bool,
     ) -> None:
-        stream = attempt.stream
+        stream, execution, task = attempt.stream, attempt.execution, asyncio.current_task()
+        assert task is not None
+        execution.handlers[task] = None
         try:
-            if attempt.invocation is None:
+            if not is_attempt:
                 quiet_if_check(stream.head[2])
-            elif not await self._take_slot(attempt):
+            elif await self._take_slot(attempt):
+                STEP_HOST.set(attempt)
+            else:
                 return
             continue_trace(headers)
             await answer_with(application, request_scope(*stream.head), stream)
         except Exception:
             logger.exception("the application has failed to answer %s", stream.head[1])
         except SystemExit as error:
-            attempt.fail_unless_signalled(error)
+            fail_unless_signalled(attempt, error)
         finally:
-            stream.abort(LEFT if self._is_ending else "")
-            del self._running[attempt]
-            if not attempt.end_task():
-                self._lingering.add(attempt)
-                self._on_slots()
+            attempt.has_task = False
+            del execution.handlers[task]
+            if stream.ends_by_itself or not stream.is_finished:
+                stream.abort(LEFT if self.is_ending else "")
+            self._follow(execution)
 
     async def _take_slot(self, attempt: Attempt) -> bool:
-        """Wait for a slot, and for the same invocation's attempt from a lost link to end. False if
-        the node has ended the attempt meanwhile.
+        """Wait for a slot, and for earlier threads that no step could join, as those of a session.
+        False if the attempt has ended meanwhile.
         """
-        while (self._limit and len(self._in_slots) >= self._limit) or self._has_double(attempt):
-            if self._has_double(attempt) and not attempt.stream.is_over:
-                attempt.stream.note(WAITING)
-            await self._ends.wait()
-            if attempt.stream.is_over:
-                return False
-        self._in_slots[attempt] = None
-        return True
+        stream, execution = attempt.stream, attempt.execution
+        while not stream.is_over:
+            is_full = self._limit and len(self._in_slots) >= self._limit
+            if is_full and execution not in self._in_slots:
+                if execution.is_leased and not execution.steps and self._has_hidden_work(execution):
+                    execution.hand_back()
+                    break
+            elif None in execution.jobs.values():
+                stream.note(WAITING)
+            else:
+                self._in_slots[execution] = None
+                return True
+            await self._changes.wait()
+        return False
 
-    def _has_double(self, attempt: Attempt) -> bool:
-        return any(
-            other.invocation == attempt.invocation and other.link is not attempt.link
-            for other in self._lingering
-        )
+    def _has_hidden_work(self, execution: Execution) -> bool:
+        """Whether the node may have sent its attempt before it heard of that work."""
+        return execution.link is not None and self.slots_for(execution.link) != self._limit
 
-    def _over(self, attempt: Attempt) -> None:
-        if attempt in self._in_slots:
-            del self._in_slots[attempt]
-            self._ends.wake()
-        self._lingering.discard(attempt)
-        if self._limit is not None:
+    def _follow(self, execution: Execution) -> None:
+        if not (execution.handlers or execution.is_working):
+            self._in_slots.pop(execution, None)
+        self._changes.wake()
+        if self._backpressure is None:
             self._on_slots()
+        else:
+            self._backpressure.follow(execution)
+
+
+def _default_pool_size() -> int:
+    """Steps get as many threads as the program has given to its loop."""
+    pool = getattr(asyncio.get_running_loop(), "_default_executor", None)
+    return getattr(pool, "_max_workers", 0)

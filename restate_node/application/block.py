@@ -22,6 +22,7 @@ from restate_node.application.errors import EmbeddingError
 from restate_node.application.local_dialer import LocalDialer
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_log import logger
+from restate_node.application.node_thread import hand_over_threads
 from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
 from restate_node.application.sources import source_version
@@ -84,7 +85,7 @@ def embedded(
             )
         return Embedding(Opening(partial(LocalDialer, path, None), None, None, path))
     offer = _with_version(offer, app)
-    handlers = Handlers(app, offer, has_own_threads=concurrency is not None)
+    handlers = Handlers(app, offer)
     return Embedding(Opening(partial(LocalDialer, path, options), app, handlers, path))
 
 
@@ -120,7 +121,7 @@ def connect(
     if app is not None and (offer := _with_version(offer, app)).is_outdated:
         logger.error(OUTDATED_WORKER)
     elif app is not None:
-        handlers = Handlers(app, offer, has_own_threads=concurrency is not None)
+        handlers = Handlers(app, offer)
     new_dialer = partial(ClusterDialer, access, name or "")
     return Embedding(Opening(new_dialer, app, handlers, (access.addresses, name)))
 
@@ -192,7 +193,9 @@ class Embedding:
         async with AsyncExitStack() as block:
             end = OrderlyEnd()
             block.enter_context(end.handling())
-            _, node = await block.enter_async_context(self._opening.opened())
+            opening = self._opening
+            opened = opening.opened(opening.new_link(), partial(hand_over_threads, opening))
+            node = await block.enter_async_context(opened)
             end.opened()
             self._blocks.append(block.pop_all())
         return node

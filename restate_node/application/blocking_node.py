@@ -22,11 +22,11 @@ from restate_node.application.blocking_client import BlockingClient
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.kept_link import CLOSED
-from restate_node.application.loop_hooks import CURRENT
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_thread import NodeThread
 from restate_node.application.opening import Opening
 from restate_node.application.schedules import CatchUp, Handler, Overlap
+from restate_node.application.steps.attempt import CURRENT
 from restate_node.types.execution.streams import StreamEvent
 
 Result = TypeVar("Result")
@@ -137,7 +137,6 @@ class BlockingNode:
         self._is_closed = True
         with suppress(KeyError):
             self._threads[os.getpid()].close()
-            del self._threads[os.getpid()]
 
     def thread(self) -> NodeThread:
         """The thread of this process, which is started if needed. Raises EmbeddingError."""
@@ -145,9 +144,14 @@ class BlockingNode:
         with self._locks.setdefault(pid, threading.Lock()):
             if self._is_closed:
                 attempt, closing = CURRENT.get(), self._threads.get(pid)
-                if attempt is None or not attempt.has_task or closing is None:
+                if (
+                    attempt is None
+                    or not attempt.has_task
+                    or closing is None
+                    or not closing.is_alive
+                ):
                     raise EmbeddingError(CLOSED)
-                return closing  # `close` waits for this step, which may still send.
+                return closing  # The link stays for this step, which may still send.
             if pid not in self._threads or not self._threads[pid].is_alive:
                 self._threads[pid] = NodeThread(self._opening)
             return self._threads[pid]

@@ -30,7 +30,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
 from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
-from restate_node.types.workers.link import JOIN, MAGIC, PING_S, SILENT_S_MAX, TOKEN, Joining
+from restate_node.types.workers.link import JOIN, MAGIC, PING_S, REDIAL_S, TOKEN, Joining
 
 RESOLUTION_DELAY_S: Final = 0.05
 RESOLVE_S_MAX: Final = 3.0
@@ -84,7 +84,7 @@ class ClusterDialer:
 
     async def watch(self, link: LinkConnection) -> None:
         """See `Dialer`."""
-        while link.count_silence() < SILENT_S_MAX:
+        while link.count_silence() < REDIAL_S:
             await asyncio.sleep(TICK_S)
             with suppress(EmbeddingError, StreamBroken, TimeoutError):  # The file may be half new.
                 if (token := self._access.authorization()) not in (self._sent, None):

@@ -1,7 +1,7 @@
 """Keeps this process linked to a node.
 
     join ─▶ offer the handlers ─▶ linked ─▶ the link is lost, or the node asks to move ─▶ join …
-                                     └────▶ leave: the attempts suspend ─▶ close
+                                     └────▶ leave: the attempts end ─▶ close
 
 Invariant: a request is repeated only on a new link, unchanged, and only while the cluster
 still knows its outcome. The caller makes that safe.
@@ -10,6 +10,7 @@ still knows its outcome. The caller makes that safe.
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
@@ -22,15 +23,20 @@ from restate_node.application.dialer import Dialer, accepted, encoded
 from restate_node.application.errors import EmbeddingError, NotNow, StreamError
 from restate_node.application.late_attempts import LateAttempts
 from restate_node.application.node_log import logger
+from restate_node.application.steps.execution import Execution
 from restate_node.application.streams.carriers import CARRIER, run_on
+from restate_node.protocol.workers.backpressure import FIRST_LIMIT
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import LinkResponse, ask, finish_request, respond
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.workers.link import (
+    INVOCATION_HEADER,
+    LEASE,
     LEAVE,
     LEFT,
+    LIMITS,
     MOVE,
     OWN_PATHS,
     PING_S,
@@ -80,9 +86,11 @@ class KeptLink:
         """The open ones. A link from which the process has moved stays while its attempts run."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._attempts = handlers and Attempts(handlers, self, self._report_slots)
-        self._since: int | None = None
+        self._since = handlers and handlers.offer.since
+        self._offer_count = handlers.offer.connection if handlers else 0
+        self._reported_limits: dict[str, int] = {}
         self._reported_slots: int | None = None
-        self._is_serving = handlers is not None
+        self._is_serving = handlers is not None and not handlers.offer.is_leaving
         self.node_pid = 0
 
     async def open(self) -> None:
@@ -146,17 +154,39 @@ class KeptLink:
         """See `Carrier`."""
         run_on(self.loop, work)
 
-    async def leave(self, *, waits_for_threads: bool = True) -> None:
-        """Take no further attempts, and end the running ones. Calls still work."""
+    async def leave(self) -> None:
+        """Take no further attempts, and end the running ones, in bounded time. Calls still work."""
         was_serving, self._is_serving = self._is_serving, False
         if self._attempts is None:
             return
         leaves = [link.open("POST", LEAVE) for link in self._links if was_serving]
         for stream in leaves:
             stream.finish()
-        await self._attempts.end(waits_for_threads=waits_for_threads)
-        for stream in leaves:
+        await self._attempts.end()
+        for stream in () if self.in_threads else leaves:
             await wait_at_most(STORED_S_MAX, stream.ended())
+
+    @property
+    def in_threads(self) -> list[Execution]:
+        """See `Attempts`."""
+        return self._attempts.in_threads if self._attempts else []
+
+    async def outlast_threads(self) -> None:
+        """After `leave`, keep the leases of the steps that still run, and store their results."""
+        if self._attempts is not None:
+            await self._attempts.outlast_threads(STORED_S_MAX)
+
+    def successor(self) -> Handlers:
+        """The handlers for a link on another loop, which continues as the same process."""
+        assert self._handlers is not None, "it has run steps"
+        offer = replace(self._handlers.offer, since=self._since, connection=self._offer_count)
+        return replace(self._handlers, offer=replace(offer, is_leaving=True))
+
+    def adopt(self, executions: Sequence[Execution]) -> None:
+        """See `StepRunner`."""
+        for execution in executions:
+            assert self._attempts is not None, "a successor has handlers"
+            self._attempts.runner.adopt(execution)
 
     async def serve_again(self) -> None:
         """Undo `leave`. Raises EmbeddingError."""
@@ -169,16 +199,16 @@ class KeptLink:
     async def close(self) -> None:
         """Close the link, and cancel what still runs. Open requests raise EmbeddingError."""
         self._state.set(_Unlinked(CLOSED))
+        if self._attempts is not None:
+            self._attempts.close()
         for link in list(self._links):
             link.close()
-        for task in self._tasks:
+        # These keep open what their threads use.
+        waiting = {task for execution in self.in_threads for task in execution.handlers}
+        for task in (tasks := [task for task in self._tasks if task not in waiting]):
             task.cancel()
-        try:
-            if self._tasks:
-                await asyncio.wait(self._tasks, timeout=CANCELLED_S_MAX)
-        finally:
-            if self._attempts is not None:
-                self._attempts.close()
+        if tasks:
+            await asyncio.wait(tasks, timeout=CANCELLED_S_MAX)
 
     def new_link(self) -> LinkConnection:
         """See `LinkOwner`."""
@@ -268,11 +298,25 @@ class KeptLink:
 
     async def _offer(self, link: LinkConnection) -> None:
         """Raises StreamBroken, NotNow, EmbeddingError."""
-        if self._handlers is not None and self._attempts is not None and self._is_serving:
-            slots = self._reported_slots = self._attempts.slots_for(link)
-            offer = replace(self._handlers.offer, slots=slots, since=self._since)
-            self._since = accepted(await ask(link, "POST", SERVE, (), encoded(offer))).get("since")
-            self._report_slots(link)
+        if self._handlers is None or self._attempts is None:
+            return
+        leases = tuple(self._attempts.runner.executions)
+        if not (self._is_serving or leases):
+            return
+        self._offer_count += 1
+        self._reported_slots = self._attempts.slots_for(link)
+        offer = replace(
+            self._handlers.offer,
+            slots=self._reported_slots if self._is_serving else 0,
+            since=self._since,
+            connection=self._offer_count,
+            leases=leases,
+            handler_slots=FIRST_LIMIT if self._reported_slots is None else None,
+            is_leaving=not self._is_serving,
+        )
+        self._since = accepted(await ask(link, "POST", SERVE, (), encoded(offer))).get("since")
+        self._reported_limits = {}
+        self._report_slots(link)
 
     def _report_slots(self, link: LinkConnection | _Unlinked | None = None) -> None:
         link = link or self._state.value
@@ -281,11 +325,18 @@ class KeptLink:
             if slots != self._reported_slots:
                 self._reported_slots = slots
                 link.open("POST", SLOTS).send(str(slots).encode(), is_last=True)
+            if slots is None and (limits := self._attempts.limits) != self._reported_limits:
+                self._reported_limits = limits
+                link.open("POST", LIMITS).send(json.dumps(limits).encode(), is_last=True)
 
     def _on_request(self, link: LinkConnection, stream: LinkStream) -> None:
         path: str = stream.head[1]
         if self._attempts is not None and not path.startswith(OWN_PATHS):
             self._attempts.accept(link, stream, self._links.get(link))
+            return
+        if path == LEASE and self._attempts is not None:
+            invocation = dict(stream.head[2]).get(INVOCATION_HEADER, "")
+            self._attempts.runner.answer_lease(invocation, stream)
             return
         if path == MOVE:
             self._unlink(link)

@@ -1,6 +1,6 @@
 """Follows the threads and tasks that attempts start on a loop, and no others.
 
-    run_in_executor   counts the running threads of each attempt: the SDK runs `def` steps there
+    run_in_executor   gives their work to the threads of steps, and notes whose it is
     the task factory  lets `SystemExit` fail one attempt, instead of ending the loop
 
 A context variable says which attempt the caller belongs to.
@@ -10,18 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import threading
 import traceback
 from collections.abc import Callable, Coroutine, Generator
-from concurrent.futures import CancelledError, Executor, ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from restate_node.application.node_log import logger
-from restate_node.runtime.link.connection import LinkConnection
-from restate_node.runtime.link.stream import LinkStream
+from restate_node.application.steps.attempt import CURRENT, Attempt
 
 
 class HandlerExit(RuntimeError):
@@ -31,70 +28,12 @@ class HandlerExit(RuntimeError):
         super().__init__(f"the handler has called sys.exit({error.code!r})")
 
 
-class Attempt:
-    """One request to the SDK, with its threads."""
-
-    def __init__(
-        self,
-        link: LinkConnection,
-        stream: LinkStream,
-        invocation: str | None,
-        pool: Executor | None,
-        on_over: Callable[[Attempt], None],
-    ) -> None:
-        """Without an `invocation`, it is a discovery or a replay. `on_over` runs on the loop, when
-        the task and all threads have ended.
-        """
-        self.link = link
-        self.stream = stream
-        self.invocation = invocation
-        self.pool = pool
-        self._on_over = on_over
-        self._lock = threading.Lock()
-        self.thread_count = 0
-        self.has_task = True
-        self._are_threads_forbidden = False
-
-    def forbid_threads(self) -> bool:
-        """Let no queued thread begin. False, and no effect, if one runs."""
-        with self._lock:
-            self._are_threads_forbidden = not self.thread_count
-            return self._are_threads_forbidden
-
-    def end_task(self) -> bool:
-        """Note the end of the task. False if threads still run."""
-        with self._lock:
-            self.has_task, is_over = False, not self.thread_count
-        if is_over:
-            self._on_over(self)
-        return is_over
-
-    def run_in_thread(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Any]) -> Any:
-        with self._lock:
-            if self._are_threads_forbidden:
-                raise CancelledError
-            self.thread_count += 1
-        try:
-            return work()
-        except SystemExit as error:
-            raise HandlerExit(error) from error
-        finally:
-            with self._lock:
-                self.thread_count -= 1
-                is_over = not (self.thread_count or self.has_task)
-            if is_over:
-                with suppress(RuntimeError):  # The loop is closed.
-                    loop.call_soon_threadsafe(self._on_over, self)
-
-    def fail_unless_signalled(self, error: SystemExit) -> None:
-        """Fail the attempt, or raise the error again if it means the whole program."""
-        if not self.has_task or _is_from_signal(error):
-            raise error
-        logger.error("an attempt of %s has failed", self.invocation, exc_info=error)
-        self.stream.abort(str(HandlerExit(error)))
-
-
-CURRENT: Final = ContextVar[Attempt | None]("attempt", default=None)
+def fail_unless_signalled(attempt: Attempt, error: SystemExit) -> None:
+    """Fail the attempt, or raise the error again if it means the whole program."""
+    if not _is_alive(attempt) or _is_from_signal(error):
+        raise error
+    logger.error("an attempt of %s has failed", attempt.execution.invocation, exc_info=error)
+    attempt.stream.abort(str(HandlerExit(error)))
 
 
 class LoopHooks:
@@ -132,14 +71,13 @@ class LoopHooks:
 
     def _run_counted(self, executor: Any, func: Callable[..., Any], *arguments: Any) -> Any:
         attempt, is_thread = CURRENT.get(), isinstance(executor, ThreadPoolExecutor | None)
-        if attempt is None or not (attempt.has_task and is_thread):
+        if attempt is None or not (is_thread and _is_alive(attempt)):
             return self._run_in_executor(executor, func, *arguments)
-        work = partial(attempt.run_in_thread, self._loop, partial(func, *arguments))
-        return self._run_in_executor(executor or attempt.pool, work)
+        return attempt.run_in_thread(executor, partial(_call_guarded, func, *arguments))
 
     def _new_guarded_task(self, loop: Any, coroutine: Any, **named: Any) -> Any:
         attempt = CURRENT.get()
-        if attempt is not None and attempt.has_task:
+        if attempt is not None:
             coroutine = _Guarded(coroutine, attempt)
         if self._new_task is None:
             return asyncio.Task(coroutine, loop=loop, **named)
@@ -178,8 +116,21 @@ class _Guarded(Coroutine[Any, Any, Any]):
         return getattr(self._inner, name)
 
     def _replaced(self, error: SystemExit) -> BaseException:
-        self._attempt.fail_unless_signalled(error)
+        fail_unless_signalled(self._attempt, error)
         return asyncio.CancelledError()
+
+
+def _is_alive(attempt: Attempt) -> bool:
+    return attempt.has_task or attempt.execution.is_working
+
+
+def _call_guarded(function: Callable[..., Any], *arguments: Any) -> Any:
+    try:
+        return function(*arguments)
+    except SystemExit as error:
+        raise HandlerExit(error) from error
+    except StopIteration as error:  # No future can have it, so its caller would wait forever.
+        raise RuntimeError("a thread has raised StopIteration") from error
 
 
 def _is_from_signal(error: SystemExit) -> bool:

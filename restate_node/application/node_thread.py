@@ -8,20 +8,30 @@ loop then counts as running only while its own greenlet does.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from dataclasses import replace
+from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
 from restate_node.application.errors import EmbeddingError
-from restate_node.application.kept_link import KeptLink
+from restate_node.application.kept_link import STORED_S_MAX, KeptLink
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_log import logger
 from restate_node.application.opening import Opening
+from restate_node.runtime.waiters import wait_at_most
 
 Result = TypeVar("Result")
+
+
+HAND_OVER_S_MAX: Final = 3.0
+
+_outlasting: Final = WeakSet[threading.Thread]()
+"""Their blocks have ended, and they still store the results of steps."""
 
 
 class NodeThread:
@@ -29,6 +39,7 @@ class NodeThread:
 
     def __init__(self, opening: Opening) -> None:
         """Wait until the node is open. Raises EmbeddingError."""
+        self._left = threading.Event()
         self._opened = Future[tuple[KeptLink, EmbeddedNode]]()
         self._closing = Future[None]()
         self.calls: set[Future[Any]] = set()
@@ -64,9 +75,11 @@ class NodeThread:
             result.cancel()
 
     def close(self) -> None:
-        """Leave the node, and wait for that."""
+        """Leave the node, and wait for that. The thread stays while a `def` step runs."""
         self._closing.cancel()
-        self._thread.join()
+        self._left.wait()
+        if self._thread not in _outlasting:
+            self._thread.join()
 
     def _run_loop(self, opening: Opening) -> None:
         """Only `close` ends the loop: no callback of a handler can take it from the others."""
@@ -81,14 +94,61 @@ class NodeThread:
 
     async def _serve(self, opening: Opening) -> None:
         try:
-            async with opening.in_own_thread().opened() as opened:
-                self._opened.set_result(opened)
+            async with opening.opened(link := opening.new_link(), self._keep_threads) as node:
+                self._opened.set_result((link, node))
                 await asyncio.wait([asyncio.wrap_future(self._closing)])
         except Exception as error:
             if self._opened.done():
                 logger.exception("the link has failed")
             else:
                 self._opened.set_exception(error)
+        finally:
+            self._left.set()
+
+    async def _keep_threads(self, link: KeptLink) -> None:
+        _outlast(self._thread, link)
+        self._left.set()
+        await link.outlast_threads()
+
+
+async def hand_over_threads(opening: Opening, former: KeptLink) -> None:
+    """Give the running `def` steps to a link in a thread: the program may end its loop next."""
+    opening = replace(opening, handlers=former.successor())
+    adopted, opened = threading.Event(), Future[None]()
+    opened.set_running_or_notify_cancel()
+
+    async def serve() -> None:
+        try:
+            link = opening.new_link()
+            link.adopt(former.in_threads)
+            adopted.set()
+            async with opening.opened(link, KeptLink.outlast_threads):
+                opened.set_result(None)
+                await link.outlast_threads()
+        except EmbeddingError as error:
+            logger.error("the results of the last steps are not stored: %s", error)
+
+    thread = threading.Thread(target=lambda: asyncio.run(serve()), name="restate_node", daemon=True)
+    _outlast(thread, former)
+    thread.start()
+    adopted.wait(HAND_OVER_S_MAX)
+    await wait_at_most(HAND_OVER_S_MAX, asyncio.wrap_future(opened))
+
+
+def _outlast(thread: threading.Thread, link: KeptLink) -> None:
+    _outlasting.add(thread)
+    for execution in link.in_threads:
+        logger.warning(
+            "a step of %s outlasts stop_timeout_s: the program exits when its thread has ended",
+            execution.invocation,
+        )
+
+
+@atexit.register
+def _store_last_results() -> None:
+    """Python has waited for the threads of the steps by now."""
+    for thread in list(_outlasting):
+        thread.join(2 * STORED_S_MAX)
 
 
 @contextmanager

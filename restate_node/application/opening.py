@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
+from typing import Final
 
 from restate_node.application.attempts import Handlers
 from restate_node.application.client import LinkedIngress, sdk_client
@@ -13,6 +15,8 @@ from restate_node.application.kept_link import KeptLink
 from restate_node.application.loop_hooks import LoopHooks
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.program_end import known_to_signals
+
+PROCESS_ID_BYTES: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,23 +31,30 @@ class Opening:
     destination: object
     """Equal for the openings of one directory, or of one application in one cluster."""
 
-    def in_own_thread(self) -> Opening:
-        """The same, on a loop that the application does not use."""
-        handlers = self.handlers and replace(self.handlers, has_own_threads=True)
-        return replace(self, handlers=handlers)
+    def new_link(self) -> KeptLink:
+        """To the cluster, each opening is a process of its own, also after a fork."""
+        handlers = self.handlers
+        if handlers is not None and not handlers.offer.process:
+            process = os.urandom(PROCESS_ID_BYTES).hex()
+            handlers = replace(handlers, offer=replace(handlers.offer, process=process))
+        return KeptLink(self.new_dialer(), handlers)
 
     @asynccontextmanager
-    async def opened(self) -> AsyncGenerator[tuple[KeptLink, EmbeddedNode]]:
-        """Be linked within the block. Raises EmbeddingError."""
-        link = KeptLink(self.new_dialer(), self.handlers)
+    async def opened(
+        self, link: KeptLink, keep_threads: Callable[[KeptLink], Awaitable[None]]
+    ) -> AsyncGenerator[EmbeddedNode]:
+        """Be linked within the block. `keep_threads` runs if `def` steps outlast the stop timeout.
+        Raises EmbeddingError.
+        """
         try:
             ingress = LinkedIngress(link)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, self.application))
             with known_to_signals(link), LoopHooks.installed() if self.handlers else nullcontext():
                 await link.open()
                 try:
-                    yield link, node
+                    yield node
                 finally:
                     await link.leave()
+                    await (keep_threads(link) if link.in_threads else link.outlast_threads())
         finally:
             await link.close()

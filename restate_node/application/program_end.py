@@ -22,7 +22,7 @@ from types import FrameType
 from typing import Any, ClassVar
 
 from restate_node.application.kept_link import KeptLink
-from restate_node.application.loop_hooks import CURRENT
+from restate_node.application.steps.attempt import CURRENT
 
 _links: dict[KeptLink, int] = {}
 """The open links, each with its process: a fork must not use those of its parent."""
@@ -81,7 +81,7 @@ class OrderlyEnd:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         own = [link for link, pid in list(_links.items()) if pid == os.getpid()]
         leaves = [
-            asyncio.run_coroutine_threadsafe(link.leave(waits_for_threads=False), link.loop)
+            asyncio.run_coroutine_threadsafe(link.leave(), link.loop)
             for link in own
             if link.loop.is_running()
         ]

@@ -12,8 +12,10 @@ from typing import Final
 from urllib.parse import quote
 
 from restate_node.protocol.invocation.retry import BUSY, wait_asked_for_ms
+from restate_node.protocol.schema_registration import deployment_at
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
+    Dispatch,
     Headers,
     RequestHead,
     ResponseHead,
@@ -30,6 +32,7 @@ from restate_node.types.execution.attempts import (
 )
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.schema import (
+    CONNECTED,
     Deployment,
     HandlerDefaults,
     ProtocolMode,
@@ -38,6 +41,7 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import Target
 from restate_node.types.wal import Pinned
+from restate_node.types.workers.embedding import APPLICATION_URI
 
 CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"
 KEY_HEADER: Final = "x-restate-service-key"
@@ -63,6 +67,7 @@ class Destination:
         use a newer one."""
         self.address = address_of(deployment)
         self.is_bidirectional = deployment.mode is ProtocolMode.BIDIRECTIONAL
+        self.has_workers = deployment.uri.startswith((CONNECTED, APPLICATION_URI))
         self.has_state = handler.kind.is_keyed
         self.content_type = f"{CONTENT_TYPE}{protocol_version}"
         """The content type of the request, and of a response that accepts it."""
@@ -76,7 +81,13 @@ class Destination:
         """The address without credentials, for failures and traces."""
         return without_credentials(self.deployment.uri)
 
-    def head(self, invocation: RawInvocationId, key: str = "", trace: Headers = ()) -> RequestHead:
+    def head(
+        self,
+        invocation: RawInvocationId,
+        key: str = "",
+        trace: Headers = (),
+        dispatch: Dispatch | None = None,
+    ) -> RequestHead:
         """The request. The key lets proxies route all calls of an object to one instance; the
         signature covers it. SDKs continue the trace in the spans of their handlers.
         """
@@ -86,7 +97,7 @@ class Destination:
         if key:
             own += ((KEY_HEADER, quote(key, safe="")),)
         headers = self._first_headers + own + trace + self._last_headers
-        return RequestHead("POST", self._path, headers, key)
+        return RequestHead("POST", self._path, headers, key, dispatch)
 
     def is_conversation(self, head: ResponseHead) -> bool:
         """Whether the response begins a conversation in the requested version."""
@@ -146,6 +157,19 @@ class Destinations:
             if isinstance(destination, Destination):
                 self._found[name] = destination
         return destination
+
+    def at(self, uri: str, target: Target, pinned: Pinned | None) -> Destination | None:
+        """The destination at this address, if the invocation may run there."""
+        found = self.find(target, pinned)
+        if isinstance(found, Destination) and found.deployment.uri == uri:
+            return found
+        deployment = deployment_at(self._schema, uri)
+        if pinned is not None or deployment is None:
+            return None
+        found = self._look_up(target, Pinned(deployment.id, PROTOCOL_VERSION_MAX))
+        if isinstance(found, AttemptFailure):
+            return None
+        return Destination(deployment, found.handler, found.protocol_version, pins=True)
 
     def _look_up(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
         schema, defaults = self._schema, self._defaults

@@ -55,7 +55,7 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
         await node.metadata_server.start()
     me = await _join(node, restorer)
     membership = _start_membership(node, me)
-    node.workers.join_cluster(me, node.fabric, membership.alive)
+    node.workers.join_cluster(me, node.fabric, membership.alive, node.ports.disk)
     calls = PartitionCalls(node.cache, membership, node.fabric)
     calls.start(node.tasks)
     contact = Contact(node.cache, membership)

@@ -1,5 +1,5 @@
-"""Holds all uses of the insides of Restate's SDK for Python: for the embedded node, for
-`restate-node dev`, and for the clusters of tests.
+"""Reads the insides of Restate's SDK for Python: for the embedded node, for `restate-node dev`, and
+for the clusters of tests. `sdk_hooks` changes how it runs handlers.
 
 Each function works with all releases from `OLDEST` on. Slow tests run the oldest and the newest
 one. An application of another SDK has no handlers and no serdes here.
@@ -9,31 +9,28 @@ Applications import this module, so it MUST need only the standard library.
 
 from __future__ import annotations
 
-import concurrent.futures
-import inspect
 import re
 import sys
-from asyncio import AbstractEventLoop, CancelledError, current_task
-from collections.abc import Callable, Iterator
+from asyncio import AbstractEventLoop
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import cache, partial, wraps
+from functools import partial, wraps
 from importlib import import_module
-from types import FrameType
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
+from restate_node.runtime import sdk_hooks
 from restate_node.runtime.sdk_endpoint import endpoint_of, is_codec_defined
 
 OLDEST: Final = (0, 18)
-LOGGERS: Final = ("restate.server", "restate.server_context", "restate.sessions._driver")
+LOGGERS: Final = (
+    "restate.server",
+    "restate.server_context",
+    "restate.sessions._driver",
+    sdk_hooks.logger.name,
+)
 """They log a traceback for each failed attempt, and for each replay that a check ends."""
-_CONTEXTS: Final = "restate.server_context"
-_STEP: Final = "create_run_coroutine"
-_PROBE: Final = ContextVar[object]("probe")
-_NUMBERS: Final = "restate_node_step_numbers"
-"""The attribute of an attempt's state machine with the number of each step, by its handle."""
 _IN_URLS: Final = "%/?:@!$&'()*+,;="
 HIDDEN_CODEC: Final = (
     "the call was not sent, because middleware hides whether the application has a journal codec: "
@@ -47,13 +44,6 @@ Patch: TypeAlias = tuple[object, str, Callable[[Any], Any]]
 
 class UnusableSdk(Exception):
     """The SDK is missing, incomplete or too old. The message is one line with the remedy."""
-
-
-class StrayCancellation(RuntimeError):
-    """Takes the place of a `CancelledError` from a handler or step that is not cancelled."""
-
-    def __init__(self) -> None:
-        super().__init__("the code has raised CancelledError, as when it awaits a cancelled task")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,19 +69,6 @@ class Serdes:
         return getattr(self.output, "model", None)
 
 
-@dataclass(slots=True)
-class _FollowedStep:
-    """A step that runs. `machine` is that of its attempt, and None after its end."""
-
-    machine: object
-    handle: int
-
-
-_RUNNING: Final = ContextVar[_FollowedStep | None]("step", default=None)
-_ATTEMPT: Final = ContextVar[object]("attempt", default=None)
-"""The step numbers of the attempt that the code belongs to. They only identify it."""
-
-
 @dataclass(frozen=True, slots=True)
 class _Escaping:
     """Older releases leave it to their HTTP library to escape the keys in a path."""
@@ -106,15 +83,11 @@ def prepare() -> str | None:
     """Call this before an application gets requests. Returns one line with the remedy, if this
     process has loaded an SDK from before `OLDEST`.
     """
-    follow_steps()
-    release = _loaded_release()
-    if release is None:
+    if "restate" not in sys.modules:
         return None
-    numbers = tuple(map(int, re.findall(r"\d+", release)))
-    if numbers < (1,):
-        _end_empty_output()
-    if numbers >= OLDEST:
-        _fail_at_stray_cancellations()
+    release = _loaded_release()
+    if release is None or tuple(map(int, re.findall(r"\d+", release))) >= OLDEST:
+        sdk_hooks.install()
         return None
     oldest = ".".join(map(str, OLDEST))
     return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={oldest}'"
@@ -185,60 +158,37 @@ def terminal_error(message: str, status: int) -> Exception:
     return import_module("restate").TerminalError(message, status)
 
 
-def follow_steps() -> None:
-    """Number the steps of the attempts that begin from now on, if the SDK is loaded. It does not
-    tell a step its position in the journal.
-    """
-    machine = getattr(sys.modules.get("restate.vm"), "VMWrapper", None)
-    context = getattr(sys.modules.get(_CONTEXTS), "ServerInvocationContext", None)
-    if hasattr(machine, "sys_run") and hasattr(context, _STEP):
-        _follow_steps(machine, context)
-
-
 def step_number(context: object) -> int | None:
     """How many steps the handler has begun before the one that the caller runs in. None outside of
-    steps, and if `follow_steps` has not seen them all.
+    steps, and for a handler whose steps have no positions.
     """
-    step = _followed_step(context)
-    return None if step is None else getattr(step.machine, _NUMBERS, {}).get(step.handle)
+    step = _running_step(context)
+    return None if step is None else step.position
 
 
 def running_step(context: object) -> str | None:
     """Identifies the step that the caller runs in, alike in all attempts. None outside of steps.
-    Empty if that is not known, as in a task of a step that began before `follow_steps`.
+    Empty if that is not known, as in a session.
     """
-    if (followed := _followed_step(context)) is not None:
-        return str(followed.handle)
-    if _RUNNING.get() is None and _carries_attempt(context):
-        return None
-    for frame in _stack(inspect.currentframe()):
-        if _is_frame_of(frame, "enter"):
-            return None
-        if _is_frame_of(frame, _STEP):
-            return str(frame.f_locals["handle"])
-    if hasattr(context, "tasks") and not _tasks_of(context):  # Sessions lack them, and replays.
-        return None
-    # A step that has just started its thread may still run. Later it waits for that thread.
-    threads = sys._current_frames().values()  # pyright: ignore[reportPrivateUsage]
-    frames = [frame for top in threads for frame in _stack(top)]
-    frames += (frame for task in _tasks_of(context) for frame in _awaiting(task))
-    _PROBE.set(probe := object())
-    for step in (frame.f_locals for frame in frames if _is_frame_of(frame, _STEP)):
-        if "ctx" in step and step["ctx"].get(_PROBE) is probe:  # The context of its thread.
-            return str(step["handle"])
-    return ""
+    if (step := _running_step(context)) is not None:
+        return str(step.handle)
+    is_known = sdk_hooks.STEP.get() is None and sdk_hooks.attempt_of(context) is not None
+    return None if is_known and not is_detached(context) else ""
 
 
 def is_detached(context: object) -> bool:
     """Whether the caller lacks the context variables of its attempt, as the thread of a pool does.
     Nothing then tells which step it works for.
     """
-    return _carries_attempt(context) is False
+    return sdk_hooks.attempt_of(context) not in (None, sdk_hooks.ATTEMPT.get())
 
 
 def loop_of_steps(context: object) -> AbstractEventLoop | None:
-    """The loop of the handler, also for a thread. None while no step runs."""
-    return next((task.get_loop() for task in _tasks_of(context)), None)
+    """The loop of the handler, also for a thread."""
+    if (attempt := sdk_hooks.attempt_of(context)) is not None:
+        return attempt.loop
+    tasks = list(getattr(getattr(context, "tasks", None), "tasks", ()))
+    return tasks[0].get_loop() if tasks else None
 
 
 def clock_patches(convert_ms: Callable[[int], int], clock: object) -> list[Patch]:
@@ -267,66 +217,9 @@ def database_wait() -> tuple[object, str] | None:
     return (database, "_settled") if hasattr(database, "_settled") else None
 
 
-@cache
-def _follow_steps(machines: Any, contexts: Any) -> None:
-    create, add_step, run_step = machines.__init__, machines.sys_run, getattr(contexts, _STEP)
-
-    @wraps(create)
-    def create_counting(machine: object, *arguments: Any, **named: Any) -> None:
-        create(machine, *arguments, **named)
-        if not named.get("explicit_recovery"):  # Such an attempt skips the steps of earlier ones.
-            setattr(machine, _NUMBERS, {})
-            _ATTEMPT.set(getattr(machine, _NUMBERS))  # The handler runs in this task.
-
-    @wraps(add_step)
-    def add_counted(machine: object, *arguments: Any, **named: Any) -> Any:
-        step = add_step(machine, *arguments, **named)
-        if (numbers := getattr(machine, _NUMBERS, None)) is not None:
-            numbers[getattr(step, "handle", step)] = len(numbers)
-        return step
-
-    @wraps(run_step)
-    async def run_followed(context: Any, handle: int, *arguments: Any, **named: Any) -> Any:
-        _RUNNING.set(step := _FollowedStep(context.vm, handle))  # Each step has a task of its own.
-        try:
-            return await run_step(context, handle, *arguments, **named)
-        finally:
-            step.machine = None
-
-    machines.__init__, machines.sys_run = create_counting, add_counted
-    setattr(contexts, _STEP, run_followed)
-
-
-def _followed_step(context: object) -> _FollowedStep | None:
-    step, machine = _RUNNING.get(), getattr(context, "vm", None)
-    return step if step is not None and machine is not None and step.machine is machine else None
-
-
-def _carries_attempt(context: object) -> bool | None:
-    """None for an attempt that `follow_steps` has not seen begin, and for a session."""
-    numbers = getattr(getattr(context, "vm", None), _NUMBERS, None)
-    return None if numbers is None or not hasattr(context, "tasks") else _ATTEMPT.get() is numbers
-
-
-def _tasks_of(context: object) -> list[Any]:
-    return list(getattr(getattr(context, "tasks", None), "tasks", ()))
-
-
-def _stack(frame: FrameType | None) -> Iterator[FrameType]:
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-
-
-def _awaiting(task: Any) -> Iterator[FrameType]:
-    coroutine = task.get_coro() if hasattr(task, "get_coro") else None
-    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
-        yield frame
-        coroutine = getattr(coroutine, "cr_await", None)
-
-
-def _is_frame_of(frame: FrameType, function: str) -> bool:
-    return frame.f_code.co_name == function and frame.f_globals.get("__name__") == _CONTEXTS
+def _running_step(context: object) -> sdk_hooks.RunningStep | None:
+    step = sdk_hooks.STEP.get()
+    return step if step is not None and step.context is context and not step.is_over else None
 
 
 def _loaded_release() -> str | None:
@@ -336,54 +229,6 @@ def _loaded_release() -> str | None:
         return metadata.version("restate-sdk") if "restate" in sys.modules else None
     except metadata.PackageNotFoundError:  # A copy within the application has no version.
         return None
-
-
-@cache
-def _end_empty_output() -> None:
-    """After a cancelled attempt, an SDK before 1.0 sends empty output without end, and so holds
-    the event loop. Later ones take empty output for the end.
-    """
-    machine = import_module("restate.vm").VMWrapper
-    take_output = machine.take_output
-
-    def output_or_none(self: object) -> bytes | None:
-        return take_output(self) or None
-
-    machine.take_output = output_or_none
-
-
-@cache
-def _fail_at_stray_cancellations() -> None:
-    """The SDK takes each `CancelledError` for the end of the attempt, and reports nothing. The
-    attempt would keep its slot and its object until a timeout ends it.
-    """
-    contexts: Any = import_module(_CONTEXTS)
-    run_step = getattr(contexts.ServerInvocationContext, _STEP)
-
-    def run_guarded_step(
-        context: object, handle: int, action: Function, *rest: Any, **named: Any
-    ) -> Any:
-        guard = _await_guarded if inspect.iscoroutinefunction(action) else _call_guarded
-        return run_step(context, handle, partial(guard, action), *rest, **named)
-
-    setattr(contexts.ServerInvocationContext, _STEP, run_guarded_step)
-    contexts.invoke_handler = partial(_await_guarded, contexts.invoke_handler)
-
-
-async def _await_guarded(function: Function, /, *arguments: Any, **named: Any) -> Any:
-    try:
-        return await function(*arguments, **named)
-    except CancelledError as error:
-        if (task := current_task()) is None or task.cancelling():
-            raise
-        raise StrayCancellation from error
-
-
-def _call_guarded(function: Function) -> Any:
-    try:
-        return function()
-    except (CancelledError, concurrent.futures.CancelledError) as error:
-        raise StrayCancellation from error
 
 
 def _services_of(application: object) -> dict[str, Any]:

@@ -79,6 +79,21 @@ def address_of(deployment: registered.Deployment) -> EndpointAddress:
     return EndpointAddress(deployment.uri, version, deployment.assume_role_arn, unpacks_zstd)
 
 
+class Dispatch(msgspec.Struct, frozen=True):
+    """What the pool of workers must know of an attempt whose steps may outlive it."""
+
+    partition: int
+    epoch: int
+    holder: str = ""
+    """The process with a lease on the invocation. No other may get the attempt."""
+    is_suspect: bool = False
+    """A worker has crashed during an earlier attempt."""
+    is_isolated: bool = False
+    """It needs a worker that runs no other suspect."""
+    has_waited: bool = False
+    """It has had its turn once, so it goes to the front of the queue."""
+
+
 class RequestHead(msgspec.Struct, frozen=True):
     """The head of a request. `path` begins with `/` and is below the prefix of the address."""
 
@@ -87,6 +102,7 @@ class RequestHead(msgspec.Struct, frozen=True):
     headers: Headers = ()
     key: str = ""
     """The key of the called object, if there is one. The signature covers it."""
+    dispatch: Dispatch | None = None
 
 
 class ResponseHead(msgspec.Struct, frozen=True):
@@ -129,6 +145,12 @@ class FailureCause(Enum):
     ABORTED = "aborted"
     LEFT = "left"
     """The worker has left in order. The attempt may begin again at once, and it is no failure."""
+    DECLINED = "declined"
+    """The worker runs no step of the invocation, and any worker may get the next attempt."""
+    DISCONNECTED = "disconnected"
+    """The link of a worker with leases is lost. It has crashed, unless it reconnects in time."""
+    DISCONNECTED_SHARED = "disconnected with several suspects"
+    """The same, while it ran several invocations that are suspected of crashing workers."""
     NOT_EMBEDDED = "not embedded"
     """The deployment is that of an embedded application, and this node is an ordinary one."""
 

@@ -38,6 +38,7 @@ class MemoryCarrier:
         self._loop = asyncio.get_running_loop()
         self._catching_up = asyncio.Lock()
         self._deferred: list[Coroutine[Any, Any, None]] = []
+        self._is_closed = False
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
         return await self._post(path, body)
@@ -46,6 +47,8 @@ class MemoryCarrier:
         loop = asyncio._get_running_loop()  # pyright: ignore[reportPrivateUsage]
         if loop is self._loop and asyncio.current_task() is None:
             self._deferred.append(work)
+            if self._is_closed:  # The step has outlived its attempt.
+                self.close()
         else:
             run_on(self._loop, work)
 
@@ -56,5 +59,6 @@ class MemoryCarrier:
                 await self._deferred.pop(0)
 
     def close(self) -> None:
+        self._is_closed = True
         while self._deferred:
             self._deferred.pop().close()

@@ -88,6 +88,7 @@ class Feature(Enum):
     STRANDING = Format.FIFTH, "pauses of invocations whose version has no worker (`wal.Strand`)"
     STREAMS = Format.FIFTH, "streams of invocations (`protocol.partition.rows.stream_table`)"
     SHORT_RETENTION = Format.FIFTH, "outcomes are hidden after a short retention (`lifecycle`)"
+    STEP_LEASES = Format.SIXTH, "leases of workers on invocations (`workers.leases`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -160,6 +160,8 @@ METHODS: tuple[Method, ...] = (
     _row(161, workers.PipeBytes, None, Swimlane.INGRESS),
     _row(162, workers.CheckPipe, workers.Noted, Swimlane.INGRESS),
     _row(163, workers.ClosePipe, None, Swimlane.INGRESS),
+    _row(164, workers.FenceAttempts, workers.WorkersHere, Swimlane.GENERAL),
+    _row(165, workers.ReleaseLease, None, Swimlane.GENERAL),
     _row(180, streams.SubmitWrite, streams.WriteAnswer, Swimlane.INGRESS),
     _row(181, streams.ReadStream, streams.StreamPage, Swimlane.READ),
 )

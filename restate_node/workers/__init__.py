@@ -4,13 +4,14 @@
                                              └▶ relay ═ fabric_pipe ═▶ another node's local_workers
 
     pool           the `ServiceTransport` for their deployments
-    waiting_line   the attempts of this node that wait for a slot of one service
+    waiting_line   the attempts of this node that wait for a slot of one handler
     claims         what a line asks of a node that has workers
     local_workers  the workers of this node, whose slots it hands out
     worker         one of them, and an exchange that holds a slot
     link_exchange  exchanges over a link
     stalls         notices a blocked loop at the other end of a link
     presence       which node has which workers: soft state, never metadata
+    leases         which worker still has steps of which invocation
     relay          claims and exchanges through another node
     fabric_pipe    the bytes of a relay, as messages of the fabric
 

@@ -8,20 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 from restate_node.runtime.services import EndpointAddress, RequestHead
+from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.worker import SlottedExchange
-
-
-class Wanted(NamedTuple):
-    """What a request needs."""
-
-    uri: str
-    service: str | None
-    """None: any worker of the deployment can answer."""
-    needs_slot: bool
-    """Only attempts do. Discoveries and the replays of a check run no step."""
+from restate_node.workers.worker import Wanted as Wanted
 
 
 class ClaimState(Enum):
@@ -35,6 +27,11 @@ class Claim(Protocol):
     """Its owner MUST end it with `open` or `cancel`."""
 
     state: ClaimState
+
+    @property
+    def process(self) -> ProcessId | None:
+        """The worker that has granted it, if that can hold leases."""
+        ...
 
     def open(self, address: EndpointAddress, head: RequestHead) -> SlottedExchange:
         """Use the granted slot. Raises ServiceUnreachable if its worker has left since."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
 
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
@@ -16,45 +18,153 @@ from restate_node.runtime.services import (
     HttpVersion,
     RequestHead,
     ResponseHead,
+    ServiceError,
 )
-from restate_node.types.workers.link import LEFT
+from restate_node.types.workers.link import (
+    BUSY,
+    INVOCATION_HEADER,
+    LEASE,
+    LEASE_HEADER,
+    LEFT,
+    RELEASED,
+    Offer,
+)
 
-RELEASED: Final = "released"
-"""The reason of a reset after which the node wants nothing more, and nothing has gone wrong."""
+_HAS_LEFT: Final = "the worker or its node has left"
+_LEASED: Final = ((LEASE_HEADER, "1"),)
+_ENDED: Final = "the application's process has ended, or has broken off its response"
+_LOSSES: Final = (FailureCause.DISCONNECTED, FailureCause.DISCONNECTED_SHARED)
+
+
+class ProcessId(NamedTuple):
+    """A worker's process, and one of its connections. See `Offer`."""
+
+    process: str
+    connection: int
 
 
 class LinkedProcess:
-    """The `WorkerConnection` of a process with a link."""
+    """The `WorkerConnection` of a process with a link.
+
+    Invariant: an attempt that ends without a release leaves a lease, until the process returns it.
+    """
 
     def __init__(self, link: LinkConnection, signer: RequestSigner) -> None:
-        self._link = link
+        self.link = link
         self._signer = signer
         self.is_leaving = False
         """The process has announced its end. So the end of its link is no failure."""
+        self.id: ProcessId | None = None
+        self.limits: dict[str, int] = {}
+        """See `LIMITS`."""
+        self._first_limit: float = inf
+        self._attempts: dict[LinkStream, RequestHead] = {}
+        self._lost_suspects = 0
+        self.leases: dict[str, LinkStream] = {}
+        """By invocation. They stay here when the link closes."""
+        self.on_leases: Callable[[], None] = lambda: None
+
+    def use_leases(self, offer: Offer) -> None:
+        """Let the steps of further attempts outlive them."""
+        self.id = ProcessId(offer.process, offer.connection)
+        self._first_limit = offer.handler_slots or inf
+
+    def limit(self, path: str) -> float:
+        """How many attempts of this handler the process takes."""
+        return self.limits.get(path, self._first_limit)
 
     def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
         headers = head.headers + self._signer.headers(head.path, head.key)
-        stream = self._link.open(head.method, head.path, headers)
-        return LinkExchange(address, stream, self._is_leaving)
+        if self.id is None or head.dispatch is None:
+            stream = self.link.open(head.method, head.path, headers)
+            return LinkExchange(address, stream, self._cause_of_end)
+        stream = self.link.open(head.method, head.path, headers + _LEASED)
+        stream.ends_by_itself = False
+        stream.is_answered = bool(head.dispatch.holder)  # No other worker could take it.
+        stream.on_end = partial(self._attempt_ended, stream)
+        self._attempts[stream] = head
+        return LinkExchange(address, stream, self._cause_of_leased_end)
 
     @property
     def owes_answer(self) -> bool:
-        newest = next(reversed(self._link.asked.values()), None)
+        newest = next(reversed(self.link.asked.values()), None)
         return newest is not None and not newest.is_answered
 
-    def _is_leaving(self) -> bool:
-        return self.is_leaving
+    def add_lease(self, invocation: str) -> None:
+        """Assume that the process has steps of the invocation, until it denies that."""
+        former = self.leases.get(invocation)
+        stream = self.link.open("GET", LEASE, [(INVOCATION_HEADER, invocation)])
+        stream.is_answered = True  # Its answer may take hours, which is no stall.
+        stream.on_end = partial(self._lease_ended, invocation, stream)
+        stream.finish()
+        self.leases[invocation] = stream
+        if former is not None:  # Its answer may be on its way, and predate the last attempt.
+            former.abort()
+        self.on_leases()
+
+    def end_attempts(self, is_meant: Callable[[RequestHead], bool]) -> None:
+        """Turn these attempts into leases."""
+        for stream, head in list(self._attempts.items()):
+            if is_meant(head):
+                stream.abort(LEFT)
+                stream.is_aborted = False  # For its attempt, the worker has left.
+
+    def _attempt_ended(self, stream: LinkStream) -> None:
+        head = self._attempts.pop(stream)
+        if stream.reason not in (RELEASED, BUSY):
+            self.add_lease(invocation_of(head))
+            if not self.link.is_open and head.dispatch is not None:
+                self._lost_suspects += head.dispatch.is_suspect
+
+    def _lease_ended(self, invocation: str, stream: LinkStream) -> None:
+        if self.link.is_open and self.leases[invocation] is stream:
+            del self.leases[invocation]
+            self.on_leases()
+
+    def _cause_of_end(self, reason: str) -> tuple[FailureCause, str]:
+        if self.is_leaving and not reason:
+            return FailureCause.LEFT, _HAS_LEFT
+        return FailureCause.CLOSED, reason or _ENDED
+
+    def _cause_of_leased_end(self, reason: str) -> tuple[FailureCause, str]:
+        if self.link.is_open or self.is_leaving:
+            return self._cause_of_end(reason)
+        return _LOSSES[self._lost_suspects > 1], reason or _ENDED
+
+
+def invocation_of(head: RequestHead) -> str:
+    return dict(head.headers)[INVOCATION_HEADER]
+
+
+def relayed_reason(error: ServiceError) -> str:
+    """The reason of the reset with which a relay passes the error on."""
+    if error.cause in _LOSSES:
+        return f"{error.cause.value}\n{error.detail}"
+    return {FailureCause.LEFT: LEFT, FailureCause.DECLINED: BUSY}.get(error.cause, error.detail)
+
+
+def relayed_cause(reason: str) -> tuple[FailureCause, str]:
+    """The inverse. The loss of the relay itself has no reason, and is no fault of the handler."""
+    name, _, detail = reason.partition("\n")
+    for cause in _LOSSES:
+        if cause.value == name:
+            return cause, detail
+    return (FailureCause.CLOSED, reason) if reason else (FailureCause.LEFT, _HAS_LEFT)
 
 
 class LinkExchange:
-    """See `Exchange`. If the link ends while `is_blameless`, the cause is `LEFT`."""
+    """See `Exchange`."""
 
     def __init__(
-        self, address: EndpointAddress, stream: LinkStream, is_blameless: Callable[[], bool]
+        self,
+        address: EndpointAddress,
+        stream: LinkStream,
+        cause_of: Callable[[str], tuple[FailureCause, str]],
     ) -> None:
+        """`cause_of` explains an unexpected end of the stream, from its reason."""
         self._address = address
         self._stream = stream
-        self._is_blameless = is_blameless
+        self._cause_of = cause_of
         self.send, self.drained, self.finish = stream.send, stream.drained, stream.finish
 
     @property
@@ -79,15 +189,15 @@ class LinkExchange:
         self._stream.finish()
         self._stream.abort(RELEASED)
 
-    def abort(self) -> None:
-        self._stream.abort()
+    def abort(self, reason: str = "") -> None:
+        self._stream.abort(reason)
 
     def _broken(self) -> ExchangeBroken:
         reason = self._stream.reason
         if self._stream.is_aborted:
             return ExchangeBroken(self._address, FailureCause.ABORTED, "the exchange was aborted")
-        if reason == LEFT or (not reason and self._is_blameless()):
-            detail = "the worker or its node has left"
-            return ExchangeBroken(self._address, FailureCause.LEFT, detail)
-        detail = reason or "the application's process has ended, or has broken off its response"
-        return ExchangeBroken(self._address, FailureCause.CLOSED, detail)
+        if reason == LEFT:
+            return ExchangeBroken(self._address, FailureCause.LEFT, _HAS_LEFT)
+        if reason == BUSY:
+            return ExchangeBroken(self._address, FailureCause.DECLINED, "the worker is busy")
+        return ExchangeBroken(self._address, *self._cause_of(reason))

@@ -10,9 +10,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import TypeAlias
 
 from restate_node.protocol.workers.slots import SlotQueue
 from restate_node.runtime.services import (
+    Dispatch,
     EndpointAddress,
     FailureCause,
     RequestHead,
@@ -20,6 +22,7 @@ from restate_node.runtime.services import (
 )
 from restate_node.types.messages.workers import WorkerGroup
 from restate_node.workers.claims import ClaimState, OnChange, Wanted
+from restate_node.workers.link_exchange import ProcessId, invocation_of
 from restate_node.workers.worker import GiveWay, SlottedExchange, Worker
 
 
@@ -35,11 +38,18 @@ class LocalClaim:
         self.state = ClaimState.QUEUED
         self.worker: Worker | None = None
 
+    @property
+    def process(self) -> ProcessId | None:
+        return self.worker and self.worker.process and self.worker.process.id
+
     def open(self, address: EndpointAddress, head: RequestHead) -> SlottedExchange:
         return self._workers.open(self, address, head)
 
     def cancel(self) -> None:
         self._workers.cancel(self)
+
+
+_Queue: TypeAlias = SlotQueue[Worker, LocalClaim, Wanted]
 
 
 class LocalWorkers:
@@ -48,11 +58,14 @@ class LocalWorkers:
     def __init__(self, on_change: Callable[[], None]) -> None:
         """`on_change` runs after each change of `groups`."""
         self._on_change = on_change
-        self._queues: dict[str, SlotQueue[Worker, LocalClaim]] = {}
+        self._queues: dict[str, _Queue] = {}
         self._slotless: dict[LocalClaim, None] = {}
         """Claims that need no slot, and have arrived between one worker and the next."""
         self._counts = Counter[tuple[str, frozenset[str]]]()
         self.groups: tuple[WorkerGroup, ...] = ()
+        self.holders: dict[str, Worker] = {}
+        """The workers that can hold leases, by process. Also those that have left the pool."""
+        self._epochs: dict[int, int] = {}
 
     def __iter__(self) -> Iterator[Worker]:
         return (worker for queue in self._queues.values() for worker in queue.workers)
@@ -81,16 +94,38 @@ class LocalWorkers:
                 claim.state, claim.worker = ClaimState.GRANTED, worker
                 claim.on_change(claim)
 
+    def fence(self, partition: int, epoch: int) -> None:
+        """End and refuse the attempts of the partition's earlier leaders."""
+        self._epochs[partition] = max(epoch, self._epochs.get(partition, 0))
+        for worker in self.holders.values():
+            assert worker.process is not None
+            worker.process.end_attempts(lambda head: self.is_fenced(head.dispatch))
+
+    def is_fenced(self, leader: Dispatch | None) -> bool:
+        """Whether a later leader is known. Otherwise this one fences the earlier ones."""
+        if leader is None:
+            return False
+        if leader.epoch > self._epochs.get(leader.partition, 0):
+            self._epochs[leader.partition] = leader.epoch
+            return False
+        return leader.epoch < self._epochs.get(leader.partition, 0)
+
     def claim(self, wanted: Wanted, on_change: OnChange) -> LocalClaim:
         """See `SlotHolder`."""
         claim = LocalClaim(self, wanted, on_change)
+        if wanted.holder:  # The steps of the lease have a slot already.
+            claim.state = ClaimState.GRANTED
+            claim.worker = self.holders.get(wanted.holder)
+            if claim.worker is not None:
+                claim.worker.occupy(wanted)
+            return claim
         queue = self._queues.get(wanted.uri)
         if queue is None:  # The asking node will soon hear that the workers have left.
             queue = self._queues[wanted.uri] = SlotQueue()
         if wanted.needs_slot and wanted.service is not None:
-            claim.worker = queue.take(wanted.service)
+            claim.worker = queue.take(wanted)
             if claim.worker is None:
-                self._queue(queue, claim, wanted.service)
+                self._queue(queue, claim)
         else:
             claim.worker = queue.any_worker(wanted.service)
             if claim.worker is None:
@@ -105,15 +140,27 @@ class LocalWorkers:
     ) -> SlottedExchange:
         """See `Claim`."""
         worker = claim.worker
-        assert worker is not None, "the claim is granted"
-        if not worker.is_in_pool:
+        try:
+            if worker is None or not (worker.is_in_pool or claim.wanted.holder):
+                raise ServiceUnreachable(address, FailureCause.LEFT, "the worker has left")
+            if self.is_fenced(head.dispatch):
+                raise ServiceUnreachable(address, FailureCause.LEFT, "another node leads")
+            if claim.wanted.holder and not _has_lease(worker, invocation_of(head)):
+                raise ServiceUnreachable(address, FailureCause.DECLINED, "the lease has ended")
+        except ServiceUnreachable:
             self.cancel(claim)
-            raise ServiceUnreachable(address, FailureCause.LEFT, "the worker has left")
-        exchange = SlottedExchange(worker.connection.open(address, head))
-        worker.exchanges[exchange] = None
+            raise
+        process = head.dispatch and claim.process
+        exchange = SlottedExchange(worker.connection.open(address, head), process)
+        worker.exchanges[exchange] = claim.wanted
         exchange.at_end.append(partial(self._ended, claim, exchange))
-        queue = self._queues[worker.uri]
-        if queue.claims and worker.slots is not None and queue.first_claim_for(worker):
+        if not worker.is_in_pool:
+            exchange.ask(worker.give_way)
+        elif claim.wanted.holder and worker.slots is not None and worker.taken > worker.slots:
+            worker.ask_all(GiveWay.IF_WAITING)
+        elif (claims := self._queues[worker.uri].claims) and any(
+            worker.competes(claim.wanted, waiting) for waiting in claims.values()
+        ):
             exchange.ask(GiveWay.IF_WAITING)
         return exchange
 
@@ -121,7 +168,7 @@ class LocalWorkers:
         """See `Claim`."""
         worker, claim.worker, uri = claim.worker, None, claim.wanted.uri
         if worker is not None and claim.wanted.needs_slot:
-            worker.taken -= 1
+            worker.vacate(claim.wanted)
             self.offer(worker)
         elif not claim.wanted.needs_slot:
             self._slotless.pop(claim, None)
@@ -131,19 +178,20 @@ class LocalWorkers:
 
     def _grant_slotless(self, worker: Worker) -> None:
         for claim in list(self._slotless):
-            uri, service, _ = claim.wanted
+            uri, service, *_ = claim.wanted
             is_able = uri == worker.uri and (service is None or service in worker.services)
             if is_able and claim in self._slotless:
                 del self._slotless[claim]
                 claim.state, claim.worker = ClaimState.GRANTED, worker
                 claim.on_change(claim)
 
-    def _queue(self, queue: SlotQueue[Worker, LocalClaim], claim: LocalClaim, service: str) -> None:
-        is_first = service not in queue.claims.values()
-        queue.claims[claim] = service
+    def _queue(self, queue: _Queue, claim: LocalClaim) -> None:
+        is_first = claim.wanted not in queue.claims.values()
+        queue.claims[claim] = claim.wanted
         for worker in queue.workers if is_first else ():
-            if worker.slots is not None and service in worker.services:
-                worker.ask_all(GiveWay.IF_WAITING)
+            for exchange, running in list(worker.exchanges.items()):
+                if worker.competes(running, claim.wanted):
+                    exchange.ask(GiveWay.IF_WAITING)
 
     def _ended(self, claim: LocalClaim, exchange: SlottedExchange) -> None:
         assert claim.worker is not None
@@ -161,3 +209,11 @@ class LocalWorkers:
         queue = self._queues.get(uri)
         if queue is not None and not (queue.workers or queue.claims):
             del self._queues[uri]
+
+
+def _has_lease(worker: Worker, invocation: str) -> bool:
+    """An attempt that is still open is one whose leader has lost its relay."""
+    assert worker.process is not None
+    if invocation not in worker.process.leases:
+        worker.process.end_attempts(lambda head: invocation_of(head) == invocation)
+    return invocation in worker.process.leases

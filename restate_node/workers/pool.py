@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
+from restate_node.runtime.ports import Disk
 from restate_node.runtime.services import (
     EndpointAddress,
     Exchange,
@@ -30,6 +31,7 @@ from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import WorkerGroup
 from restate_node.workers.claims import SlotHolder, Wanted
 from restate_node.workers.fabric_pipe import FabricPipes
+from restate_node.workers.leases import Leases
 from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.relay import RelayedRequest, RemoteWorkers
@@ -62,7 +64,8 @@ class WorkerPool:
         self._tasks = tasks
         self.schemes: tuple[str, ...] = (CONNECTED,)
         """The beginnings of the addresses that workers serve. An embedded node adds its own."""
-        self.local = LocalWorkers(self._announce)
+        self.local = LocalWorkers(self._refresh)
+        self.leases: Leases | None = None
         self._presence: Presence | None = None
         self._pipes: FabricPipes | None = None
         self._relays: dict[GenerationalNodeId, RemoteWorkers] = {}
@@ -73,11 +76,17 @@ class WorkerPool:
         self._is_closed = False
 
     def join_cluster(
-        self, me: GenerationalNodeId, fabric: Fabric, alive: Watch[frozenset[GenerationalNodeId]]
+        self,
+        me: GenerationalNodeId,
+        fabric: Fabric,
+        alive: Watch[frozenset[GenerationalNodeId]],
+        disk: Disk,
     ) -> None:
         """Share workers with the other nodes."""
         self._presence = Presence(me, fabric, alive, self._tasks, self._refresh)
         self._pipes = FabricPipes(fabric, partial(LinkConnection, self._serve_relay))
+        self.leases = Leases(me, fabric, disk, self.local, self._presence, self._refresh)
+        self.leases.refresh()
 
     def at_first_worker(self, action: Callable[[], None]) -> None:
         """Run the action once, as soon as any node has a worker of a connected application."""
@@ -126,14 +135,27 @@ class WorkerPool:
         return any(group.uri == uri and service in group.services for group in self._all_groups())
 
     def waiting(self) -> Iterator[WaitingAttempts]:
-        for (uri, service, needs_slot), line in self._lines.items():
-            if needs_slot and service is not None and line:
-                yield WaitingAttempts(uri, service, len(line), line.waiting_s, line.has_workers)
+        by_service: dict[tuple[str, str], list[WaitingLine]] = {}
+        for wanted, line in self._lines.items():
+            if wanted.needs_slot and wanted.service is not None and line:
+                by_service.setdefault((wanted.uri, wanted.service), []).append(line)
+        for (uri, service), lines in by_service.items():
+            longest_s = max(line.waiting_s for line in lines)
+            has_workers = any(line.has_workers for line in lines)
+            yield WaitingAttempts(uri, service, sum(map(len, lines)), longest_s, has_workers)
 
     def waiting_handlers(self, uri: str, service: str) -> set[str]:
         """Those of the attempts that `waiting` counts, as `Order/run`."""
-        line = self._lines.get(Wanted(uri, service, needs_slot=True))
-        return {path.removeprefix(INVOKE) for path in line.paths} if line else set()
+        return {
+            wanted.path.removeprefix(INVOKE)
+            for wanted, line in self._lines.items()
+            if line and wanted.needs_slot and (wanted.uri, wanted.service) == (uri, service)
+        }
+
+    def waiting_suspects(self, uri: str) -> int:
+        """How many attempts of this node wait for isolation."""
+        lines = self._lines.items()
+        return sum(len(line) for wanted, line in lines if wanted.is_isolated and wanted.uri == uri)
 
     def _all_groups(self) -> Iterator[WorkerGroup]:
         yield from self.local.groups
@@ -149,14 +171,13 @@ class WorkerPool:
     def _open(self, address: EndpointAddress, head: RequestHead) -> Awaitable[Exchange]:
         if self._is_closed:
             raise ServiceUnreachable(address, FailureCause.CLOSED, "this node is stopping")
-        service = _service_in(head)
-        wanted = Wanted(address.uri, service, service is not None and not address.is_for_checks)
+        wanted = _wanted_by(address, head)
         line = self._lines.get(wanted)
         if line is None:
             line = WaitingLine(wanted, self.local, self._loads.setdefault(wanted.uri, Counter()))
             line.use(self._holders(wanted))
-        if not (wanted.needs_slot or line.has_workers):
-            raise ServiceUnreachable(address, FailureCause.REFUSED, NO_WORKER)
+        if not line.has_workers and (cause := _cause_without_workers(wanted)):
+            raise ServiceUnreachable(address, cause, NO_WORKER)
         self._lines[wanted] = line
         if self._following is None:
             following = self._follow_schema(self._schema.value)
@@ -165,6 +186,8 @@ class WorkerPool:
 
     def _holders(self, wanted: Wanted) -> dict[SlotHolder, int]:
         """The nodes that have workers for it, with their number."""
+        if wanted.holder:
+            return self._node_of(wanted.holder)
         holders: dict[SlotHolder, int] = {}
         others = self._presence.others() if self._presence else ()
         for node, groups in ((None, self.local.groups), *others):
@@ -179,6 +202,14 @@ class WorkerPool:
             elif count and node is not None and (relay := self._relay_to(node)).link.is_open:
                 holders[relay] = count
         return holders
+
+    def _node_of(self, process: str) -> dict[SlotHolder, int]:
+        assert self.leases is not None, "a lease is known"
+        node = self.leases.table.value.nodes.get(process, self.leases.me)
+        if node == self.leases.me:
+            return {self.local: 1}
+        relay = self._relay_to(node)
+        return {relay: 1} if relay.link.is_open else {}
 
     def _relay_to(self, node: GenerationalNodeId) -> RemoteWorkers:
         relay = self._relays.get(node)
@@ -199,15 +230,12 @@ class WorkerPool:
         del self._relays[node]
         self._refresh()
 
-    def _announce(self) -> None:
-        if self._presence is not None:
-            self._presence.announce(self.local.groups)
-        self._refresh()
-
     def _refresh(self) -> None:
         """Follow a change of workers or nodes. Lines in which nothing waits are built again."""
         if self._is_closed:
             return
+        if self.leases is not None:
+            self.leases.refresh()
         self._notice_first_worker()
         if self._presence is not None and self._pipes is not None:
             self._pipes.close(is_kept=self._presence.alive.value.__contains__)
@@ -216,8 +244,8 @@ class WorkerPool:
         self._loads = {uri: loads for uri, loads in self._loads.items() if loads or uri in used}
         for wanted, line in list(self._lines.items()):
             line.use(self._holders(wanted))
-            if not (wanted.needs_slot or line.has_workers):
-                line.dismiss(FailureCause.REFUSED, NO_WORKER)
+            if not line.has_workers and (cause := _cause_without_workers(wanted)):
+                line.dismiss(cause, NO_WORKER)
 
     async def _follow_schema(self, before: Schema) -> None:
         """An attempt that has not begun belongs to the latest deployment. So when that changes, the
@@ -226,7 +254,7 @@ class WorkerPool:
         while True:
             now = await self._schema.until(lambda schema, known=before: schema is not known)
             uris = {deployment.uri for deployment in now.deployments.values()}
-            for (uri, service, needs_slot), line in list(self._lines.items()):
+            for (uri, service, needs_slot, *_), line in list(self._lines.items()):
                 latest = _latest(now, service)
                 has_moved = latest != _latest(before, service) and (latest and latest[0]) != uri
                 if needs_slot and (has_moved or uri not in uris):
@@ -234,9 +262,20 @@ class WorkerPool:
             before = now
 
 
-def _service_in(head: RequestHead) -> str | None:
-    """The service whose handler the request invokes, if it invokes one."""
-    return head.path.split("/")[2] if head.path.startswith(INVOKE) else None
+def _wanted_by(address: EndpointAddress, head: RequestHead) -> Wanted:
+    service = head.path.split("/")[2] if head.path.startswith(INVOKE) else None
+    if service is None or address.is_for_checks:
+        return Wanted(address.uri, service, needs_slot=False)
+    if (dispatch := head.dispatch) is None:
+        return Wanted(address.uri, service, True, head.path)
+    return Wanted(address.uri, service, True, head.path, dispatch.holder, dispatch.is_isolated)
+
+
+def _cause_without_workers(wanted: Wanted) -> FailureCause | None:
+    """How a request fails that no worker can serve. None if it waits for one."""
+    if wanted.holder:
+        return FailureCause.LEFT
+    return None if wanted.needs_slot else FailureCause.REFUSED
 
 
 def _latest(schema: Schema, service: str | None) -> tuple[str, set[str]] | None:

@@ -19,11 +19,12 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
-from restate_node.types.messages.workers import Noted, WorkerGroup, WorkersHere
+from restate_node.types.messages.workers import LeaseHolder, Noted, WorkerGroup, WorkersHere
 
 RETRY_S: Final = 0.5
 
 Groups: TypeAlias = tuple[WorkerGroup, ...]
+_NOTHING: Final = WorkersHere(())
 
 
 class Presence:
@@ -43,22 +44,39 @@ class Presence:
         self.alive = alive
         self._tasks = tasks
         self._on_change = on_change
-        self._own = Watch[Groups](())
-        self._heard: dict[PlainNodeId, tuple[GenerationalNodeId, Groups]] = {}
-        self._confirmed: dict[PlainNodeId, tuple[GenerationalNodeId, Groups | None]] = {}
-        """What each node knows of this one. None if a message may or may not have arrived."""
+        self._own = Watch(_NOTHING)
+        self._heard: dict[PlainNodeId, tuple[GenerationalNodeId, WorkersHere]] = {}
+        self._confirmed: dict[PlainNodeId, tuple[GenerationalNodeId, int | None]] = {}
+        """The version that each node has. None if a message may or may not have arrived."""
         self._sending: set[PlainNodeId] = set()
         self._task: asyncio.Task[None] | None = None
         fabric.router.on(WorkersHere, self._hear)
 
     def others(self) -> Iterator[tuple[GenerationalNodeId, Groups]]:
         """The workers of the other living nodes."""
+        return ((node, report.groups) for node, report in self.reports())
+
+    def reports(self) -> Iterator[tuple[GenerationalNodeId, WorkersHere]]:
+        """What the other living nodes have said last."""
         return (heard for heard in self._heard.values() if heard[0] in self.alive.value)
 
-    def announce(self, groups: Groups) -> None:
+    @property
+    def own(self) -> WorkersHere:
+        return self._own.value
+
+    def announce(self, groups: Groups, holders: tuple[LeaseHolder, ...]) -> None:
         """This node now has these workers."""
-        self._own.set(groups)
-        self._start()
+        if (groups, holders) != (self.own.groups, self.own.holders):
+            self._own.set(WorkersHere(groups, holders, self.own.version + 1))
+            self._start()
+
+    def hear(self, node: GenerationalNodeId, report: WorkersHere) -> None:
+        """Keep the report of another node, unless a later one has overtaken it."""
+        sender, known = self._heard.get(node.id, (node, _NOTHING))
+        if (node.generation, report.version) >= (sender.generation, known.version):
+            self._heard[node.id] = node, report
+            self._start()
+            self._on_change()
 
     def _start(self) -> None:
         if self._task is None:
@@ -77,18 +95,17 @@ class Presence:
 
     def _send(self, node: GenerationalNodeId) -> None:
         """One message at a time, so that an older one cannot arrive last."""
-        generation, known = self._confirmed.get(node.id, (node, ()))
-        is_news = self._own.value != (known if generation == node else ())
+        generation, known = self._confirmed.get(node.id, (node, 0))
+        is_news = self.own.version != (known if generation == node else 0)
         if is_news and node.id != self._me.id and node.id not in self._sending:
             self._sending.add(node.id)
-            groups = self._own.value
-            self._fabric.submit(node, WorkersHere(groups), partial(self._sent, node, groups))
+            self._fabric.submit(node, self.own, partial(self._sent, node, self.own.version))
 
     def _sent(
-        self, node: GenerationalNodeId, groups: Groups, answer: msgspec.Struct | RpcFailure
+        self, node: GenerationalNodeId, version: int, answer: msgspec.Struct | RpcFailure
     ) -> None:
         has_failed = isinstance(answer, RpcFailure)
-        self._confirmed[node.id] = node, None if has_failed else groups
+        self._confirmed[node.id] = node, None if has_failed else version
         asyncio.get_running_loop().call_later(RETRY_S if has_failed else 0, self._send_again, node)
 
     def _send_again(self, node: GenerationalNodeId) -> None:
@@ -97,9 +114,5 @@ class Presence:
 
     def _hear(self, peer: Peer, message: WorkersHere, reply: Reply) -> None:
         reply(Noted())
-        if (node := peer.node) is not None:
-            generation, _ = self._heard.get(node.id, (node, ()))
-            if node.generation >= generation.generation:
-                self._heard[node.id] = node, message.groups
-                self._start()
-                self._on_change()
+        if peer.node is not None:
+            self.hear(peer.node, message)

@@ -21,11 +21,16 @@ import msgspec
 
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
-from restate_node.runtime.services import EndpointAddress, FailureCause, RequestHead, ServiceError
+from restate_node.runtime.services import EndpointAddress, RequestHead, ServiceError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.workers.link import LEFT
+from restate_node.types.workers.link import RELEASED, TIMED_OUT
 from restate_node.workers.claims import Claim, ClaimState, OnChange, SlotHolder, Wanted
-from restate_node.workers.link_exchange import RELEASED, LinkExchange
+from restate_node.workers.link_exchange import (
+    LinkExchange,
+    ProcessId,
+    relayed_cause,
+    relayed_reason,
+)
 from restate_node.workers.worker import GiveWay, SlottedExchange
 
 CLAIM_SLOT: Final = "SLOT"
@@ -34,6 +39,10 @@ CLAIM_WORKER: Final = "WORKER"
 _NOTES: Final = {ClaimState.QUEUED: "queued", ClaimState.GRANTED: "granted"}
 _STATES: Final = {note: state for state, note in _NOTES.items()}
 _WAYS: Final = {way.value: way for way in GiveWay}
+_HEADERS: Final = ("service", "path", "holder", "isolated")
+_PROCESS: Final = "process "
+"""Begins the note that names the worker, just before its slot is granted."""
+_decode_process: Final = msgspec.json.Decoder(ProcessId).decode
 _decode_head: Final = msgspec.json.Decoder(RequestHead).decode
 
 
@@ -45,7 +54,8 @@ class RemoteWorkers:
 
     def claim(self, wanted: Wanted, on_change: OnChange) -> Claim:
         method = CLAIM_SLOT if wanted.needs_slot else CLAIM_WORKER
-        headers = () if wanted.service is None else (("service", wanted.service),)
+        fields = wanted.service, wanted.path, wanted.holder, "1" * wanted.is_isolated
+        headers = [(name, value) for name, value in zip(_HEADERS, fields, strict=True) if value]
         return _RemoteClaim(self.link.open(method, wanted.uri, headers), on_change)
 
 
@@ -55,12 +65,14 @@ class _RemoteClaim:
     def __init__(self, stream: LinkStream, on_change: OnChange) -> None:
         self._stream = stream
         self._on_change = on_change
+        self.process: ProcessId | None = None
         self.state = ClaimState.LOST if stream.is_over else ClaimState.ASKED
         stream.on_note, stream.on_end, stream.ends_by_itself = self._noted, self._lost, False
 
     def open(self, address: EndpointAddress, head: RequestHead) -> SlottedExchange:
         stream = self._stream
-        exchange = SlottedExchange(LinkExchange(address, stream, is_blameless=lambda: True))
+        process = head.dispatch and self.process
+        exchange = SlottedExchange(LinkExchange(address, stream, relayed_cause), process)
 
         def pass_on(note: str) -> None:
             if note in _WAYS:
@@ -78,6 +90,8 @@ class _RemoteClaim:
         if note in _STATES:
             self.state = _STATES[note]
             self._on_change(self)
+        elif note.startswith(_PROCESS):
+            self.process = _decode_process(note.removeprefix(_PROCESS))
 
     def _lost(self) -> None:
         self.state = ClaimState.LOST
@@ -92,12 +106,17 @@ class RelayedRequest:
         self._stream = stream
         self._tasks = tasks
         self._pumps: list[asyncio.Task[None]] = []
-        wanted = Wanted(self._uri, dict(headers).get("service"), method == CLAIM_SLOT)
+        given: dict[str, str] = dict(headers)
+        service, path, holder, isolated = (given.get(name, "") for name in _HEADERS)
+        needs_slot = method == CLAIM_SLOT
+        wanted = Wanted(self._uri, service or None, needs_slot, path, holder, bool(isolated))
         self._claim = workers.claim(wanted, self._report)
         stream.on_note, stream.on_end, stream.ends_by_itself = self._open, self._claim.cancel, False
         self._report(self._claim)
 
     def _report(self, claim: Claim) -> None:
+        if claim.process is not None:
+            self._stream.note(_PROCESS + msgspec.json.encode(claim.process).decode())
         self._stream.note(_NOTES[claim.state])
 
     def _open(self, note: str) -> None:
@@ -105,8 +124,8 @@ class RelayedRequest:
         stream.on_note = stream.on_end = None
         try:
             exchange = self._claim.open(EndpointAddress(self._uri), _decode_head(note))
-        except ServiceError:
-            stream.abort(LEFT)
+        except ServiceError as error:
+            stream.abort(relayed_reason(error))
             return
         stream.on_end = lambda: self._end(exchange)
         exchange.on_give_way = lambda: stream.note(exchange.give_way or "")
@@ -118,8 +137,10 @@ class RelayedRequest:
     def _end(self, exchange: SlottedExchange) -> None:
         for pump in self._pumps:
             pump.cancel()
-        if self._stream.reason == RELEASED or self._stream.is_finished:
+        if self._stream.reason == RELEASED or (self._stream.is_finished and not exchange.process):
             exchange.release()
+        elif self._stream.reason == TIMED_OUT:
+            exchange.time_out()
         else:
             exchange.abort()
 
@@ -142,4 +163,4 @@ class RelayedRequest:
                     await stream.drained()
             stream.finish()
         except ServiceError as error:
-            stream.abort(LEFT if error.cause is FailureCause.LEFT else error.detail)
+            stream.abort(relayed_reason(error))

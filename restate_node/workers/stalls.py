@@ -16,7 +16,7 @@ from functools import partial
 
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.types.workers.link import LEFT, PROBE, TAKE_BACK_S
+from restate_node.types.workers.link import BUSY, LEFT, PROBE, TAKE_BACK_S
 from restate_node.workers.worker import Worker
 
 
@@ -57,7 +57,7 @@ class StallWatch:
     def _take_back(self) -> None:
         for stream in self._unanswered:
             if not (stream.is_answered or stream.is_over or stream is self._probe):
-                stream.abort(LEFT)
+                stream.abort(LEFT if stream.ends_by_itself else BUSY)  # It leaves no lease.
                 stream.is_aborted = False  # For its attempt, the worker has left.
 
     def _probed(self, worker: Worker) -> None:

@@ -1,4 +1,4 @@
-"""The requests of this node that wait for a worker of one service, and their claims.
+"""The requests of this node that wait for a worker of one handler, and their claims.
 
 Invariant: while a request waits, each node that has a worker for it either has a claim, or is not
 needed yet because other claims are still unanswered.
@@ -87,11 +87,6 @@ class WaitingLine:
         now_s = self._loop.time()
         return now_s - next((waiter.since_s for waiter in self._waiters.values()), now_s)
 
-    @property
-    def paths(self) -> set[str]:
-        """Those of the waiting requests."""
-        return {waiter.head.path for waiter in self._waiters.values()}
-
     def use(self, holders: Mapping[SlotHolder, int]) -> None:
         """From now on, these nodes have so many workers."""
         for holder in [holder for holder in self._sources if holder not in holders]:
@@ -105,6 +100,8 @@ class WaitingLine:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         opened: asyncio.Future[SlottedExchange] = self._loop.create_future()
         self._waiters[opened] = _Waiter(address, head, self._loop.time())
+        if head.dispatch is not None and head.dispatch.has_waited:
+            self._waiters.move_to_end(opened, last=False)
         self._claim_enough()
         try:
             return await opened

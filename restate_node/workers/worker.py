@@ -2,13 +2,31 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.runtime.waiters import Waiters
+from restate_node.types.workers.link import TIMED_OUT
+from restate_node.workers.link_exchange import LinkedProcess, LinkExchange, ProcessId
+
+
+class Wanted(NamedTuple):
+    """What a request needs."""
+
+    uri: str
+    service: str | None
+    """None: any worker of the deployment can answer."""
+    needs_slot: bool
+    """Only attempts do. Discoveries and the replays of a check run no step."""
+    path: str = ""
+    """That of an attempt's handler."""
+    holder: str = ""
+    is_isolated: bool = False
+    """See `Dispatch` for both."""
 
 
 class GiveWay(StrEnum):
@@ -16,8 +34,13 @@ class GiveWay(StrEnum):
 
     IF_WAITING = "wanted"
     """Other attempts wait for the slot. Callers must not keep it from their callees."""
+    SOON = "finishing"
+    """The worker stops, and its step runner finishes what it can in the time that is left."""
     NOW = "leaving"
     """The worker or its node stops. Running steps still end."""
+
+
+_URGENCY = (None, *GiveWay)
 
 
 class WorkerConnection(Protocol):
@@ -36,8 +59,10 @@ class WorkerConnection(Protocol):
 class SlottedExchange:
     """An `Exchange` that holds a slot until it is released or aborted."""
 
-    def __init__(self, inner: Exchange) -> None:
+    def __init__(self, inner: Exchange, process: ProcessId | None = None) -> None:
         self._inner = inner
+        self.process = process
+        """The worker, if its steps outlive this exchange."""
         self.send, self.drained, self.finish = inner.send, inner.drained, inner.finish
         self.response, self.receive = inner.response, inner.receive
         self.give_way: GiveWay | None = None
@@ -50,7 +75,7 @@ class SlottedExchange:
 
     def ask(self, give_way: GiveWay) -> None:
         """Pass the request to the attempt, unless it has got this one or a stronger one."""
-        if self.give_way not in (give_way, GiveWay.NOW):
+        if _URGENCY.index(give_way) > _URGENCY.index(self.give_way):
             self.give_way = give_way
             if self.on_give_way is not None:
                 self.on_give_way()
@@ -62,6 +87,12 @@ class SlottedExchange:
     def abort(self) -> None:
         self._inner.abort()
         self._end()
+
+    def time_out(self) -> None:
+        """Abort it, and let the worker cancel its steps."""
+        if isinstance(self._inner, LinkExchange):
+            self._inner.abort(TIMED_OUT)
+        self.abort()
 
     def _end(self) -> None:
         self.on_give_way = None
@@ -97,8 +128,43 @@ class Worker:
     is_stalled: bool = False
     """It has left a request unanswered for a while, and gets no further ones until it answers."""
     is_in_pool: bool = False
-    exchanges: dict[SlottedExchange, None] = field(default_factory=dict[SlottedExchange, None])
+    exchanges: dict[SlottedExchange, Wanted] = field(default_factory=dict[SlottedExchange, Wanted])
     ends: Waiters = field(default_factory=Waiters)
+    process: LinkedProcess | None = field(init=False)
+    """Its connection, if that is the link of a process with a step runner."""
+    give_way: GiveWay = GiveWay.NOW
+    """What its attempts are asked for once it has left the pool."""
+    _by_handler: Counter[str] = field(default_factory=Counter[str])
+    _has_isolated: bool = False
+
+    def __post_init__(self) -> None:
+        link = self.connection
+        self.process = link if isinstance(link, LinkedProcess) and link.id else None
+
+    def accepts(self, wanted: Wanted) -> bool:
+        """See `protocol.workers.slots.Load`."""
+        if wanted.service not in self.services or (wanted.is_isolated and self._has_isolated):
+            return False
+        return self.process is None or self._by_handler[wanted.path] < self.process.limit(
+            wanted.path
+        )
+
+    def competes(self, running: Wanted, waiting: Wanted) -> bool:
+        """Whether an attempt here holds what a waiting claim needs."""
+        is_limited = self.slots is not None or (running.is_isolated and waiting.is_isolated)
+        return is_limited and waiting.service in self.services
+
+    def occupy(self, wanted: Wanted) -> None:
+        self.taken += 1
+        self._by_handler[wanted.path] += 1
+        if wanted.is_isolated:
+            self._has_isolated = True
+
+    def vacate(self, wanted: Wanted) -> None:
+        self.taken -= 1
+        self._by_handler[wanted.path] -= 1
+        if wanted.is_isolated:
+            self._has_isolated = False
 
     @property
     def has_room(self) -> bool:
@@ -117,8 +183,9 @@ class Worker:
         for exchange in list(self.exchanges):
             exchange.ask(give_way)
 
-    async def drain(self) -> None:
+    async def drain(self, give_way: GiveWay = GiveWay.NOW) -> None:
         """Ask all attempts to suspend, and wait for their ends. Remove it from the pool first."""
-        self.ask_all(GiveWay.NOW)
+        self.give_way = give_way
+        self.ask_all(give_way)
         while self.exchanges:
             await self.ends.wait()

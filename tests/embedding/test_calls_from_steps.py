@@ -12,7 +12,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.application.step_threads import THREADS_MIN, StepThreads
+from restate_node.application.steps.threads import THREADS_MIN, Job, StepThreads
 from restate_node.embedding import BlockingNode, EmbeddingError
 
 WAIT_S_MAX = 60
@@ -99,21 +99,26 @@ def test_a_step_uses_the_client_while_the_block_ends(directory: Path) -> None:
     assert seen[0].startswith("inv_") and seen[1].startswith("the process ends")
 
 
-def test_a_further_thread_is_only_lent() -> None:
+async def test_a_further_thread_is_only_lent() -> None:
     """Goal: the pool keeps its size. How: fill it, and queue a step during and after a call."""
-    pool, gate = StepThreads(None), threading.Event()
+    pool, gate = StepThreads(THREADS_MIN), threading.Event()
+
+    def submit(work) -> Job:
+        pool.submit("Shop/run", job := Job(work, lambda _: None))
+        return job
+
     try:
         for _ in range(THREADS_MIN):
-            pool.submit(gate.wait, WAIT_S_MAX)
-        begun, lent_gate = threading.Event(), threading.Event()
-        lent = pool.submit(lambda: (begun.set(), lent_gate.wait(WAIT_S_MAX)))
+            submit(lambda: gate.wait(WAIT_S_MAX))
+        lent = submit(str)
+        assert lent.thread is None
         with pool.with_one_more():
-            assert begun.wait(WAIT_S_MAX)
-        late = pool.submit(gate.is_set)
-        lent_gate.set()
-        lent.result(WAIT_S_MAX)
+            assert lent.thread is not None
+        late = submit(gate.is_set)
+        await lent.result
+        assert late.thread is None
     finally:
         gate.set()
-    assert late.result(WAIT_S_MAX)
-    pool.shutdown()
-    assert pool.submit(str, "after the end").result(WAIT_S_MAX) == "after the end"
+    assert await late.result
+    pool.close()
+    assert await submit(lambda: "after the end").result == "after the end"

@@ -31,6 +31,8 @@ TASK_EXCEPTIONS = {
     "restate_node/application/cluster_dialer.py": "in an application: lookups end with the join",
     "restate_node/application/node_thread.py": "in an application: the main task of its thread",
     "restate_node/application/streams/passage.py": "in an application: it ends with its block",
+    "restate_node/application/steps/step.py": "in an application: the step runner owns it",
+    "restate_node/runtime/sdk_hooks.py": "in an application: the SDK ends them with the attempt",
     "restate_node/application/kept_link.py": "in an application: its tasks end with the link",
 }
 
@@ -53,12 +55,13 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/testing/sdk_clock.py": "what SDKs read from the machine's clock is taken out",
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
     "restate_node/application/cluster_dialer.py": "in an application: it shuffles addresses",
+    "restate_node/application/opening.py": "in an application: it draws the id of its process",
     "restate_node/application/node.py": "in an application: it draws the number of a batch",
 }
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
-    "restate_node/runtime/python_sdk.py": "catches an error in the threads of steps",
+    "restate_node/runtime/sdk_hooks.py": "catches an error in the threads of steps",
     "restate_node/dev/keeper.py": "a program of its own, which must notice its parent's end",
     "restate_node/dev/process_group.py": "a program for people: it starts a node, and is none",
     "restate_node/node/job_child.py": "a program of its own, which must notice its parent's end",
@@ -71,7 +74,8 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/application/cluster_dialer.py": "in an application: TLS blocks",
     "restate_node/application/local_dialer.py": "in an application: it starts the node",
     "restate_node/application/loop_hooks.py": "the SDK runs plain steps in threads",
-    "restate_node/application/step_threads.py": "the SDK runs plain steps in threads",
+    "restate_node/application/steps/threads.py": "the SDK runs plain steps in threads",
+    "restate_node/application/steps/attempt.py": "a handler may bring its own executor",
     "restate_node/application/node_thread.py": "an application without a loop gets one",
     "restate_node/application/program_end.py": "only the main thread can handle signals",
     "restate_node/application/worker_program.py": "a step in a thread must not hold up its end",

@@ -93,7 +93,7 @@ def test_absence_and_orderly_ends_use_no_retries() -> None:
         await first.stop()
         await asyncio.sleep(15)
         await world.connect(steps.app("second"), "node-3", "node-2")
-        assert (await short, await long) == ("second", "second")
+        assert (await short, await long) == ("first", "second")
         assert steps.begun[2:] == [("second", "long")]
 
         moving = work(caller, "moving", 2)

@@ -179,13 +179,14 @@ def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
         for name in ("woken", "waits and wakes"):
             await shop.approve(name)
         await asyncio.sleep(20)
-        assert not shop.shipped and shop.versions == {"v1", "v2"}
+        finished = {"short step": "v1"} if end == "stop" else {}
+        assert shop.shipped == finished and shop.versions == {"v1", "v2"}
         await until(lambda: shop.versions == {"v2"} or shop.incidents, 30)
         assert not shop.incidents
         for name in ("suspended", "waits"):
             await shop.approve(name)
         await until(lambda: len(shop.shipped) == 6, 30)
-        assert set(shop.shipped.values()) == {"v2"}
+        assert shop.shipped == dict.fromkeys(shop.shipped, "v2") | finished
 
     run(story)
     assert sum(one["moved"] for one in audited(log, "move_invocations")) == 6

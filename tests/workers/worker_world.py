@@ -86,7 +86,7 @@ class WorkerWorld(NodeWorld):
         dialer = SimDialer(self.network, life, nodes or NAMES, name, token)
 
         async def start() -> WorkerProcess:
-            link = KeptLink(dialer, app and Handlers(app, Offer(version, slots)))
+            link = KeptLink(dialer, app and Handlers(app, Offer(version, slots, process=life.host)))
             ingress = LinkedIngress(link, self.loop.streams.stream(life.host).randbytes)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, app))
             await link.open()

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from restate_node.application.errors import StreamError
+from restate_node.application.steps.attempt import CURRENT
 from restate_node.application.streams.carriers import CARRIER, Carrier, HttpCarrier
 from restate_node.application.streams.passage import Passage, encode_chunk
 from restate_node.runtime import python_sdk
@@ -36,7 +37,6 @@ def stream(ctx: Any, part: str) -> StreamBlock:
     if not is_name(part):
         limit = f"1 to {NAME_CHARACTERS_MAX} printable characters"
         raise python_sdk.terminal_error(f"the name of a part needs {limit}", 400)
-    python_sdk.follow_steps()
     return StreamBlock(ctx, part)
 
 
@@ -126,6 +126,8 @@ class StreamBlock:
             raise StreamError(DETACHED)
         step = python_sdk.running_step(self._ctx)
         self._is_outside_steps = step is None
+        if given is not None and (attempt := CURRENT.get()) is not None:
+            given = attempt.carrier_for_step(given)
         self.carrier = given or HttpCarrier(address, python_sdk.loop_of_steps(self._ctx))
         number = python_sdk.step_number(self._ctx)
         self._passage = Passage(self.carrier, address, self._part, step, number)

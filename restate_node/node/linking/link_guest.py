@@ -13,6 +13,7 @@ from restate_node.cluster.partition_calls import Unanswered
 from restate_node.node.linking.admission import Candidate
 from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
 from restate_node.node.linking.session import Credentials, LinkSession, NotAdmitted
+from restate_node.protocol.workers.leases import SILENT_LEASE_S
 from restate_node.protocol.workers.releases import application_named, uri_of
 from restate_node.roles.admin.replay.stored import StoredInvocations
 from restate_node.runtime.asgi import Scope
@@ -65,6 +66,8 @@ class LinkGuest:
         silent_s = self.link.count_silence()
         if silent_s >= SILENT_S_MAX or self.link.unsent_bytes > UNSENT_BYTES_MAX:
             logger.warning("worker is silent, and disconnected", address=self._credentials.address)
+            if self._session is not None:
+                self._session.lease_s = SILENT_LEASE_S
             self.link.close(f"the worker has not answered for {SILENT_S_MAX} s")
         elif (worker := self.worker) is not None and worker.is_in_pool:
             self._stalls.tick(worker, is_heard=not silent_s)

@@ -119,6 +119,8 @@ class WorkersPort:
 
     async def run(self) -> None:
         """Watch the connections until cancelled. Then let the guests move."""
+        if self.node.workers.leases is not None:
+            self.node.workers.leases.open_port()
         try:
             while True:
                 await asyncio.sleep(TICK_S)

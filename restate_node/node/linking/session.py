@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from restate_node.node.linking.apis import LinkApis
+from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.asgi_calls import request_scope
 from restate_node.runtime.link.connection import LinkConnection
@@ -33,10 +34,11 @@ from restate_node.types.workers.link import (
     Offer,
 )
 from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.worker import Worker
+from restate_node.workers.worker import GiveWay, Worker
 
 OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 NUMBER_BYTES_MAX: Final = 16
+_NEVER_REFUSED: Final = (paths.LEAVE, paths.SLOTS, paths.LIMITS)
 
 
 class NotAdmitted(Exception):
@@ -90,12 +92,16 @@ class LinkSession:
         self._process = LinkedProcess(link, apis.node.ports.signer)
         self._changing = asyncio.Lock()
         self.worker: Worker | None = None
-        link.at_close.append(self.withdraw)
+        self._holder: Worker | None = None
+        """The worker, if it can hold leases. Also after it was withdrawn."""
+        self.lease_s = 0.0 if credentials is None else LEASE_S
+        """For the process to reconnect. A unix socket closes only at the end of one side."""
+        link.at_close.append(self._closed)
 
     def answer(self, stream: LinkStream) -> None:
         """Serve a request of the process."""
         apis = self._apis
-        if apis.request_count >= apis.requests_max and stream.head[1] != paths.LEAVE:
+        if apis.request_count >= apis.requests_max and stream.head[1] not in _NEVER_REFUSED:
             respond(stream, 503, f"more than {apis.requests_max} requests at once: try again later")
             stream.abort()
             return
@@ -113,6 +119,11 @@ class LinkSession:
         if worker is not None:
             self._employer.withdraw(worker)
         return worker
+
+    def _closed(self) -> None:
+        self.withdraw()
+        if self._holder is not None and (leases := self._apis.node.workers.leases) is not None:
+            leases.disconnect(self._holder, self.lease_s)
 
     def _route(self, stream: LinkStream) -> Coroutine[Any, Any, None]:
         path: str = stream.head[1]
@@ -133,6 +144,7 @@ class LinkSession:
         own: dict[str, Callable[[LinkStream], Coroutine[Any, Any, None]]] = {
             paths.SERVE: self._serve,
             paths.SLOTS: self._set_slots,
+            paths.LIMITS: self._set_limits,
             paths.LEAVE: self._leave,
         }
         try:
@@ -166,9 +178,16 @@ class LinkSession:
     async def _serve(self, stream: LinkStream) -> None:
         offer = msgspec.json.decode(await stream.receive_all(OFFER_BYTES_MAX), type=Offer)
         self.withdraw()
-        self._process.is_leaving = False
+        self._process.is_leaving = offer.is_leaving
+        if offer.process:
+            self._process.use_leases(offer)
         self.worker, accepted = await self._employer.hire(self._process, offer)
+        if offer.process and (leases := self._apis.node.workers.leases) is not None:
+            self._holder = self.worker
+            leases.connect(self.worker, offer.leases)
         if not self._link.is_open:
+            self._closed()
+        elif offer.is_leaving:
             self.withdraw()
         respond(stream, 200, msgspec.json.encode(accepted))
 
@@ -179,10 +198,20 @@ class LinkSession:
             self._apis.node.workers.local.offer(self.worker)
         respond(stream, 200)
 
+    async def _set_limits(self, stream: LinkStream) -> None:
+        body = await stream.receive_all(OFFER_BYTES_MAX)
+        self._process.limits = msgspec.json.decode(body, type=dict[str, int])
+        if self.worker is not None:
+            self._apis.node.workers.local.offer(self.worker)
+        respond(stream, 200)
+
     async def _leave(self, stream: LinkStream) -> None:
         self._process.is_leaving = True
         if (worker := self.withdraw()) is not None:
-            await worker.drain()
+            # An embedded application continues on its next code, so it only ends its steps.
+            await worker.drain(
+                GiveWay.SOON if self._credentials and worker.process else GiveWay.NOW
+            )
         respond(stream, 200)
 
 

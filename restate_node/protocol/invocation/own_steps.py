@@ -40,6 +40,12 @@ def open_step(
     }
     if not awaited:
         return None
+    still_open = open_steps(entries, ended, codec)
+    return next((step for step in still_open if step.completion in awaited), None)
+
+
+def open_steps(entries: Iterable[Entry], ended: Container[int], codec: StepCodec) -> list[Step]:
+    """All steps without a result, in their order."""
     steps: dict[int, Step] = {}
     for entry in entries:
         if entry.kind == MessageType.RUN_COMMAND:
@@ -47,8 +53,7 @@ def open_step(
             steps[step.completion] = step
         elif entry.kind == MessageType.RUN_COMPLETION:
             steps.pop(codec.completion_of(entry), None)
-    still_open = (step for step in steps.values() if step.completion not in ended)
-    return next((step for step in still_open if step.completion in awaited), None)
+    return [step for step in steps.values() if step.completion not in ended]
 
 
 def suspended_too_soon(step: Step) -> AttemptFailure:

@@ -31,6 +31,7 @@ from restate_node.types.execution.attempts import (
     FailureCounts,
 )
 from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.step_codes import UNSERIALIZABLE_RESULT
 from restate_node.types.options.choices import OnAttemptsExhausted
 
 JITTER_SHARE: Final = 0.3
@@ -152,7 +153,8 @@ def next_step(
         case FailureBehavior.FAIL:
             return Kill()
         case FailureBehavior.RETRY:
-            if limited and policy.attempts_max is not None and attempts >= policy.attempts_max:
+            is_last = policy.attempts_max is not None and attempts >= policy.attempts_max
+            if (limited and is_last) or failure.code == UNSERIALIZABLE_RESULT:
                 kills = policy.on_exhausted is OnAttemptsExhausted.KILL
                 return Kill() if kills else PauseInvocation()
             if failure.next_retry_delay_ms is not None:

@@ -28,6 +28,8 @@ class QueuedRun(msgspec.Struct, frozen=True, gc=False):
 
     number: int
     since_ms: int
+    is_inherited: bool = False
+    """An earlier leader may have begun it."""
 
 
 class RunQueue:

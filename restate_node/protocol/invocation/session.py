@@ -25,7 +25,12 @@ from typing import Protocol, TypeAlias
 import msgspec
 
 from restate_node.protocol.invocation.awaiting import is_hopeless
-from restate_node.protocol.invocation.own_steps import StepCodec, open_step, suspended_too_soon
+from restate_node.protocol.invocation.own_steps import (
+    StepCodec,
+    open_step,
+    open_steps,
+    suspended_too_soon,
+)
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     PROTOCOL_VERSION_MAX,
@@ -249,8 +254,17 @@ class Session:
     @property
     def has_open_steps(self) -> bool:
         """Whether any step has no result yet, awaited or not."""
+        return self.open_step_count > 0
+
+    @property
+    def open_step_count(self) -> int:
         begun = sum(entry.kind == MessageType.RUN_COMMAND for entry in self._steps)
-        return begun > len(self._steps) - begun + len(self._ended_steps)
+        return begun - (len(self._steps) - begun + len(self._ended_steps))
+
+    @property
+    def newest_open_step(self) -> Step | None:
+        steps = open_steps(self._steps, self._ended_steps, self._codec)
+        return steps[-1] if steps else None
 
     def open_step(self, point: AwaitPoint) -> Step | None:
         """The first awaited step that has no result yet."""

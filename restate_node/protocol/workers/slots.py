@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 CHOICES_MAX: Final = 8
 """An attempt goes to the best of so many workers, which take turns. So it costs no more with a
@@ -21,7 +21,11 @@ thousand workers.
 """
 
 
-class Load(Protocol):
+Need = TypeVar("Need")
+_Need_contra = TypeVar("_Need_contra", contravariant=True)
+
+
+class Load(Protocol[_Need_contra]):
     """A worker, as far as slots go."""
 
     services: frozenset[str]
@@ -30,34 +34,39 @@ class Load(Protocol):
     @property
     def has_room(self) -> bool: ...
 
+    def accepts(self, need: _Need_contra, /) -> bool:
+        """Whether it would give a free slot to such a claim."""
+        ...
+
+    def occupy(self, need: _Need_contra, /) -> None: ...
+
     @property
     def owes_answer(self) -> bool:
         """An SDK sends its head at once, so a worker that owes one may have blocked its loop."""
         ...
 
 
-Member = TypeVar("Member", bound=Load)
+Member = TypeVar("Member", bound=Load[Any])
 Claim = TypeVar("Claim")
 
 
-class SlotQueue(Generic[Member, Claim]):
+class SlotQueue(Generic[Member, Claim, Need]):
     """The workers of a deployment, and the claims that wait for them."""
 
     def __init__(self) -> None:
         self.workers = deque[Member]()
-        self.claims: dict[Claim, str] = {}
-        """With the service of each."""
+        self.claims: dict[Claim, Need] = {}
 
-    def take(self, service: str) -> Member | None:
-        """Take a slot for the service, if there is one."""
-        free = (worker for worker in self.workers if worker.has_room and service in worker.services)
+    def take(self, need: Need) -> Member | None:
+        """Take a slot, if there is one."""
+        free = (worker for worker in self.workers if worker.has_room and worker.accepts(need))
         if len(self.workers) == 1:
             best = next(free, None)
         else:
             best = min(islice(free, CHOICES_MAX), key=_rank, default=None)
             self.workers.rotate(-1)
         if best is not None:
-            best.taken += 1
+            best.occupy(need)
         return best
 
     def any_worker(self, service: str | None) -> Member | None:
@@ -67,15 +76,14 @@ class SlotQueue(Generic[Member, Claim]):
 
     def grants(self, worker: Member) -> Iterator[Claim]:
         """Give the worker's free slots to waiting claims. Call it when a worker may have room."""
-        while worker.has_room and (claim := self.first_claim_for(worker)) is not None:
-            del self.claims[claim]
-            worker.taken += 1
+        while worker.has_room and (claim := self._first_claim_for(worker)) is not None:
+            worker.occupy(self.claims.pop(claim))
             yield claim
 
-    def first_claim_for(self, worker: Member) -> Claim | None:
-        waiting = (claim for claim, service in self.claims.items() if service in worker.services)
+    def _first_claim_for(self, worker: Member) -> Claim | None:
+        waiting = (claim for claim, need in self.claims.items() if worker.accepts(need))
         return next(waiting, None)
 
 
-def _rank(worker: Load) -> tuple[bool, int]:
+def _rank(worker: Load[Any]) -> tuple[bool, int]:
     return worker.owes_answer, worker.taken

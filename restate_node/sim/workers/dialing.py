@@ -24,7 +24,7 @@ from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.pipes import SimPipe, accept_links, dial
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.workers.link import JOIN, PING_S, SILENT_S_MAX, Joining
+from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, Joining
 
 WORKERS_ADDRESS: Final = "192.0.2.1"
 """Where a node sees all workers come from."""
@@ -70,7 +70,7 @@ class SimDialer:
 
     async def watch(self, link: LinkConnection) -> None:
         """See `Dialer`."""
-        while link.is_open and link.count_silence() * PING_S < SILENT_S_MAX:
+        while link.is_open and link.count_silence() * PING_S < REDIAL_S:
             self.pipes[link].write(PING_FRAME)
             await asyncio.sleep(PING_S)
         link.close()

@@ -133,6 +133,8 @@ class AttemptFailure(msgspec.Struct, frozen=True, array_like=True):
     """Replaces the pause of the retry policy once."""
     behavior: FailureBehavior = FailureBehavior.RETRY
     error_code: ErrorCode = ErrorCode.SERVICE_ERROR
+    suspicion: int = 0
+    """Above 0 if its worker has crashed. See `protocol.invocation.crashes`."""
 
 
 class FailureCounts(msgspec.Struct, frozen=True, array_like=True):

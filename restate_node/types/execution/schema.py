@@ -34,6 +34,9 @@ from restate_node.types.options.retry import InvocationRetryOptions
 WORKFLOW_RUN_HANDLER: Final = "run"
 CONNECTED: Final = "connect://"
 """Begins the address of a deployment whose workers dial in."""
+_INACTIVITY_MS: Final = 60_000
+_ABORT_MS: Final = 600_000
+_STEP_MS: Final = 3_600_000
 _DAY_MS: Final = 24 * 60 * 60 * 1000
 
 
@@ -241,20 +244,25 @@ class HandlerDefaults(Durations[int]):
     idempotency_retention_ms: int = _DAY_MS
     workflow_completion_retention_ms: int = _DAY_MS
     journal_retention_ms: int = _DAY_MS
-    inactivity_timeout_ms: int = 60_000
-    abort_timeout_ms: int = 600_000
+    inactivity_timeout_ms: int = _INACTIVITY_MS
+    abort_timeout_ms: int = _ABORT_MS
     retry: InvocationRetryOptions = field(default_factory=InvocationRetryOptions)
     on_failure: str = ""
+    has_timeouts: bool = False
+    """Whether the configuration sets one of the two."""
 
     @staticmethod
     def of(options: NodeOptions) -> HandlerDefaults:
         """The defaults from a node's configuration."""
+        inactivity_ms = options.worker.invoker.inactivity_timeout_ms
+        abort_ms = options.worker.invoker.abort_timeout_ms
         return HandlerDefaults(
             idempotency_retention_ms=options.default_idempotency_retention_ms,
             workflow_completion_retention_ms=options.default_workflow_completion_retention_ms,
             journal_retention_ms=options.default_journal_retention_ms,
-            inactivity_timeout_ms=options.worker.invoker.inactivity_timeout_ms,
-            abort_timeout_ms=options.worker.invoker.abort_timeout_ms,
+            inactivity_timeout_ms=_INACTIVITY_MS if inactivity_ms is None else inactivity_ms,
+            abort_timeout_ms=_ABORT_MS if abort_ms is None else abort_ms,
+            has_timeouts=(inactivity_ms, abort_ms) != (None, None),
             retry=options.default_retry_policy,
             on_failure=options.default_on_failure or "",
         )
@@ -281,6 +289,13 @@ class ResolvedHandler(Durations[int]):
     """The name of its hook (`types.execution.hook_names`). Empty if it has none."""
     is_session: bool = False
     """Its service has the metadata of a session object, whose attempts ignore the journal."""
+    has_timeouts: bool = False
+    """Whether handler, service or configuration sets the inactivity or the abort timeout."""
+
+    @property
+    def step_timeout_ms(self) -> int:
+        """How long a step may be silent on a worker with leases."""
+        return self.inactivity_timeout_ms + self.abort_timeout_ms if self.has_timeouts else _STEP_MS
 
     def retention(self) -> Retention:
         """How long the data of a call is kept after its end, with or without an idempotency key:
@@ -412,6 +427,7 @@ def _resolve(
         deployment=deployment.id,
         revision=service.revision,
         is_session=service.is_session,
+        has_timeouts=defaults.has_timeouts or _sets_timeouts(own) or _sets_timeouts(around),
         on_failure=handler.metadata.get(
             ON_FAILURE, service.metadata.get(ON_FAILURE, defaults.on_failure)
         ),
@@ -422,6 +438,10 @@ def _resolve(
         tells_preload=own.tells_preload or around.tells_preload,
         retry=own.retry.apply(around.retry.apply(defaults.retry)),
     )
+
+
+def _sets_timeouts(level: Overrides) -> bool:
+    return (level.inactivity_timeout_ms, level.abort_timeout_ms) != (None, None)
 
 
 def applied_durations(deployment: Deployment, *levels: Durations[Any]) -> dict[str, Any]:

@@ -5,6 +5,8 @@ Nodes send them only once a worker has connected, which needs `Feature.CONNECTED
 
 from __future__ import annotations
 
+from enum import IntEnum
+
 import msgspec
 
 
@@ -16,10 +18,56 @@ class WorkerGroup(msgspec.Struct, frozen=True, array_like=True):
     count: int
 
 
+class HolderState(IntEnum):
+    """What a node knows of a worker. Of two reports on one connection, the higher state counts."""
+
+    EXPIRED = 0
+    """It has not reconnected in time."""
+    MISSING = 1
+    """Its node has died, so it may hold a lease on any invocation."""
+    DISCONNECTED = 2
+    CONNECTED = 3
+    DEAD = 4
+
+
+class LeaseHolder(msgspec.Struct, frozen=True, array_like=True):
+    """A worker's process, and its leases. Since `Feature.STEP_LEASES`."""
+
+    process: str
+    connection: int
+    """See `Offer` for both."""
+    uri: str
+    state: HolderState
+    invocations: tuple[str, ...] | None = None
+    """None if they are not known."""
+
+
 class WorkersHere(msgspec.Struct, frozen=True, array_like=True):
     """All workers of the sender. It replaces the sender's former message."""
 
     groups: tuple[WorkerGroup, ...]
+    holders: tuple[LeaseHolder, ...] = ()
+    version: int = 0
+    """Orders the messages of one generation."""
+
+
+class FenceAttempts(msgspec.Struct, frozen=True, array_like=True):
+    """End and refuse the attempts of earlier leaders. The answer is a `WorkersHere` with their
+    leases.
+    """
+
+    partition: int
+    epoch: int
+
+
+class ReleaseLease(msgspec.Struct, frozen=True, array_like=True):
+    """The invocation needs none of the steps of this process. One-way: the leader repeats it."""
+
+    process: str
+    invocation: str
+    partition: int
+    epoch: int
+    """A former leader may not know the invocation yet."""
 
 
 class PipeBytes(msgspec.Struct, frozen=True, array_like=True):

@@ -26,22 +26,24 @@ class InvokerOptions:
     """Calls to the services of users."""
 
     inactivity_timeout_ms: Annotated[
-        int,
+        int | None,
         reloaded(
             duration(
-                "A silent invocation is asked to suspend after this time. 0s: at once.", minimum=0
-            )
-        ),
-    ] = MINUTE_MS
-    abort_timeout_ms: Annotated[
-        int,
-        reloaded(
-            duration(
-                "If it does not suspend within this further time, the attempt is aborted.",
+                "A silent invocation is asked to suspend after this time. 0s: at once. Unset: 1m.",
                 minimum=0,
             )
         ),
-    ] = 10 * MINUTE_MS
+    ] = None
+    abort_timeout_ms: Annotated[
+        int | None,
+        reloaded(
+            duration(
+                "If it does not suspend within this further time, the attempt is aborted. Unset: "
+                "10m. If both are unset, a step of an embedded or connected worker gets an hour.",
+                minimum=0,
+            )
+        ),
+    ] = None
     connect_timeout_ms: Annotated[int, duration("Limit for opening a connection to a service.")] = (
         10 * SECOND_MS
     )

@@ -5,7 +5,8 @@
     SERVE ─────────────────────────────────────────▶   only a process that runs handlers
               ◀──────────── GET /discover, POST /invoke/…   as to a service over HTTP/2
     paths of the ingress, ADMIN…, IDLE, METRICS ───▶
-    LEAVE ─────────────────────────────────────────▶   the node asks all attempts to suspend
+    LEAVE ─────────────────────────────────────────▶   it gets no further attempts
+              ◀──────────── LEASE                      open while it has steps of an invocation
 
 This is a format: workers and nodes of different releases use it together. Bodies are JSON, whose
 readers ignore unknown fields. So only add paths, notes, and fields with a default. A side answers
@@ -24,7 +25,9 @@ MAGIC: Final = b"RSTL"
 """The first bytes on TCP. They tell a link from the tunnel of an SDK."""
 PING_S: Final = 3.0
 SILENT_S_MAX: Final = 12
-"""On TCP, the worker sends pings. Either side closes a link on which nothing arrives so long."""
+"""On TCP, the worker sends pings. The node closes a link on which nothing arrives so long."""
+REDIAL_S: Final = 9
+"""A worker gives up a silent link earlier than the node does, so it returns within its lease."""
 TAKE_BACK_S: Final = 2
 """On TCP, the node may reset an attempt with `LEFT` that has had no answer for so long."""
 
@@ -36,6 +39,12 @@ SERVE: Final = "link:serve"
 """With an `Offer`. The answer is 200 with an `Accepted`, or a reason."""
 SLOTS: Final = "link:slots"
 """How many attempts the process takes from now on, as a number."""
+LIMITS: Final = "link:limits"
+"""JSON with a number for the path of each handler whose limit is not `Offer.handler_slots`."""
+LEASE: Final = "link:lease"
+"""From the node, with `INVOCATION_HEADER`. The process answers when it has no step and no result of
+that invocation any more. A reset with `RELEASED` tells it that none is needed.
+"""
 TOKEN: Final = "link:token"
 """Its header `authorization` replaces that of the join."""
 LEAVE: Final = "link:leave"
@@ -57,12 +66,20 @@ NOT_NOW: Final = 503
 REFUSED: Final = 409
 LEFT: Final = "left"
 """The reason of a reset in an orderly stop. The request may be repeated, and has not failed."""
+RELEASED: Final = "released"
+"""The reason of a reset after which the node wants nothing more, and nothing has gone wrong."""
+TIMED_OUT: Final = "timed out"
+"""The reason of a reset at a timeout. The process cancels the async steps of the invocation."""
+BUSY: Final = "busy"
+"""The reason of a reset with which a process hands an attempt back. None of its steps runs."""
 WAITING: Final = "waiting"
 """A note: the process has read the head of an attempt, which waits before it begins."""
 
 CHECK_HEADER: Final = "x-restate-replay-check"
 """That of `execution.replays`, whose imports an application must not load."""
 INVOCATION_HEADER: Final = "x-restate-invocation-id"
+LEASE_HEADER: Final = "x-restate-lease"
+"""The steps of this attempt may outlive it. Only a reset ends its stream."""
 TICKET_HEADER: Final = "x-restate-ticket"
 """Random bytes in hexadecimal digits. Calls with the same ticket are one invocation."""
 TICKET_BYTES: Final = 26
@@ -108,6 +125,16 @@ class Offer:
     """Of the source tree. Empty if that is not known."""
     is_outdated: bool = False
     """The files have changed since the process loaded them, so its version is not a new one."""
+    process: str = ""
+    """A random secret that names the process on all its links. Without one, it has no leases."""
+    connection: int = 0
+    """Counts the offers of the process."""
+    leases: tuple[str, ...] = ()
+    """The invocations of which it has attempts, steps or results."""
+    handler_slots: int | None = None
+    """How many attempts of each handler it takes at first."""
+    is_leaving: bool = False
+    """It takes only the attempts of its leases."""
 
 
 OUTDATED: Final = "!"

@@ -2,8 +2,6 @@
 
     open ─▶ journal is read, Start and replay are sent ─▶ ┌ receive ─▶ session ─▶ report
                                                           └ stored ──▶ session ─▶ send
-    silent for the inactivity timeout ─▶ finish: asks the SDK to suspend
-    silent for the abort timeout after that ─▶ abort
 
 The attempt reads the end of the journal and begins to listen for stored entries in the same turn of
 the loop. So the SDK gets each entry once: in the replay, or as a notification.
@@ -39,6 +37,7 @@ from restate_node.roles.worker.invoker.commands import (
     look_up,
 )
 from restate_node.roles.worker.invoker.context import Run, RunContext
+from restate_node.roles.worker.invoker.deadlines import Deadlines
 from restate_node.roles.worker.invoker.fan_out import FanOut
 from restate_node.roles.worker.invoker.giving_way import GivingWay
 from restate_node.roles.worker.invoker.nudges import LAZY_READS, Nudges
@@ -57,7 +56,7 @@ from restate_node.types.execution.attempts import (
     ErrorCode,
     FailureBehavior,
 )
-from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, Step
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.large_values import Piece, Reference, new_reference
 from restate_node.types.partitions import KeyRange
@@ -69,6 +68,7 @@ from restate_node.types.wal import (
     Suspended,
 )
 from restate_node.wire.service_pieces import ValueCutter
+from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.worker import SlottedExchange
 
 REPORT_BYTES_MAX: Final = 1024 * 1024
@@ -99,7 +99,13 @@ class Reported(msgspec.Struct, frozen=True):
     """The attempt has reported the end of the run to the log; the state machine does the rest."""
 
 
-AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure
+AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure | ServiceError
+"""An error is one of `_UNDECIDED`: the `Dispatcher` finds out what it means."""
+_UNDECIDED: Final = (
+    FailureCause.DECLINED,
+    FailureCause.DISCONNECTED,
+    FailureCause.DISCONNECTED_SHARED,
+)
 
 
 def in_pieces(entries: list[ProposedEntry]) -> list[tuple[ProposedEntry, ...]]:
@@ -135,6 +141,13 @@ def _failure_of(error: CommandRefused | RecordTooLarge | ValueDeleted) -> Attemp
 class Attempt:
     """One attempt of one run."""
 
+    worker: ProcessId | None = None
+    """Its worker, if that keeps steps beyond the attempt."""
+    _is_dispatched = False
+    _is_completed = False
+    _is_notified = False
+    """The SDK has got a notification since it has reported `awaiting`."""
+
     def __init__(self, run: Run, destination: Destination, context: RunContext) -> None:
         self._run = run
         self._destination = destination
@@ -152,11 +165,8 @@ class Attempt:
         self._nudges: Nudges | None = None
         self._giving_way: GivingWay | None = None
         self._last_activity = 0.0
-        self._asked_to_suspend = False
-        self._is_aborted = False
-        self._was_inactive = False
-        self._is_over = False
-        """The exchange ended in order."""
+        self._deadlines = Deadlines(self, run.invocation, destination, context)
+        self._is_released = False
         self._pin = destination.pin
         self.has_reported = False
         self.server: str | None = None
@@ -194,16 +204,21 @@ class Attempt:
 
         Cancellation aborts the exchange; what was reported may be stored all the same.
         """
-        destination, transport = self._destination, self._context.services.transport
+        destination = self._destination
+        self._is_dispatched = head.dispatch is not None
         try:
-            self._exchange = exchange = await transport.open(destination.address, head)
+            self._exchange = exchange = await self._run.open(destination, head)
+            if head.dispatch is not None and isinstance(exchange, SlottedExchange):
+                self.worker = exchange.process
             self._sender = sender = Sender(self._context, exchange)
             session = await self._open(sender)
             if not destination.is_bidirectional:
                 sender.finish()
             elif isinstance(exchange, SlottedExchange):
                 timeouts = self._context.timeouts
-                self._giving_way = GivingWay(exchange, timeouts, self._has_waited, self._suspend)
+                self._giving_way = GivingWay(
+                    exchange, timeouts, self._has_waited, self.suspend, may_finish=self._has_runner
+                )
             if self._memory.size_bytes:
                 await exchange.drained()
                 self._memory.clear()
@@ -213,7 +228,8 @@ class Attempt:
                 return await self._refusal(response, exchange)
             return await self._listen(session, exchange)
         except ServiceError as error:
-            self._report_held()
+            if error.cause is not FailureCause.DECLINED:
+                self._report_held()
             return self._why(error)
         except (CommandRefused, RecordTooLarge, ValueDeleted) as error:
             self._report_held()
@@ -226,11 +242,13 @@ class Attempt:
                 self._nudges.close()
             if self._giving_way is not None:
                 self._giving_way.close()
-            self._context.timeouts.cancel(self._poll)
+            self._deadlines.close()
             if self._held:
                 self._take_held()
-            if self._exchange is not None and not self._is_over:
+            if self._exchange is not None and not self._is_released:
                 self._exchange.abort()
+                if self.worker is not None and self._context.leases is not None:
+                    self._context.leases.note_unreleased(self._run.invocation, self.worker.process)
 
     def note_activity(self) -> None:
         """The handler is at work, although its SDK is silent."""
@@ -253,6 +271,7 @@ class Attempt:
             del self._acknowledge[:count]
         if data := b"".join(out):
             sender.send(data)
+            self._is_notified = True
             if self._nudges is not None:
                 self._nudges.notified(effect.notifications)
 
@@ -268,7 +287,7 @@ class Attempt:
         self._session = session = Session(beginning, self._context.services.frames, options)
         del beginning
         self._last_activity = self._loop.time()
-        self._context.timeouts.set(self._timeout_s(), self._poll)
+        self._deadlines.start()
         await sender.open(session.opening())
         return session
 
@@ -289,11 +308,27 @@ class Attempt:
             if result is not None:
                 if self._giving_way is not None and self._giving_way.is_leaving:
                     await self._run.all_written()  # The node may stop as soon as the slot is free.
-                self._is_over = True
-                exchange.release()
+                if (
+                    self._is_completed
+                    or self.worker is None
+                    or await self._is_settled(session, result)
+                ):
+                    self._is_released = True
+                    exchange.release()
+                elif self._deadlines.overdue_step is not None:
+                    self.time_out()
                 return result
             assert data, "a stream that ends is an event"
             del data  # free it: the next read may wait for a long time
+
+    async def _is_settled(self, session: Session, result: AttemptResult) -> bool:
+        """Whether the worker has no step and no result that the next attempt needs."""
+        kind = result.related_command_type if isinstance(result, AttemptFailure) else None
+        if self._has_runner and session.open_step_count > (kind == MessageType.RUN_COMMAND):
+            return False
+        if not isinstance(result, Reported):
+            await self._run.all_stored()
+        return True
 
     async def _hear(
         self, session: Session, cutter: ValueCutter, data: bytes
@@ -334,6 +369,10 @@ class Attempt:
             await self._context.log.room()
         if self._fan_out is not None and isinstance(batch := events[0], said.EntriesProposed):
             events[0] = await self._fan_out.in_portions(batch, lambda part: self._take([part]))
+        if self.worker is not None and type(events[-1]) is said.AttemptSuspended:
+            self._take(events[:-1])
+            await self._run.all_stored()  # Only then may the worker forget its results.
+            return self._take(events[-1:])
         return self._take(events)
 
     def _new_reference(self) -> Reference:
@@ -351,12 +390,14 @@ class Attempt:
                 self.awaiting = None
             elif isinstance(event, said.AttemptEnded):
                 end = Completed()
+                self._is_completed = True
             elif isinstance(event, said.Awaiting):
                 self.awaiting = event.point
+                self._is_notified = False
             elif isinstance(event, said.AttemptSuspended):
                 end = Suspended(event.point, self._entries_read_at_suspension())
-            elif self._asked_to_suspend and obeys_request_to_suspend(event.failure):
-                failure = Interrupted(event.failure, self._was_inactive)
+            elif self._deadlines.is_asked and obeys_request_to_suspend(event.failure):
+                failure = Interrupted(event.failure, self._deadlines.was_inactive)
             else:
                 failure = event.failure
         if end is None and failure is None and self._holds(entries):
@@ -432,7 +473,7 @@ class Attempt:
         reads up to there before it suspends. If it suspended on its own, only the replay is
         certain.
         """
-        has_all = self._asked_to_suspend or not self._destination.is_bidirectional
+        has_all = self._deadlines.is_asked or not self._destination.is_bidirectional
         return self.entries_read if has_all else self._replayed
 
     # ------------------------------------------------------------ silence
@@ -448,38 +489,37 @@ class Attempt:
             nudge = self._context.services.journal.completion(kind, 0, None)
             self._sender.send(session.notify(nudge))
 
-    def _timeout_s(self) -> float:
-        handler = self._destination.handler
-        if self._asked_to_suspend or not self._destination.is_bidirectional:
-            return handler.abort_timeout_ms / 1000
-        return handler.inactivity_timeout_ms / 1000
+    @property
+    def _has_runner(self) -> bool:
+        return self.worker is not None and not self._destination.handler.is_session
 
-    def _poll(self) -> None:
-        """Check the timeouts. The one timer is set again only when it fires, to save work."""
-        exchange, sender = self._exchange, self._sender
-        if self._session is None or exchange is None or sender is None:
-            return
-        left_s = max(self._last_activity, sender.sent_at) + self._timeout_s() - self._loop.time()
-        if left_s <= 0:
-            if self._asked_to_suspend or not self._destination.is_bidirectional:
-                self._is_aborted = True
-                exchange.abort()
-                return
-            self._was_inactive = True
-            self._suspend()
-        else:
-            self._context.timeouts.set(max(left_s, 0.001), self._poll)
+    @property
+    def silent_s(self) -> float:
+        assert self._sender is not None, "the attempt has begun"
+        return self._loop.time() - max(self._last_activity, self._sender.sent_at)
 
-    def _suspend(self) -> None:
+    @property
+    def running_step(self) -> Step | None:
+        """See `Watched`."""
+        if self._session is None or not self._has_runner:
+            return None
+        return None if self.is_idle and not self._is_notified else self._session.newest_open_step
+
+    def suspend(self) -> None:
         """Ask the SDK to suspend, by the end of its request. Idempotent."""
-        if self._session is None or self._sender is None or self._asked_to_suspend:
+        if self._session is None or self._sender is None or self._deadlines.is_asked:
             return
-        self._asked_to_suspend = True
         self._last_activity = self._loop.time()
         self._session.finish()
         self._sender.finish()
-        self._context.timeouts.cancel(self._poll)
-        self._context.timeouts.set(self._timeout_s(), self._poll)
+        self._deadlines.asked()
+
+    def time_out(self) -> None:
+        """See `Watched`."""
+        if isinstance(self._exchange, SlottedExchange):
+            self._exchange.time_out()
+        elif self._exchange is not None:
+            self._exchange.abort()
 
     def _has_waited(self, seconds: float) -> bool:
         """Whether the handler has done nothing for so long, and runs no step."""
@@ -488,18 +528,17 @@ class Attempt:
             return False
         return self.is_idle if session.reports_waits else not session.has_open_steps
 
-    def _why(self, error: ServiceError) -> AttemptFailure | Interrupted:
+    def _why(self, error: ServiceError) -> AttemptResult:
+        if error.cause in _UNDECIDED and self._is_dispatched:
+            return error
         if error.cause is FailureCause.LEFT:
             return Interrupted(AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE))
         if error.cause is FailureCause.NOT_EMBEDDED:  # Like a busy service, it uses up no retries.
             return AttemptFailure(
                 500, str(error), next_retry_delay_ms=UNSERVED_PAUSE_MS, error_code=ErrorCode.BUSY
             )
-        if not self._is_aborted:
-            return AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE)
-        waited_ms = self._destination.handler.abort_timeout_ms
-        text = f"{self._destination.shown_uri} was silent for the abort timeout of {waited_ms} ms"
-        return AttemptFailure(500, text, error_code=ErrorCode.ABORTED)
+        broken = AttemptFailure(500, str(error), error_code=ErrorCode.UNREACHABLE)
+        return self._deadlines.failure or broken
 
     # ------------------------------------------------------------ HTTP
 

@@ -18,13 +18,14 @@ from restate_node.protocol.invocation.session import ServiceCodec, SessionOption
 from restate_node.protocol.partition.machine import JournalCodec
 from restate_node.protocol.sticky_keys import Distance
 from restate_node.roles.worker.invoker.incident_log import IncidentLog
+from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.surge_pace import Portions
 from restate_node.runtime.memory_budget import MemoryBudget, Share
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.services import ServiceTransport
+from restate_node.runtime.services import Exchange, RequestHead, ServiceTransport
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
@@ -80,7 +81,9 @@ class RunContext:
         tasks: TaskCenter,
         clock: Clock,
         rng: Random,
+        leases: TermLeases | None = None,
     ) -> None:
+        self.leases = leases
         self.store = store
         self.services = services
         self.log = log
@@ -103,6 +106,10 @@ class Run(Protocol):
     invocation: RawInvocationId
     number: int
     memory: Share
+
+    def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
+        """Begin the exchange. Raises ServiceUnreachable."""
+        ...
 
     def beginning(self, destination: Destination) -> Awaitable[SessionBegin]:
         """Read journal and state, and hold memory for them. Large ones take several turns of the

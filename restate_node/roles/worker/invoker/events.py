@@ -49,6 +49,7 @@ def describe_failure(failure: AttemptFailure) -> dict[str, Any]:
         "related_command_index": failure.related_command_index,
         "related_command_name": failure.related_command_name,
         "related_command_type": None if kind is None else command_type(kind),
+        "crash_suspicion": failure.suspicion or None,
     }
     return {name: value for name, value in content.items() if value is not None}
 
@@ -61,6 +62,7 @@ def failure_of_event(content: dict[str, Any]) -> AttemptFailure:
         related_command_index=content.get("related_command_index"),
         related_command_name=content.get("related_command_name"),
         error_code=ErrorCode(content["restate_doc_error_code"]),
+        suspicion=content.get("crash_suspicion", 0),
     )
 
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation.headway import Course, Headway
 from restate_node.protocol.invocation.retry import counted, is_limited, recovered
 from restate_node.protocol.partition.flow.tree import read_ticket
@@ -58,6 +60,15 @@ class Failures:
         """Whether an attempt has failed, and none has got further since."""
         return self.counts.since_entry > 0
 
+    @property
+    def last(self) -> AttemptFailure | None:
+        """The last failure, unless an attempt has got further since."""
+        return self._last if self.is_failing else None
+
+    def counted_in_advance(self) -> tuple[JournalEvent, ...]:
+        """The events that count an attempt which may end this node. Later ones replace them."""
+        return (new_counts(replace(self.counts, against_policy=self.counts.against_policy + 1)),)
+
     def begin_attempt(self, journal: Sequence[Entry], *, is_session: bool) -> None:
         """The next attempt gets this journal."""
         self._headway = Headway(journal, self._context.services.journal, is_session=is_session)
@@ -83,7 +94,7 @@ class Failures:
         to store. Equal failures at one place of the journal share an event.
         """
         course = Course.UNKNOWN if self._headway is None else self._headway.course
-        last = self._last if self.is_failing else None
+        last = self.last
         limited = not is_interruption and is_limited(failure, course)
         has_new_entries = self._has_new_entries
         self.counts = counted(
@@ -104,4 +115,9 @@ class Failures:
 
 
 def _gist(failure: AttemptFailure) -> object:
-    return failure.code, failure.message[:TEXT_MAX], failure.related_command_index
+    return (
+        failure.code,
+        failure.message[:TEXT_MAX],
+        failure.related_command_index,
+        failure.suspicion,
+    )

@@ -25,8 +25,13 @@ class GivingWay:
         timeouts: Timeouts,
         has_waited: Callable[[float], bool],
         suspend: Callable[[], None],
+        *,
+        may_finish: bool,
     ) -> None:
-        """`has_waited` says whether the handler has only waited for so many seconds."""
+        """`has_waited` says whether the handler has only waited for so many seconds. With
+        `may_finish`, the step runner decides how far the handler gets on a worker that stops.
+        """
+        self._may_finish = may_finish
         self._exchange = exchange
         self._timeouts = timeouts
         self._has_waited = has_waited
@@ -37,7 +42,8 @@ class GivingWay:
 
     @property
     def is_leaving(self) -> bool:
-        return self._exchange.give_way is GiveWay.NOW
+        asked = self._exchange.give_way
+        return asked is GiveWay.NOW or (asked is GiveWay.SOON and not self._may_finish)
 
     def close(self) -> None:
         if self._exchange.give_way is not None:

@@ -59,10 +59,15 @@ class Invoker:
             for invocation in found:
                 record = None if invocation in named else read_invocation(store, invocation)
                 if record is not None:
-                    self._add(invocation, record.run, record.target.service)
+                    self._add(invocation, record.run, record.target.service, is_inherited=True)
             await asyncio.sleep(0)
             found = running(store, found[-1])
         self._named = None
+
+    async def sweep_leases(self) -> None:
+        """Release the leases that no invocation needs, until cancelled."""
+        if self._context.leases is not None:
+            await self._context.leases.sweep(self._process_of)
 
     def close(self) -> None:
         """Stop all runs. Their progress is stored in the tables."""
@@ -134,12 +139,21 @@ class Invoker:
 
     # ------------------------------------------------------------ inside
 
-    def _add(self, invocation: RawInvocationId, number: int, service: str) -> None:
+    def _process_of(self, invocation: RawInvocationId) -> str | None:
+        run = self._runs.get(invocation)
+        worker = run and run.attempt and run.attempt.worker
+        return worker.process if worker else None
+
+    def _add(
+        self, invocation: RawInvocationId, number: int, service: str, is_inherited: bool = False
+    ) -> None:
         holder = self._slots.holder(service)
         if self._slots.is_free_for(holder):
-            self._start(invocation, number, holder)
+            self._start(invocation, number, holder, is_inherited)
         elif (record := read_invocation(self._context.store, invocation)) is not None:
-            self._queue.add(service, invocation, QueuedRun(number, record.modified_at_ms))
+            self._queue.add(
+                service, invocation, QueuedRun(number, record.modified_at_ms, is_inherited)
+            )
             self._slots.queued_count += 1
             self._slots.wait(service, self._start_next)
 
@@ -147,12 +161,15 @@ class Invoker:
         if self._queue.size_of(service):
             invocation, queued = self._queue.pop(service)
             self._slots.queued_count -= 1
-            self._start(invocation, queued.number, self._slots.holder(service))
+            self._start(invocation, queued.number, self._slots.holder(service), queued.is_inherited)
         if self._queue.size_of(service):
             self._slots.wait(service, self._start_next)
 
-    def _start(self, invocation: RawInvocationId, number: int, holder: Holder) -> None:
+    def _start(
+        self, invocation: RawInvocationId, number: int, holder: Holder, is_inherited: bool
+    ) -> None:
         run = InvocationRun(invocation, number, self._context, self._observer)
+        run.is_inherited = is_inherited
         task = self._context.tasks.spawn(
             TaskKind.PARTITION_PROCESSOR, "invocation", run.drive(), partial(self._ended, run)
         )

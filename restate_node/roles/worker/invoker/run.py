@@ -18,12 +18,13 @@ import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from hmac import compare_digest
-from typing import Final
+from typing import Final, TypeAlias
 
 import structlog
 from msgspec.structs import asdict, replace
 
 from restate_node.cluster.destination import Destination
+from restate_node.protocol.invocation.crashes import Crash
 from restate_node.protocol.invocation.interruptions import (
     RESTART_INTERVAL_MS,
     Interrupted,
@@ -44,16 +45,26 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.dispatcher import Dispatcher
 from restate_node.roles.worker.invoker.events import paused
 from restate_node.roles.worker.invoker.failures import Failures
 from restate_node.roles.worker.invoker.hooks import with_hook
+from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal
 from restate_node.roles.worker.invoker.spans import (
     InvocationSpans,
 )
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.ports import StoreDamaged
-from restate_node.runtime.services import Headers
+from restate_node.runtime.services import (
+    Dispatch,
+    Exchange,
+    FailureCause,
+    Headers,
+    RequestHead,
+    ServiceError,
+)
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     AttemptFailure,
@@ -79,6 +90,7 @@ from restate_node.types.wal import (
     Suspended,
     WriteStream,
 )
+from restate_node.workers.link_exchange import ProcessId
 
 logger = structlog.get_logger(__name__)
 
@@ -92,6 +104,9 @@ SLOT_KEPT_MS_MAX: Final = 1500
 SECRET_BYTES: Final = 16
 _MAY_FAIL: Final = (Completed, Failed, Paused)
 
+_Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
+"""None: a worker has handed the attempt back."""
+
 
 class InvocationRun:
     """`drive` is its task; the properties are for introspection."""
@@ -100,6 +115,11 @@ class InvocationRun:
     """In the address at which the newest attempt writes to the stream."""
     _writers: StreamWriters | None = None
     """Those of that attempt, if it has any."""
+    _dispatcher: Dispatcher | None = None
+    _worker: ProcessId | None = None
+    """That of the last attempt, if it can hold leases."""
+    is_inherited = False
+    """An earlier leader may have made attempts of it."""
 
     def __init__(
         self,
@@ -169,8 +189,12 @@ class InvocationRun:
                     result = await self._try_in_span(spans)
                 if isinstance(result, Interrupted):
                     await self._wait_after_interruption(result)
-                elif not isinstance(result, Reported):
+                elif isinstance(result, AttemptFailure):
                     await self._wait_after_failure(result)
+                elif isinstance(result, Crash):
+                    await self._wait_after_failure(
+                        result.failure, is_interruption=not result.uses_retry
+                    )
                 if self._end is not None:
                     return
         except RunIsOver:
@@ -286,7 +310,7 @@ class InvocationRun:
 
     # ------------------------------------------------------------ attempts
 
-    async def _try_in_span(self, spans: InvocationSpans) -> AttemptResult:
+    async def _try_in_span(self, spans: InvocationSpans) -> _Outcome:
         span = self._span = spans.attempt(self.invocation, self._journal.read_record())
         result = None
         try:
@@ -294,23 +318,74 @@ class InvocationRun:
             return result
         finally:
             self._span = None
-            span.end(result if isinstance(result, AttemptFailure) else None)
+            failure = result.failure if isinstance(result, Crash) else result
+            span.end(failure if isinstance(failure, AttemptFailure) else None)
 
-    async def _try(self) -> AttemptResult:
+    async def _try(self) -> _Outcome:
         record = self._journal.begin_attempt()
-        self._target, began_s = record.target, self._observer.attempt_began()
+        self._target = record.target
         if record.events and self._failures is None:
             self._failures = Failures(self.invocation, record, self._context)
         if self._writers is not None or type(record) is MarkedRecord:
             self._drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
         if isinstance(destination, AttemptFailure):
+            self._observer.attempt_began()
             return destination
+        if destination.has_workers and (leases := self._leases()) is not None:
+            return await self._try_on_worker(record, destination, leases)
+        self._dispatcher = None
+        result = await self._drive(record, destination, None)
+        assert not isinstance(result, ServiceError), "only workers with leases end an attempt so"
+        return result
+
+    def _leases(self) -> TermLeases | None:
+        has_leases = self._context.services.cluster_format.has(Feature.STEP_LEASES)
+        return self._context.leases if has_leases else None
+
+    async def _try_on_worker(
+        self, record: InvocationRecord, destination: Destination, leases: TermLeases
+    ) -> _Outcome:
+        if (
+            self._dispatcher
+            or self.is_inherited
+            or record.events
+            or leases.may_have(self.invocation)
+        ):
+            chosen = await self._dispatcher_for(leases).choose(record, destination, self._suspicion)
+            if not isinstance(chosen, Destination):
+                return chosen
+            destination = chosen
+        result = await self._drive(record, destination, leases.dispatch)
+        if not isinstance(result, ServiceError):
+            return result
+        dispatcher = self._dispatcher_for(leases)
+        await self.all_stored()
+        if result.cause is FailureCause.DECLINED:
+            return await dispatcher.declined()
+        assert self._worker is not None, "the attempt had a worker"
+        return await dispatcher.disconnected(result, self._worker, destination, self._suspicion)
+
+    def _dispatcher_for(self, leases: TermLeases) -> Dispatcher:
+        self._dispatcher = self._dispatcher or Dispatcher(
+            self.invocation, leases, self._context, is_inherited=self.is_inherited
+        )
+        return self._dispatcher
+
+    @property
+    def _suspicion(self) -> int:
+        last = self._failures and self._failures.last
+        return last.suspicion if last else 0
+
+    async def _drive(
+        self, record: InvocationRecord, destination: Destination, dispatch: Dispatch | None
+    ) -> AttemptResult:
         services = self._context.services
+        began_s = self._observer.attempt_began()
         secret = self._secret = services.secret_bytes(SECRET_BYTES).hex()
         address = f"{services.stream_addresses}{id_text(self.invocation)}/{secret}"
         headers = (*self._trace_headers(destination), (STREAM_HEADER, address))
-        head = destination.head(self.invocation, record.target.key, headers)
+        head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
         self.last_start_ms, self.next_retry_ms = self._context.clock.unix_ms(), None
         attempt = self.attempt = Attempt(self, destination, self._context)
@@ -324,6 +399,7 @@ class InvocationRun:
             if not self._unwritten:
                 self.memory.clear()
             self.attempt = None
+            self._worker = attempt.worker
             self.server = attempt.server or self.server
             if attempt.awaiting is not None:
                 self.last_wait = Suspended(attempt.awaiting, attempt.entries_read)
@@ -346,6 +422,30 @@ class InvocationRun:
         if self._span is not None:
             return self._span.aimed_at(destination)
         return self._journal.trace_headers()
+
+    def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
+        """See `Run`."""
+        if self._dispatcher is None:
+            return self._context.services.transport.open(destination.address, head)
+        return self._open_dispatched(self._dispatcher, destination, head)
+
+    async def _open_dispatched(
+        self, dispatcher: Dispatcher, destination: Destination, head: RequestHead
+    ) -> Exchange:
+        exchange = await dispatcher.open(destination, head, self._suspicion)
+        if not dispatcher.follows_unseen_crash:
+            return exchange
+        is_counted = dispatcher.dispatch.is_isolated
+        events = self._failures.counted_in_advance() if self._failures and is_counted else ()
+        try:
+            self._write(
+                AttemptProgress(self.invocation, self.number, (), destination.pin, None, events)
+            )
+            await self.all_stored()
+        except BaseException:
+            exchange.abort()
+            raise
+        return exchange
 
     def beginning(self, destination: Destination) -> Awaitable[SessionBegin]:
         """See `Run`."""
@@ -388,6 +488,8 @@ class InvocationRun:
         limited, events = self._failures.add(failure, is_interruption=is_interruption)
         self.last_failure = failure
         counts, jitter = self._failures.counts, self._context.rng.random()
+        if failure.suspicion and counts.against_policy:  # It may have been counted in advance.
+            limited = True
         step = next_step(
             self._policy(record), counts.against_policy, failure, jitter, limited=limited
         )

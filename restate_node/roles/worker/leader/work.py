@@ -45,6 +45,7 @@ from restate_node.protocol.partition.effects import (
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.context import RunContext, RunReport
 from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.leader.ingestion import Backlogs
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.roles.worker.leader.outbox import Outbox
@@ -105,7 +106,9 @@ class LeaderWork:
             partition, store, term, context.log, services.partition_table, services.memory.pieces
         )
         self._observer = InvocationObserver(partition.id, store, context)
-        runs = RunContext(store, services, self, context.tasks, context.clock, context.rng)
+        leases = services.pool and services.pool.leases
+        leases = leases and TermLeases(leases, partition, term.epoch, store, services.schema)
+        runs = RunContext(store, services, self, context.tasks, context.clock, context.rng, leases)
         self.invoker = Invoker(runs, self._observer, term.over.set)
         self.rules = RuleFeed(partition.key_range, store, term, context.rules)
         self._backlogs = Backlogs(partition, store, term, self.invoker, context)
@@ -121,6 +124,7 @@ class LeaderWork:
         kind = TaskKind.PARTITION_PROCESSOR
         self._tasks = [
             spawn(kind, f"running invocations of partition {number}", self.invoker.begin()),
+            spawn(kind, f"leases of partition {number}", self.invoker.sweep_leases()),
             spawn(kind, f"timers of partition {number}", self._timers.run()),
             spawn(kind, f"rules of partition {number}", self.rules.run()),
             spawn(kind, f"outbox of partition {number}", self.outbox.run()),

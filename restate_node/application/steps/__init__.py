@@ -1,0 +1,12 @@
+"""The step runner: a step outlives its attempt, and the next attempt joins it.
+
+    runner        the invocations of which this process has attempts, steps or results
+    execution     one of them
+    step          one step
+    attempt       one request of a node, and what `runtime.sdk_hooks` asks of it
+    output        what a step has written to the stream, for the attempt that joins it
+    threads       the threads of `def` steps, shared fairly between handlers
+    backpressure  keeps the work for which there is no thread on the node
+
+ARCHITECTURE.md has the design, under "Steps and leases".
+"""

@@ -1,0 +1,87 @@
+"""Keeps the work for which this process has no thread on the node.
+
+There it is visible, other workers can take it, and no timeout runs. The process tells the node a
+limit for each handler, and hands back the attempts that have come before it could.
+
+Drives `protocol.workers.backpressure`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable
+from typing import Final
+
+from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.threads import StepThreads
+from restate_node.protocol.workers.backpressure import FIRST_LIMIT, HandlerLoad, next_limit
+
+INTERVAL_S: Final = 0.05
+DELAYED_S: Final = 0.1
+HAND_BACK_S: Final = 0.5
+"""Before the leader stores the beginning of the step, which ties the call to this version."""
+
+
+class Backpressure:
+    """It runs no timer while all handlers are far from their limits."""
+
+    def __init__(self, threads: StepThreads, on_limits: Callable[[], None]) -> None:
+        self._threads = threads
+        self._on_limits = on_limits
+        self._loop = asyncio.get_running_loop()
+        self.limits: dict[str, int] = {}
+        """Those that differ from `FIRST_LIMIT`."""
+        self._open = defaultdict[str, dict[Execution, None]](dict)
+        self._due: dict[str, None] = {}
+
+    def follow(self, execution: Execution) -> None:
+        """Its attempt has begun, or has ended."""
+        attempts = self._open[execution.handler]
+        if execution.stream is None:
+            attempts.pop(execution, None)
+        else:
+            attempts[execution] = None
+        if len(attempts) > FIRST_LIMIT // 2 or execution.handler in self.limits:
+            self.check_soon(execution.handler)
+
+    def check_soon(self, handler: str) -> None:
+        if not self._due:
+            self._loop.call_later(INTERVAL_S, self._check)
+        self._due[handler] = None
+
+    def _check(self) -> None:
+        due, self._due = self._due, {}
+        before = dict(self.limits)
+        surplus = [execution for handler in due for execution in self._adjust(handler)]
+        if self.limits != before:
+            self._on_limits()
+        for execution in reversed(surplus):  # The node puts each at the front of its queue.
+            execution.hand_back()
+
+    def _adjust(self, handler: str) -> list[Execution]:
+        """Set its limit. Returns the attempts to hand back."""
+        threads, attempts = self._threads, self._open[handler]
+        delayed = self._waiting(handler, DELAYED_S)
+        load = HandlerLoad(
+            len(attempts), len(delayed), threads.busy[handler], threads.free(handler)
+        )
+        former = self.limits.pop(handler, FIRST_LIMIT)
+        if (limit := next_limit(former, load)) != FIRST_LIMIT:
+            self.limits[handler] = limit
+        if limit != former or threads.has_queue(handler) or len(attempts) >= limit:
+            self.check_soon(handler)
+        return list(filter(_has_not_begun, self._waiting(handler, HAND_BACK_S))) if delayed else []
+
+    def _waiting(self, handler: str, seconds: float) -> list[Execution]:
+        if not self._threads.has_queue(handler):
+            return []
+        since_s = self._loop.time() - seconds
+        with_jobs = (one for one in self._open[handler] if one.jobs)
+        return [one for one in with_jobs if one.queued_s is not None and one.queued_s <= since_s]
+
+
+def _has_not_begun(execution: Execution) -> bool:
+    """Whether it has only `def` steps that wait for a thread."""
+    steps = execution.steps.values()
+    return execution.is_leased and bool(steps) and not any(step.has_begun for step in steps)

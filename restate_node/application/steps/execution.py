@@ -1,0 +1,110 @@
+"""What this process has of one invocation: its newest attempt, its steps, and their results.
+
+Invariant (K6): a position has at most one running step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from restate_node.application.steps.step import Step
+from restate_node.application.steps.threads import Job
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.stream import LinkStream
+from restate_node.runtime.step_host import StepCall
+from restate_node.types.workers.link import BUSY, LEFT
+
+
+class Execution:
+    """It lasts until the node releases it, or nothing is left."""
+
+    link: LinkConnection | None = None
+    stream: LinkStream | None = None
+    """Both of the attempt that is open."""
+    stream_address = ""
+    seed: int | None = None
+    """Tells two invocations apart that have had the same id, one after the other."""
+    is_leased = False
+    """The node sends the next attempt here."""
+    is_released = False
+
+    def __init__(
+        self, invocation: str, handler: str, on_change: Callable[[Execution], None]
+    ) -> None:
+        """`on_change` runs when work has ended while no attempt is open."""
+        self.invocation = invocation
+        self.handler = handler
+        self._on_change = on_change
+        self.steps: dict[int, Step] = {}
+        """By position: those that run, and those whose outcome the journal may lack."""
+        self.running: dict[Step, None] = {}
+        self.jobs: dict[Job, Step | None] = {}
+        """Also those from outside of steps, and from sessions."""
+        self.handlers: dict[asyncio.Task[Any], None] = {}
+        """The tasks of its attempts. Those of ended ones wait for the steps they have begun."""
+        self.at_release: list[Callable[[], None]] = []
+
+    @property
+    def is_working(self) -> bool:
+        return bool(self.running or self.jobs)
+
+    @property
+    def has_thread(self) -> bool:
+        return any(job.thread is not None for job in self.jobs)
+
+    @property
+    def queued_s(self) -> float | None:
+        """Since when it has waited for a thread. None if it needs none, or has one."""
+        return None if self.has_thread else next((job.queued_s for job in self.jobs), None)
+
+    def start(self, call: StepCall, cancellations: int) -> Step:
+        step = self.steps[call.position] = Step(call, cancellations, self._step_ended)
+        self.running[step] = None
+        return step
+
+    def forget(self, step: Step) -> None:
+        if self.steps.get(step.position) is step:
+            del self.steps[step.position]
+
+    def add_job(self, job: Job, step: Step | None) -> None:
+        """The job MUST end with `job_ended`."""
+        self.jobs[job] = step
+        if step is not None:
+            step.jobs[job] = None
+
+    def job_ended(self, job: Job) -> None:
+        step = self.jobs.pop(job)
+        if step is not None:
+            step.job_ended(job)
+        if step is None or self.stream is None:
+            self._on_change(self)
+
+    def cancel_steps(self) -> None:
+        """Cancel those that can be. The next attempt starts them again."""
+        for step in self.running:
+            step.cancel()
+
+    def drop_steps(self) -> None:
+        """None of its steps is needed any more."""
+        self.steps.clear()
+        for step in self.running:
+            step.stop()
+
+    def hand_back(self) -> None:
+        """End the open attempt, without a failure. Steps that have not begun will not."""
+        for step in self.running:
+            if not step.has_begun:
+                step.cancel()
+                self.forget(step)
+        if self.stream is not None:
+            is_free = self.is_leased and not (self.steps or self.has_thread)
+            self.stream.abort(BUSY if is_free else LEFT)
+
+    def _step_ended(self, step: Step) -> None:
+        del self.running[step]
+        if step.result is None and step.error is None:
+            self.forget(step)
+        if self.stream is None:
+            self._on_change(self)

@@ -1,0 +1,169 @@
+"""The threads of `def` steps, and of all else that handlers give to the default executor.
+
+Each handler has its own queue, and a fair share of the threads. Only the loop uses this state.
+
+Invariant: a step that waits for a call does not count as running. The steps of its callee may be in
+the queue, and would otherwise wait for it forever.
+
+Drives `protocol.workers.backpressure`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import threading
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Generator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Final
+
+from restate_node.protocol.workers.backpressure import free_threads
+
+THREADS_MIN: Final = min(32, (os.cpu_count() or 1) + 4)
+"""As in the pool of a loop."""
+CALLS_MAX: Final = 256
+"""The most calls for which the attempts of a process wait in threads."""
+NAME: Final = "restate_node step"
+
+
+class Job:
+    """Work for a thread. Cancelling `result` withdraws it, unless it has begun."""
+
+    thread: Future[Any] | None = None
+    """None while it is in the queue."""
+    queued_s = 0.0
+
+    def __init__(self, work: Callable[[], Any], on_end: Callable[[Job], None]) -> None:
+        """`on_end` runs when it is withdrawn, or its thread has ended."""
+        self._work = work
+        self._loop = asyncio.get_running_loop()
+        self.at_end = [on_end]
+        self.result: asyncio.Future[Any] = self._loop.create_future()
+
+    def run_in(self, executor: Executor) -> None:
+        """Raises RuntimeError if the executor is closed."""
+        self.follow(executor.submit(self._work))
+
+    def follow(self, thread: Future[Any]) -> None:
+        self.thread = thread
+        thread.add_done_callback(self._thread_ended)
+
+    def withdraw(self, _: object = None) -> None:
+        if self.thread is None:
+            self._end()
+        else:
+            self.thread.cancel()
+
+    def _thread_ended(self, thread: Future[Any]) -> None:
+        with suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self._take_outcome, thread)
+
+    def _take_outcome(self, thread: Future[Any]) -> None:
+        if thread.cancelled() or self.result.done():
+            self.result.cancel()
+        elif (error := thread.exception()) is None:
+            self.result.set_result(thread.result())
+        else:
+            self.result.set_exception(error)
+        self._end()
+
+    def _end(self) -> None:
+        while self.at_end:
+            self.at_end.pop()(self)
+
+
+class StepThreads:
+    """The pool of one process."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._pool = _LastingPool(sys.maxsize, NAME)
+        self.busy = Counter[str]()
+        self._busy_count = 0
+        self._queues: dict[str, OrderedDict[Job, None]] = {}
+        """Both by handler. No queue is empty."""
+
+    def submit(self, handler: str, job: Job) -> None:
+        if handler not in self._queues and (self._busy_count < self._size or self.free(handler)):
+            self._start(handler, job)
+            return
+        job.queued_s = asyncio.get_running_loop().time()
+        self._queues.setdefault(handler, OrderedDict())[job] = None
+        job.at_end.append(partial(self._dequeue, handler))
+        job.result.add_done_callback(job.withdraw)
+
+    def has_queue(self, handler: str) -> bool:
+        return handler in self._queues
+
+    def free(self, handler: str) -> int:
+        """How many more threads the handler may use now."""
+        handlers = len({handler, *+self.busy, *self._queues})
+        return free_threads(self._size, self._busy_count, self.busy[handler], handlers)
+
+    @contextmanager
+    def with_one_more(self) -> Generator[None]:
+        """Let one further step run within the block."""
+        self._size += 1
+        try:
+            self._start_queued()
+            yield
+        finally:
+            self._size -= 1
+
+    def close(self) -> None:
+        self._pool.shutdown(wait=False)
+
+    def _start(self, handler: str, job: Job) -> None:
+        self.busy[handler] += 1
+        self._busy_count += 1
+        job.at_end.append(partial(self._ended, handler))
+        job.run_in(self._pool)
+
+    def _ended(self, handler: str, _: Job) -> None:
+        self.busy[handler] -= 1
+        self._busy_count -= 1
+        self._start_queued()
+
+    def _start_queued(self) -> None:
+        while self._queues and self.free(handler := min(self._queues, key=self.busy.__getitem__)):
+            job = next(iter(self._queues[handler]))
+            self._dequeue(handler, job)
+            if not job.result.cancelled():
+                self._start(handler, job)
+
+    def _dequeue(self, handler: str, job: Job) -> None:
+        if (queue := self._queues.get(handler)) is not None:
+            queue.pop(job, None)
+            if not queue:
+                del self._queues[handler]
+
+
+class _LastingPool(ThreadPoolExecutor):
+    """It goes on after Python has closed all pools at the end of a program."""
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        try:
+            return super().submit(fn, *args, **kwargs)
+        except RuntimeError:
+            return _in_own_thread(partial(fn, *args, **kwargs))
+
+
+def _in_own_thread(work: Callable[[], Any]) -> Future[Any]:
+    result = Future[Any]()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except BaseException as error:
+            result.set_exception(error)
+
+    result.set_running_or_notify_cancel()
+    try:
+        threading.Thread(target=run, name=NAME, daemon=True).start()
+    except RuntimeError as error:
+        result.set_exception(error)
+    return result

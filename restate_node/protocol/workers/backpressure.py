@@ -1,0 +1,40 @@
+"""Decides how many attempts of a handler a worker without `concurrency=` takes.
+
+Nothing tells in advance whether a handler needs threads. So its limit works like a congestion
+window: it doubles while threads are free, and falls to what can run when steps wait for one.
+
+Driven by `application.steps.backpressure` and `application.steps.threads`. Applications import
+this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+FIRST_LIMIT: Final = 128
+
+
+class HandlerLoad(NamedTuple):
+    """A handler in one worker."""
+
+    attempts: int
+    delayed: int
+    """The attempts that have waited for a thread for a while."""
+    busy_threads: int
+    free_threads: int
+
+
+def free_threads(size: int, busy: int, own: int, handlers: int) -> int:
+    """How many more threads a handler may use that has `own` of the `busy` ones, if so many
+    `handlers` use any. It gets its share at once: the steps of others may take an hour.
+    """
+    return max(size - busy, max(1, size // handlers) - own, 0)
+
+
+def next_limit(limit: int, load: HandlerLoad) -> int:
+    """The limit after one more interval."""
+    if load.delayed:
+        return max(1, min(limit, load.attempts - load.delayed))
+    grown = 2 * limit if load.free_threads > load.busy_threads else limit + load.free_threads
+    ceiling = 2 << load.attempts.bit_length()  # It seldom changes, and so seldom needs a message.
+    return min(grown, max(FIRST_LIMIT, ceiling))

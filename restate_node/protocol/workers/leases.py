@@ -1,0 +1,66 @@
+"""Decides which worker holds the lease on an invocation, from the reports of all nodes.
+
+    CONNECTED ─ its link drops ─▶ DISCONNECTED ─┬─ it reconnects ─▶ CONNECTED, at any node
+        └────── its node dies ──▶ MISSING ──────┼─ it is known to have ended ─▶ DEAD
+                                                └─ neither, in time ─▶ EXPIRED
+
+Invariant (K6): an invocation gets no attempt elsewhere while a worker may hold its lease.
+
+Driven by `workers.leases`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import Final
+
+from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.workers import HolderState, LeaseHolder
+
+LEASE_S: Final = 5.0
+"""For a worker to reconnect after its link has dropped, or after its node has started again."""
+SILENT_LEASE_S: Final = 1.0
+"""After the node has closed a silent link. The worker has had the silence to reconnect."""
+DEAD_NODE_LEASE_S: Final = 15.0
+"""After the death of its node. The worker may have to notice a silence first."""
+GONE: Final = (HolderState.EXPIRED, HolderState.DEAD)
+
+
+class LeaseTable:
+    """The leases of a cluster at one moment."""
+
+    def __init__(self, reports: Iterable[tuple[GenerationalNodeId, LeaseHolder]] = ()) -> None:
+        self.holders: dict[str, LeaseHolder] = {}
+        self.nodes: dict[str, GenerationalNodeId] = {}
+        """Both by process: the report that counts, and the node that has made it."""
+        for node, holder in sorted(reports, key=lambda one: (one[1].connection, one[1].state)):
+            self.holders[holder.process] = holder
+            self.nodes[holder.process] = node
+        self.leases: dict[str, list[LeaseHolder]] = {}
+        """By invocation. It has several only if a worker has returned after its lease expired."""
+        for holder in self.holders.values():
+            for invocation in () if holder.state in GONE else holder.invocations or ():
+                self.leases.setdefault(invocation, []).append(holder)
+
+    def living(self, process: str) -> LeaseHolder | None:
+        """The process, unless it has left, or has lost its leases."""
+        holder = self.holders.get(process)
+        return None if holder is None or holder.state in GONE else holder
+
+    def holder_of(self, invocation: str, uris: Container[str]) -> LeaseHolder | None:
+        """Only the workers of these deployments count: others may not serve the invocation."""
+        return next((one for one in self.leases.get(invocation, ()) if one.uri in uris), None)
+
+    def is_complete(self, uris: Container[str]) -> bool:
+        """Whether the leases of all workers of these deployments are known."""
+        return not any(
+            holder.state is HolderState.MISSING and holder.uri in uris
+            for holder in self.holders.values()
+        )
+
+    def has_unseen_crash(self, uris: Container[str]) -> bool:
+        """Whether a worker of these deployments has ended together with its node."""
+        return any(
+            holder.state in GONE and holder.invocations is None and holder.uri in uris
+            for holder in self.holders.values()
+        )

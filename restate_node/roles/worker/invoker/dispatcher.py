@@ -1,0 +1,169 @@
+"""Decides which worker gets the next attempt of a run that has met a fault.
+
+    a worker holds its lease     that one, when it is connected
+    a worker has crashed         one that runs no other suspect, if there is one in time
+    otherwise                    any
+
+Drives `protocol.invocation.crashes`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from restate_node.cluster.destination import Destination
+from restate_node.protocol.invocation.crashes import Crash, crash_of, isolation_wait_s, unseen_crash
+from restate_node.protocol.invocation.interruptions import Interrupted
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.leases import TermLeases
+from restate_node.runtime.services import (
+    Dispatch,
+    Exchange,
+    FailureCause,
+    RequestHead,
+    ServiceError,
+)
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.messages.workers import HolderState
+from restate_node.workers.link_exchange import ProcessId
+
+POLL_S: Final = 1.0
+DECLINED_PAUSE_S: Final = 0.01
+"""The worker's new limit, or the end of its lease, reaches this node meanwhile."""
+
+
+class Dispatcher:
+    """That of one run. A run without faults has none."""
+
+    def __init__(
+        self,
+        invocation: RawInvocationId,
+        leases: TermLeases,
+        context: RunContext,
+        *,
+        is_inherited: bool,
+    ) -> None:
+        """`is_inherited`: an earlier leader may have made attempts of this run."""
+        self._invocation = invocation
+        self._leases = leases
+        self._context = context
+        self._is_inherited = is_inherited
+        self._has_waited = False
+        self.follows_unseen_crash = False
+        """If so, the log must show that an attempt has begun, before that can end this node."""
+        self.dispatch: Dispatch = leases.dispatch
+        """That of the next attempt."""
+
+    async def choose(
+        self, record: InvocationRecord, usual: Destination, suspicion: int
+    ) -> Destination | AttemptFailure | Crash:
+        """Wait until an attempt may begin, and set `dispatch`."""
+        try:
+            async with asyncio.timeout(usual.handler.step_timeout_ms / 1000 + DEAD_NODE_LEASE_S):
+                if await self._has_lost_worker(record):
+                    return unseen_crash(suspicion)
+                holder, destination = await self._holder(record)
+        except TimeoutError:
+            return _blocked(usual)
+        self.dispatch = replace(
+            self._leases.dispatch,
+            holder=holder,
+            is_suspect=suspicion > 0,
+            has_waited=self._has_waited,
+        )
+        self._has_waited = False
+        return destination
+
+    async def open(self, destination: Destination, head: RequestHead, suspicion: int) -> Exchange:
+        """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
+        pool, uri = self._context.services.pool, destination.deployment.uri
+        assert pool is not None, "leases need a pool"
+        dispatch = self.dispatch
+        if suspicion and not dispatch.holder:
+            service = destination.handler.service
+            wait_s = isolation_wait_s(suspicion, pool.waiting_suspects(uri))
+            self.dispatch = replace(dispatch, is_isolated=True)
+            with suppress(TimeoutError):
+                async with _countdown(wait_s, lambda: pool.has_workers(uri, service)):
+                    return await pool.open(
+                        destination.address, replace(head, dispatch=self.dispatch)
+                    )
+            self.dispatch = replace(dispatch, has_waited=True)
+        return await pool.open(destination.address, replace(head, dispatch=self.dispatch))
+
+    async def declined(self) -> None:
+        """The worker has handed the attempt back."""
+        self._leases.unreleased.pop(self._invocation, None)
+        self._has_waited = True
+        await asyncio.sleep(DECLINED_PAUSE_S)
+
+    async def disconnected(
+        self, error: ServiceError, lost: ProcessId, destination: Destination, suspicion: int
+    ) -> Interrupted | AttemptFailure | Crash:
+        """Wait until it is known what the loss of the attempt's link means."""
+        try:
+            async with asyncio.timeout(
+                destination.handler.step_timeout_ms / 1000 + DEAD_NODE_LEASE_S
+            ):
+                is_back = await self._leases.has_reconnected(lost)
+        except TimeoutError:
+            return _blocked(destination)
+        is_shared = error.cause is FailureCause.DISCONNECTED_SHARED
+        crash = crash_of(str(error), suspicion, is_shared=is_shared)
+        return Interrupted(replace(crash.failure, suspicion=suspicion)) if is_back else crash
+
+    async def _has_lost_worker(self, record: InvocationRecord) -> bool:
+        """A paused or retried invocation may also have a lease from an earlier term."""
+        if not (self._is_inherited or record.events):
+            return False
+        has_crashed = await self._leases.learn(self._invocation, record.target.service)
+        was_inherited, self._is_inherited = self._is_inherited, False
+        if has_crashed and was_inherited:
+            self.follows_unseen_crash = True
+            return record.pinned is not None
+        return False
+
+    async def _holder(self, record: InvocationRecord) -> tuple[str, Destination | AttemptFailure]:
+        leases, destinations = self._leases, self._context.destinations
+        while (holder := leases.holder_of(self._invocation, record.target.service)) is not None:
+            destination = destinations.at(holder.uri, record.target, record.pinned)
+            if destination is None:  # An operator has moved the invocation to other code.
+                leases.release(holder, self._invocation)
+            elif holder.state is HolderState.CONNECTED:
+                return holder.process, destination
+            await wait_at_most(POLL_S, leases.table.changed(leases.table.revision))
+        return "", destinations.find(record.target, record.pinned)
+
+
+@asynccontextmanager
+async def _countdown(seconds: float, is_running: Callable[[], bool]) -> AsyncGenerator[None]:
+    """A timeout whose time passes only while the condition holds."""
+    loop = asyncio.get_running_loop()
+
+    def tick(left_s: float) -> None:
+        nonlocal timer
+        if left_s <= 0:
+            limit.reschedule(loop.time())
+        else:
+            timer = loop.call_later(POLL_S, tick, left_s - POLL_S * is_running())
+
+    async with asyncio.timeout(None) as limit:
+        timer = loop.call_soon(tick, seconds)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+
+def _blocked(destination: Destination) -> AttemptFailure:
+    text = f"a worker of {destination.shown_uri} is alive and keeps its lease, but does not answer"
+    return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ABORTED)

@@ -1,0 +1,154 @@
+"""Finds the worker that holds the lease on an invocation, for one leadership term.
+
+The table of leases lags behind. So the leader also remembers the worker of each attempt that it has
+not released. Of earlier leaders' attempts it learns by fencing them.
+
+Drives `protocol.workers.leases`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Final
+
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows.invocation_table import read_invocation
+from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.runtime.services import Dispatch
+from restate_node.runtime.waiters import wait_at_most
+from restate_node.runtime.watch import Watch
+from restate_node.types.execution.invocations import (
+    RawInvocationId,
+    id_text,
+    parse_id_text,
+    partition_key_of_id,
+)
+from restate_node.types.execution.schema import Schema
+from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.workers import HolderState, LeaseHolder
+from restate_node.types.partitions import Partition
+from restate_node.workers.leases import Leases
+from restate_node.workers.link_exchange import ProcessId
+
+SWEEP_PAUSE_S: Final = 0.1
+SWEEP_S: Final = 1.0
+SWEPT_PER_TURN_MAX: Final = 256
+PARSED_MAX: Final = 32_768
+TABLE_LAG_S_MAX: Final = 60.0
+
+
+class TermLeases:
+    """The leases on the invocations of one partition. `sweep` is its task."""
+
+    def __init__(
+        self,
+        leases: Leases,
+        partition: Partition,
+        epoch: int,
+        store: TableReader,
+        schema: Watch[Schema],
+    ) -> None:
+        self._leases = leases
+        self.table = leases.table
+        self._keys = partition.key_range
+        self._store = store
+        self._schema = schema
+        self._now_s = asyncio.get_running_loop().time
+        self.dispatch = Dispatch(partition.id, epoch)
+        self.unreleased: dict[RawInvocationId, tuple[str, float]] = {}
+        """The process of each such attempt, and the time of its end."""
+        self._fenced: set[GenerationalNodeId] = set()
+        self._fencing = asyncio.Lock()
+        self._known: dict[str, bool] = {}
+        """The services whose leases from earlier terms are known, and whether they had a crash."""
+
+    def note_unreleased(self, invocation: RawInvocationId, process: str) -> None:
+        self.unreleased[invocation] = process, self._now_s()
+
+    def may_have(self, invocation: RawInvocationId) -> bool:
+        """False if `holder_of` certainly finds none."""
+        leases = self.table.value.leases
+        return invocation in self.unreleased or (bool(leases) and id_text(invocation) in leases)
+
+    def holder_of(self, invocation: RawInvocationId, service: str) -> LeaseHolder | None:
+        """The worker that may have steps of the invocation, as far as that is known."""
+        table = self.table.value
+        process, _ = self.unreleased.get(invocation, ("", 0))
+        return table.living(process) or table.holder_of(id_text(invocation), self._uris(service))
+
+    async def learn(self, invocation: RawInvocationId, service: str) -> bool:
+        """Wait until `holder_of` also covers earlier terms. Returns whether the invocation may have
+        lost its worker in a crash that no leader has seen.
+        """
+        while service not in self._known:
+            if self._leases.unfenced(self._fenced):
+                await self._fence()
+            elif self.table.value.is_complete(uris := self._uris(service)):
+                self._known[service] = self.table.value.has_unseen_crash(uris)
+            elif self.holder_of(invocation, service) is not None:
+                return False
+            else:
+                await self.table.changed(self.table.revision)
+        return self._known[service] and self.holder_of(invocation, service) is None
+
+    async def has_reconnected(self, lost: ProcessId) -> bool:
+        """Wait until the worker is back, or has lost its leases."""
+        while (holder := self.table.value.living(lost.process)) is not None:
+            if holder.connection > lost.connection:
+                return True
+            await self.table.changed(self.table.revision)
+        return False
+
+    def release(self, holder: LeaseHolder, invocation: RawInvocationId) -> None:
+        """Let the worker stop its steps. The table shows when it has got that."""
+        self.unreleased.pop(invocation, None)
+        self._leases.release(holder, id_text(invocation), self.dispatch)
+
+    async def sweep(self, process_of: Callable[[RawInvocationId], str | None]) -> None:
+        """Release the leases of invocations that have ended, or that run on another worker."""
+        while True:
+            await self.table.until(lambda table: bool(table.leases or self.unreleased))
+            revision = self.table.revision
+            for count, text in enumerate(self.table.value.leases, 1):
+                self._release_if_needless(text, process_of)
+                if count % SWEPT_PER_TURN_MAX == 0:
+                    await asyncio.sleep(0)
+            for invocation, (process, since_s) in list(self.unreleased.items()):
+                holder = self.table.value.living(process)
+                is_missing = holder is not None and holder.state is HolderState.MISSING
+                if self._now_s() - since_s > TABLE_LAG_S_MAX and not is_missing:
+                    del self.unreleased[invocation]
+            await asyncio.sleep(SWEEP_PAUSE_S)
+            await wait_at_most(SWEEP_S, self.table.changed(revision))
+
+    def _release_if_needless(
+        self, text: str, process_of: Callable[[RawInvocationId], str | None]
+    ) -> None:
+        invocation = _parsed(text)
+        if invocation is None or partition_key_of_id(invocation) not in self._keys:
+            return
+        record = read_invocation(self._store, invocation)
+        has_ended = record is None or record.stage is Stage.COMPLETED
+        for holder in self.table.value.leases.get(text, ()):
+            if has_ended or process_of(invocation) not in (None, holder.process):
+                self._leases.release(holder, text, self.dispatch)
+
+    async def _fence(self) -> None:
+        async with self._fencing:
+            if self._leases.unfenced(self._fenced):
+                await self._leases.fence(self.dispatch.partition, self.dispatch.epoch, self._fenced)
+
+    def _uris(self, service: str) -> set[str]:
+        deployments = self._schema.value.deployments.values()
+        return {deployment.uri for deployment in deployments if service in deployment.services}
+
+
+@lru_cache(maxsize=PARSED_MAX)
+def _parsed(text: str) -> RawInvocationId | None:
+    """The leaders of all partitions ask for each lease, at each sweep."""
+    try:
+        return parse_id_text(text)
+    except ValueError:
+        return None

@@ -1,0 +1,56 @@
+"""What an SDK asks of the step runner. `sdk_hooks` makes the SDK for Python do so, the simulator's
+SDK does it by itself, and `application.steps` answers.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from typing import Final, NamedTuple, Protocol
+
+
+class StepCall(NamedTuple):
+    """A step that a handler wants to run."""
+
+    position: int
+    """How many steps the handler has begun before."""
+    name: str
+    work: Callable[[], Awaitable[bytes]]
+    """For a `def` step it only waits for one job of the loop's executor."""
+    is_async: bool
+
+
+class StepHost(Protocol):
+    """Runs the steps of one attempt, and keeps them beyond it."""
+
+    def begin(self, seed: int) -> None:
+        """The handler begins. All attempts of one invocation have the same seed."""
+        ...
+
+    def run_step(self, call: StepCall) -> Awaitable[bytes]:
+        """Start the step or join it. Raises its error, and CancelledError after the attempt."""
+        ...
+
+    def forget_step(self, position: int) -> None:
+        """The journal has its outcome, or it has failed and must run again."""
+        ...
+
+    def cancel_step(self, position: int) -> None:
+        """The handler has failed after it gave up waiting for the step."""
+        ...
+
+    async def stop_steps(self) -> None:
+        """The invocation is cancelled. Stop the running steps, and wait for their ends."""
+        ...
+
+    async def outlast_steps(self, on_release: Callable[[], None]) -> None:
+        """Wait for the steps that this attempt has started. `on_release` runs if none is needed."""
+        ...
+
+    def should_stop(self) -> bool: ...
+
+
+STEP_HOST: Final = ContextVar[StepHost | None]("step host", default=None)
+"""Set for the attempts that come on a link."""

@@ -1,0 +1,251 @@
+"""Keeps the table of leases, and lets those of absent workers expire.
+
+Each node reports the workers that are connected to it, and those that it waits for: after their
+link has dropped, after their node has died, and after its own restart. For the last case it keeps
+their ids in a file, which changes only when a worker comes or goes.
+
+Drives `protocol.workers.leases`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from restate_node.fabric.fabric import Fabric
+from restate_node.fabric.router import Reply
+from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S, GONE, LEASE_S, LeaseTable
+from restate_node.runtime.ports import Disk, StoreError
+from restate_node.runtime.services import Dispatch
+from restate_node.runtime.watch import Watch
+from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.messages.fabric import Peer, RpcFailure
+from restate_node.types.messages.workers import (
+    FenceAttempts,
+    HolderState,
+    LeaseHolder,
+    ReleaseLease,
+    WorkersHere,
+)
+from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.types.workers.link import RELEASED
+from restate_node.workers.local_workers import LocalWorkers
+from restate_node.workers.presence import Presence
+from restate_node.workers.worker import Worker
+
+HOLDERS_FILE: Final = ".workers"
+GONE_KEPT_S: Final = 60.0
+"""So long after a crash, a new leader still learns of it."""
+FENCE_TIMEOUT_S: Final = 1.0
+FENCE_PAUSE_S: Final = 0.1
+PROMPT_HOLDERS_MAX: Final = 16
+STORE_DELAY_S: Final = 1.0
+"""A node with more workers writes its file with this delay, for many changes at once."""
+
+
+class Leases:
+    """Those of all workers, as one node knows them."""
+
+    def __init__(
+        self,
+        me: GenerationalNodeId,
+        fabric: Fabric,
+        disk: Disk,
+        local: LocalWorkers,
+        presence: Presence,
+        on_change: Callable[[], None],
+    ) -> None:
+        """`on_change` MUST call `refresh`, and so must each change of `presence`."""
+        self.me = me
+        self._fabric = fabric
+        self._disk = disk
+        self._local = local
+        self._presence = presence
+        self._on_change = on_change
+        self._loop = asyncio.get_running_loop()
+        self._stored = self._read_stored()
+        self._absent = {holder.process: holder for holder in self._stored}
+        self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._is_refresh_due = False
+        self._is_store_due = False
+        self.table = Watch(LeaseTable())
+        fabric.router.on(FenceAttempts, self._on_fence)
+        fabric.router.on(ReleaseLease, self._on_release)
+        for holder in self._stored:  # In case this node no longer opens a port for them.
+            self._await(holder, DEAD_NODE_LEASE_S)
+
+    # ------------------------------------------------------------ workers
+
+    def open_port(self) -> None:
+        """From now on, the workers from before the restart can reconnect."""
+        for holder in self._stored:
+            if self._absent.get(holder.process) == holder:
+                self._timers.pop(holder.process).cancel()
+                self._await(holder, LEASE_S)
+
+    def connect(self, worker: Worker, invocations: Iterable[str]) -> None:
+        """An admitted worker reports its leases."""
+        assert worker.process is not None and worker.process.id is not None
+        self._local.holders[worker.process.id.process] = worker
+        worker.process.on_leases = self._changed
+        for invocation in invocations:
+            worker.process.add_lease(invocation)
+        self._on_change()
+
+    def disconnect(self, worker: Worker, lease_s: float) -> None:
+        """Its link has closed. It keeps its leases for so long."""
+        holder = _report_of(worker)
+        if self._local.holders.get(holder.process) is worker:
+            del self._local.holders[holder.process]
+            if holder.invocations and lease_s:
+                self._await(replace(holder, state=HolderState.DISCONNECTED), lease_s)
+            self._on_change()
+
+    def renew(self, process: str) -> None:
+        """The process is alive, although it may not answer. It keeps its leases for `LEASE_S`."""
+        if (holder := self.table.value.living(process)) is not None:
+            is_known = holder.state is HolderState.DISCONNECTED
+            self._await(holder if is_known else _missing(holder), LEASE_S)
+            self._changed()
+
+    def revoke(self, process: str) -> None:
+        """The process has ended, so nothing needs to wait for it."""
+        if (holder := self.table.value.living(process)) is not None:
+            self._await(replace(holder, state=HolderState.DEAD), GONE_KEPT_S)
+            self._changed()
+
+    # ------------------------------------------------------------ leaders
+
+    async def fence(self, partition: int, epoch: int, fenced: set[GenerationalNodeId]) -> None:
+        """Wait until no living node runs attempts of earlier leaders, and the table has their
+        leases. Adds each node to `fenced`.
+        """
+        request = FenceAttempts(partition, epoch)
+        while nodes := self.unfenced(fenced):
+            node = min(nodes, key=lambda node: node.id)
+            try:
+                report = await self._fabric.call(
+                    node, request, WorkersHere, timeout_s=FENCE_TIMEOUT_S
+                )
+            except RpcFailure:
+                await asyncio.sleep(FENCE_PAUSE_S)
+                continue
+            if node != self.me:
+                self._presence.hear(node, report)
+            fenced.add(node)
+        self._on_change()
+
+    def unfenced(self, fenced: set[GenerationalNodeId]) -> frozenset[GenerationalNodeId]:
+        return (self._presence.alive.value | {self.me}) - fenced
+
+    def release(self, holder: LeaseHolder, invocation: str, leader: Dispatch) -> None:
+        """Let a worker of the table stop the steps of the invocation. The message may be lost."""
+        node = self.table.value.nodes[holder.process]
+        message = ReleaseLease(holder.process, invocation, leader.partition, leader.epoch)
+        self._fabric.notify(node, message)
+
+    def _on_fence(self, _: Peer, request: FenceAttempts, reply: Reply) -> None:
+        self._local.fence(request.partition, request.epoch)
+        self._on_change()
+        reply(self._presence.own)
+
+    def _on_release(self, _: Peer, request: ReleaseLease, reply: Reply) -> None:
+        reply(None)
+        if self._local.is_fenced(Dispatch(request.partition, request.epoch)):
+            return
+        worker = self._local.holders.get(request.process)
+        if worker and worker.process and (lease := worker.process.leases.get(request.invocation)):
+            lease.abort(RELEASED)
+
+    # ------------------------------------------------------------ the table
+
+    def refresh(self) -> None:
+        """Build the table again, and send this node's part to the others."""
+        self._is_refresh_due = False
+        others = dict(self._presence.reports())
+        self._adopt_workers_of_dead_nodes({self.me, *others})
+        connected = tuple(map(_report_of, self._local.holders.values()))
+        reports = [(node, holder) for node, report in others.items() for holder in report.holders]
+        reports += ((self.me, holder) for holder in (*connected, *self._absent.values()))
+        table = LeaseTable(reports)
+        for process, holder in list(self._absent.items()):
+            if table.holders[process].connection > holder.connection:
+                del self._absent[process]
+                self._timers.pop(process).cancel()
+        self._presence.announce(self._local.groups, (*connected, *self._absent.values()))
+        self.table.set(table)
+        if len(self._stored) <= PROMPT_HOLDERS_MAX:
+            self._store()
+        elif not self._is_store_due:
+            self._is_store_due = True
+            self._loop.call_later(STORE_DELAY_S, self._store)
+
+    def _changed(self) -> None:
+        if not self._is_refresh_due:
+            self._is_refresh_due = True
+            self._loop.call_soon(self._on_change)
+
+    def _adopt_workers_of_dead_nodes(self, living: set[GenerationalNodeId]) -> None:
+        table = self.table.value
+        for process, holder in table.holders.items():
+            if table.nodes[process] in living or holder.state in GONE:
+                continue
+            if holder.state is HolderState.CONNECTED:
+                self._await(_missing(holder), DEAD_NODE_LEASE_S)
+            else:
+                self._await(holder, LEASE_S)
+
+    def _await(self, holder: LeaseHolder, seconds: float) -> None:
+        """Report the absent worker for at least so long."""
+        due_s = self._loop.time() + seconds
+        if (timer := self._timers.get(holder.process)) is not None:
+            former = self._absent[holder.process].state
+            if former is HolderState.DEAD:
+                return
+            if former is not HolderState.EXPIRED:
+                due_s = max(due_s, timer.when())
+            timer.cancel()
+        self._absent[holder.process] = holder
+        self._timers[holder.process] = self._loop.call_at(due_s, partial(self._expire, holder))
+
+    def _expire(self, holder: LeaseHolder) -> None:
+        del self._absent[holder.process], self._timers[holder.process]
+        living = self.table.value.living(holder.process)
+        if holder.state not in GONE and living and living.state is not HolderState.CONNECTED:
+            self._await(replace(living, state=HolderState.EXPIRED), GONE_KEPT_S)
+        self._on_change()
+
+    # ------------------------------------------------------------ the file
+
+    def _store(self) -> None:
+        self._is_store_due = False
+        own = {one.process: one for one in self._presence.own.holders if one.state not in GONE}
+        holders = [_missing(holder) for _, holder in sorted(own.items())]
+        if holders != self._stored:
+            self._stored = holders
+            with suppress(StoreError):  # A full disk must not keep workers out.
+                self._disk.write_file(HOLDERS_FILE, msgspec.json.encode(holders))
+
+    def _read_stored(self) -> list[LeaseHolder]:
+        try:
+            content = self._disk.read_file(HOLDERS_FILE)
+            return msgspec.json.decode(content or b"[]", type=list[LeaseHolder])
+        except (StoreError, *UNDECODABLE):
+            return []
+
+
+def _report_of(worker: Worker) -> LeaseHolder:
+    assert worker.process is not None and worker.process.id is not None
+    process, connection = worker.process.id
+    leases = tuple(worker.process.leases)
+    return LeaseHolder(process, connection, worker.uri, HolderState.CONNECTED, leases)
+
+
+def _missing(holder: LeaseHolder) -> LeaseHolder:
+    return replace(holder, state=HolderState.MISSING, invocations=None)

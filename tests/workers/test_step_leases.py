@@ -1,0 +1,270 @@
+"""A running step is not started again, whatever happens to its attempt. In virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+from datetime import timedelta
+
+import pytest
+import restate
+from structlog.testing import capture_logs
+
+import restate_node
+from restate_node.application.steps import runner
+from restate_node.protocol.workers.leases import LEASE_S
+from restate_node.runtime.simulated.hosts import Death, current_incarnation
+from tests.streams.readers import all_of, text_of
+from tests.waiting import until
+from tests.workers.step_lab import ONCE, in_lab
+from tests.workers.worker_world import NAMES
+
+SECOND = timedelta(seconds=1)
+
+
+@in_lab
+async def test_a_failing_step_spares_its_neighbour(lab):
+    """Goal: the neighbour runs once, within its `with` block. How: two workers, two failures."""
+
+    async def handler(ctx):
+        with ExitStack() as block:
+            if not lab.starts:
+                block.callback(lab.events.append, "closed")
+            await restate.gather(lab.step(ctx, "charge", 5), lab.step(ctx, "ask", 0.1, failures=2))
+
+    await lab.open(handler)
+    await lab.call()
+    assert lab.starts == {"charge": 1, "ask": 3}
+    assert lab.events == ["ask ended", "charge ended", "closed"]
+
+
+@pytest.mark.parametrize("fault", ["reset", "stop", "kill", "cut"])
+@in_lab
+async def test_steps_outlive_links_and_leaders(lab, fault):
+    """Goal: no step repeats, and no retry is used. How: a node that leads and has a worker meets a
+    fault, just after short and long steps have begun on all nodes.
+    """
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), (0.5, 16)[int(ctx.key()) % 2])
+
+    nodes = [(name, "node-1") for name in NAMES]
+    await lab.open(handler, *nodes, size=3, invocation_retry_policy=ONCE)
+    calls = [lab.call(key) for key in range(18)]
+    await lab.begun(18)
+    world, hosts = lab.world, [life.host for life in lab.workers]
+    if fault == "reset":
+        for host, node in zip(hosts, NAMES, strict=True):
+            world.network.reset(host, node)
+    elif fault == "stop":
+        world.nodes["node-3"].tasks.request_shutdown("a test")
+    elif fault == "kill":
+        world.kill("node-3")
+    else:
+        for other in (*hosts, *NAMES[:2]):
+            world.network.cut(other, "node-3")
+    assert await asyncio.gather(*calls) == [str(key) for key in range(18)]
+    assert set(lab.starts.values()) == {1}
+
+
+@in_lab
+async def test_a_restarted_node_waits_for_its_workers(lab):
+    """Goal: the first worker to return does not get the other's step. How: delay that other."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), 8 if ctx.key() == "k" else 0)
+
+    await lab.open(handler)
+    call = lab.call()
+    await lab.begun()
+    lab.world.loop.pause(lab.worker_of["k"])
+    lab.world.kill("node-1")
+    await lab.world.cluster(1)
+    assert await asyncio.wait_for(lab.call("new"), 2) == "new"
+    lab.world.loop.resume(lab.worker_of["k"])
+    assert await call == "k" and lab.starts == {"k": 1, "new": 1}
+
+
+@pytest.mark.parametrize(
+    ("death", "within_s"), [(Death.KILLED, LEASE_S + 1), (Death.POWER_LOST, 15)]
+)
+@in_lab
+async def test_a_lease_expires(lab, death, within_s):
+    """Goal: the step of a dead worker starts elsewhere in time. How: end its process."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, "long", 3)
+
+    await lab.open(handler)
+    call = lab.call()
+    await lab.begun()
+    lab.world.loop.kill(lab.worker_of["long"], death)
+    await until(lambda: lab.starts["long"] == 2, within_s)
+    assert await call == "long"
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+@in_lab
+async def test_compensation_follows_the_step(lab, is_paused):
+    """Goal: in this order, once each. How: cancel, and cut the link during the compensation."""
+
+    async def handler(ctx):
+        try:
+            await lab.step(ctx, "book", 100)
+        except restate.TerminalError:
+            lab.events.append("caught")
+            await lab.step(ctx, "undo", 2)
+            raise
+
+    await lab.open(handler)
+    invocation = await lab.send()
+    await lab.begun()
+    if is_paused:
+        await lab.operate(invocation, "pause")
+        await asyncio.sleep(1)
+    await lab.operate(invocation, "cancel")
+    await lab.begun(2)
+    lab.world.network.reset(lab.worker_of["undo"].host, "node-1")
+    await until(lambda: "undo ended" in lab.events)
+    assert lab.events == ["book cancelled", "caught", "caught", "undo ended"]
+    assert lab.starts == {"book": 1, "undo": 1}
+
+
+@pytest.mark.parametrize("actions", ["kill", "pause kill"])
+@in_lab
+async def test_a_kill_stops_the_step(lab, actions):
+    """Goal: also without an open attempt. How: kill a running invocation, and a paused one."""
+
+    async def handler(ctx):
+        await lab.step(ctx, "long", 100)
+
+    await lab.open(handler)
+    invocation = await lab.send()
+    await lab.begun()
+    for action in actions.split():
+        await asyncio.sleep(1)
+        await lab.operate(invocation, action)
+    await until(lambda: lab.events == ["long cancelled"], 2)
+
+
+@pytest.mark.parametrize(("bytes_max", "starts"), [(runner.RESULTS_BYTES_MAX, 1), (0, 2)])
+@in_lab
+async def test_a_result_waits_within_a_bound(lab, monkeypatch, bytes_max, starts):
+    """Goal: a worker keeps a result, if it has room. How: the step ends during a pause."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, "short", 2)
+
+    monkeypatch.setattr(runner, "RESULTS_BYTES_MAX", bytes_max)
+    await lab.open(handler)
+    invocation = await lab.send()
+    await lab.begun()
+    await lab.operate(invocation, "pause")
+    await asyncio.sleep(4)
+    await lab.operate(invocation, "resume")
+    await lab.caller.run(lab.caller.node.request("GET", f"/restate/invocation/{invocation}/attach"))
+    assert lab.starts == {"short": starts}
+
+
+@in_lab
+async def test_timers_fire_beside_a_long_step(lab):
+    """Goal: `select` returns at once. How: its timeout is longer than the inactivity timeout."""
+
+    async def handler(ctx):
+        if ctx.key() == "timer":  # The SDK's own timers follow the real clock.
+            return await asyncio.sleep(3)
+        timer = ctx.generic_call("Job", "run", b"", key="timer")
+        first = await restate.select(done=lab.step(ctx, "long", 100), late=timer)
+        return first[0]
+
+    await lab.open(handler, inactivity_timeout=SECOND)
+    assert await asyncio.wait_for(lab.call(), 3.5) == "late"
+    await until(lambda: lab.events == ["long cancelled"], 1)
+
+
+@pytest.mark.parametrize("by_handler", [False, True])
+@in_lab
+async def test_a_timeout_cancels_an_async_step(lab, by_handler):
+    """Goal: it is retried after its end. How: configured timeouts, and `asyncio.timeout`."""
+
+    async def handler(ctx):
+        async with asyncio.timeout(2 if by_handler else None):
+            await lab.step(ctx, "hangs", 0 if lab.starts else 100)
+
+    await lab.open(
+        handler, inactivity_timeout=SECOND, abort_timeout=(99 if by_handler else 2) * SECOND
+    )
+    await asyncio.wait_for(lab.call(), 6)
+    assert lab.events == ["hangs cancelled", "hangs ended"]
+
+
+@pytest.mark.slow
+@in_lab
+async def test_a_step_gets_an_hour(lab):
+    """Goal: the default, and its warning. How: steps of 15 minutes and of two hours."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), int(ctx.key()))
+
+    await lab.open(handler, (), invocation_retry_policy=ONCE)
+    with capture_logs() as log:
+        short, long = lab.call(900), lab.call(7200)
+        await asyncio.sleep(3590)
+    assert await short == "900" and not long.done()
+    assert sum("abort_timeout" in line.get("remedy", "") for line in log) == 2
+    with pytest.raises(restate.HttpError) as raised:
+        await asyncio.wait_for(long, 15)
+    assert "timed out after 3600000 ms" in raised.value.body
+
+
+@in_lab
+async def test_the_stream_of_a_joined_step_goes_on(lab):
+    """Goal: readers get the whole text, once. How: cut the link in mid-sentence."""
+
+    async def handler(ctx):
+        async def talk() -> None:
+            lab.starts["talk"] += 1
+            async with restate_node.stream(ctx, "answer") as out:
+                for letter in "abcdef":
+                    await out.write(letter)
+                    await asyncio.sleep(0.3)
+                    if letter in "bf":
+                        lab.world.network.reset(current_incarnation.get().host, "node-1")
+
+        await ctx.run_typed("talk", talk)
+
+    await lab.open(handler)
+    events = await lab.caller.run(all_of(lab.caller.node.stream(await lab.send())))
+    assert text_of(events) == {"answer": "abcdef"} and lab.starts == {"talk": 1}
+
+
+@pytest.mark.parametrize("with_node", [False, True])
+@in_lab
+async def test_a_job_that_kills_its_worker_is_isolated(lab, with_node):
+    """Goal: its policy ends it, and its neighbours repeat once. How: a supervisor restarts all."""
+    crashes = []
+
+    async def handler(ctx):
+        async def crash() -> None:
+            await asyncio.sleep(1.5)
+            crashes.append(current_incarnation.get())
+            await asyncio.sleep(100)
+
+        if ctx.key() == "poison":
+            await ctx.run_typed("crash", crash)
+        return await lab.step(ctx, ctx.key(), 3)
+
+    policy = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
+    await lab.open(handler, (), invocation_retry_policy=policy)
+    calls = asyncio.gather(*map(lab.call, ["poison", *"abc"]), return_exceptions=True)
+    while not calls.done():
+        await asyncio.sleep(0.1)
+        if crashes and crashes[-1].alive:
+            lab.world.loop.kill(crashes[-1], Death.KILLED)
+            if with_node:
+                lab.world.kill("node-1")
+                await lab.world.cluster(1)
+            await lab.add_worker()
+    poison, *others = await calls
+    assert others == list("abc") and "process has ended" in poison.body
+    assert set(lab.starts.values()) == {2} and len(crashes) == 2 + with_node
