@@ -19,10 +19,12 @@ Status: TypeAlias = Literal[
     "paused",
     "completed",
     "unfinished",
+    "retrying",
     "succeeded",
     "failed",
+    "stopped",
 ]
-"""Those of an invocation. A filter also takes `unfinished`, and the two kinds of `completed`."""
+"""As `types.execution.selections.Status`. The last five are only filters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +38,7 @@ class InvocationInfo:
     status: Status
     created_at: datetime
     failure: str | None
-    """Why it has failed for good, or why its last attempt has failed."""
+    """Why it has failed for good, or why its last attempt has failed, with the traceback."""
 
     @staticmethod
     def of(document: Mapping[str, Any]) -> InvocationInfo:

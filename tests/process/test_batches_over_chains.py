@@ -70,6 +70,14 @@ async def buy(ctx: restate.Context, customer: str) -> None:
         raise
 
 
+@store.handler()
+async def place(ctx: restate.Context, customer: str) -> None:
+    key = customer if customer == "keyed" else None
+    await ctx.object_call(book, f"of {customer}", 1)
+    ctx.service_send(take, f"{customer} by mail", idempotency_key=key)
+    await ctx.run_typed("charge", charge, customer=customer)
+
+
 @account.handler()
 async def book(ctx: restate.ObjectContext, amount: int) -> int:
     balance = await ctx.get("balance") or 0
@@ -141,9 +149,34 @@ def test_a_failed_chain_is_restarted_once(invocations: Invocations, node: NodePr
     assert "effects stay: 'unreserve'" in invocations.text(*restart, "--dry-run").stdout
     assert [counts(invocations(*restart)) for _ in range(2)] == [(1, 1), (0, 1)]
     assert counts(invocations("restart", "--failure", "declined cy", "--handler", "take")) == (1, 0)
-    assert counts(invocations("restart", "--failure", "declined cy")) == (0, 1)
+    report = invocations("restart", "--failure", "declined cy")
+    assert counts(report) == (0, 1) and "restarted by itself" in report["errors"][0]["error"]
     invocations.wait_for(0, "--service", "Store", "--status", "unfinished")
     assert [done.count(one) for one in ("reserved bob", "charged bob", "charged cy")] == [1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("customer", "handlers"),
+    [("kept", "place take"), ("early", "take place"), ("keyed", "place take")],
+)
+def test_no_sent_call_is_left_behind(
+    invocations: Invocations, node: NodeProcess, customer: str, handlers: str
+) -> None:
+    """Goal: a send that the restart of its caller keeps or deduplicates runs once, in any order."""
+    charges = customer, f"{customer} by mail"
+    declined.update(charges)
+    send(node, "Store/place", customer)
+    chosen = "--failure", f"declined {customer}"
+    invocations.wait_for(2, *chosen, "--status", "failed")
+    declined.clear()
+    plan = invocations.text("restart", *chosen, "--dry-run")
+    assert "have not failed will run again, such as 'Account/" in plan.stdout
+    assert ("will fail again" in plan.stdout) == (customer == "keyed")
+    for handler in handlers.split():
+        step = ("--from", "charge") if handler == "place" and customer != "keyed" else ()
+        assert counts(invocations("restart", *chosen, "--handler", handler, *step)) == (1, 0)
+        invocations.wait_for(0, "--service", "Store", "--status", "unfinished")
+    assert [done.count(f"charged {one}") for one in charges] == [1, 1]
 
 
 def test_a_restart_keeps_newer_state(invocations: Invocations, node: NodeProcess) -> None:

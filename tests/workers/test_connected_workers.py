@@ -202,8 +202,9 @@ def test_the_application_manages_its_work() -> None:
         assert [await node.cancel(waiting) for _ in range(2)] == [True, False]
         await node.idle()
         assert steps.begun[-1] == ("only", "undo") and steps.running == 0
-        (failed,) = await node.invocations(service="Shop", handler="wait", status="failed")
-        assert failed.id == waiting and "409" in failed.failure
+        (stopped,) = await node.invocations(service="Shop", handler="wait", status="stopped")
+        assert stopped.id == waiting and "409" in stopped.failure
+        assert await node.invocations(status="failed") == []
         assert [one.handler for one in await node.invocations(limit=1)] == ["echo"]
         with pytest.raises(EmbeddingError, match="the status must be one of"):
             await node.invocations(status="broken")

@@ -52,7 +52,7 @@ def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
     """The admin API of a node that is ready, by default behind the gate of the admin port."""
     ingress = node.options.ingress.advertised_address
     registry, admin = _registry(node), node.parts.admin
-    listed = InvocationList(node.parts.calls, node.cache.partition_table)
+    listed = InvocationList(node.parts.calls, node.cache.partition_table, node.cluster_format)
     return AdminApplication(
         AdminSources(
             about=About(

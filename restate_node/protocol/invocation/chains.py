@@ -2,7 +2,7 @@
 
     Trip/plan ──calls──▶ Hotel/book ──calls──▶ Bank/pay
     cancel, kill    reach the open calls below, but not what was only sent
-    restart         makes the calls and the sends below again
+    restart         makes the calls and the sends below again, with the limits in `repeated_calls`
 
 A second cancellation would interrupt a callee while it undoes its work, and a second restart would
 do its work twice. So a batch also leaves alone what an earlier action covers, unless the operator
@@ -41,6 +41,13 @@ class ChainRow(msgspec.Struct, frozen=True, gc=False):
     pinned_deployment_id: str | None = None
     completion_failure: str | None = None
     """At least its code."""
+    idempotency_key: str | None = None
+    target_service_ty: str | None = None
+
+    @property
+    def is_deduplicated(self) -> bool:
+        """Whether a second call with the same key would get the outcome of this one."""
+        return self.idempotency_key is not None or self.target_service_ty == "workflow"
 
     def caller(self, action: BatchAction) -> str | None:
         """The invocation from which the action reaches this one."""

@@ -1,15 +1,17 @@
 """Reads the callers of invocations from their leaders, level by level.
 
-Drives `protocol.invocation.chains`.
+Drives `protocol.invocation.chains` and `protocol.invocation.repeated_calls`.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 from restate_node.protocol.invocation.chains import DEPTH_MAX, ChainRow
+from restate_node.protocol.invocation.repeated_calls import JournalCalls, JournalNeeded, Restarts
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.types.execution.batches import BatchAction
 from restate_node.types.execution.invocations import parse_id_text
@@ -26,23 +28,63 @@ async def with_callers(
     controls: InvocationControl, action: BatchAction, rows: Sequence[ChainRow]
 ) -> dict[str, ChainRow]:
     """These rows and those of the retained invocations above them, by id. Raises Unanswered."""
-
-    async def read(id: str) -> ChainRow | None:
-        found = await controls.columns_of(parse_id_text(id), CHAIN_COLUMNS)
-        if found is None:
-            return None
-        failure = found.pop("completion_failure")
-        return ChainRow(**found, completion_failure=failure and failure[: len("[409]")])
-
     known = {row.id: row for row in rows}
     for _ in range(DEPTH_MAX):
         above = dict.fromkeys(row.caller(action) for row in rows)
         wanted = [id for id in above if id is not None and id not in known]
-        rows = [row for row in await for_each(wanted, read) if row is not None]
+        rows = [row for row in await for_each(wanted, partial(read_row, controls)) if row]
         if not rows:
             break
         known |= {row.id: row for row in rows}
     return known
+
+
+async def read_row(controls: InvocationControl, id: str) -> ChainRow | None:
+    """None for an invocation that is not retained. Raises Unanswered."""
+    found = await controls.columns_of(parse_id_text(id), CHAIN_COLUMNS)
+    if found is None:
+        return None
+    failure = found.pop("completion_failure")
+    return ChainRow(**found, completion_failure=failure and failure[: len("[409]")])
+
+
+async def with_journals(
+    controls: InvocationControl,
+    restarts: Restarts,
+    decide: Callable[[ChainRow], Result],
+    rows: list[ChainRow],
+) -> dict[str, Result]:
+    """Apply a method of `restarts` to each row, and read the journals that it needs. Returns the
+    results by id. Raises Unanswered.
+    """
+    results: dict[str, Result] = {}
+    for some in portions(rows):
+        while some := [row for row in some if row.id not in results]:
+            needed: dict[str, None] = {}
+            for row in some:
+                try:
+                    results[row.id] = decide(row)
+                except JournalNeeded as missing:
+                    needed[missing.id] = None
+            journals = await for_each(list(needed), partial(_read_journal, controls, restarts))
+            restarts.journals.update(zip(needed, journals, strict=True))
+        await asyncio.sleep(0)
+    return results
+
+
+async def _read_journal(
+    controls: InvocationControl, restarts: Restarts, id: str
+) -> JournalCalls | None:
+    """The row comes first: if it has ended, the journal is complete."""
+    row = restarts.known.get(id) or await read_row(controls, id)
+    if row is None:
+        return None
+    invocation = parse_id_text(id)
+    preview = None
+    if restarts.step is not None and id in restarts.planned:
+        preview = await controls.preview(invocation, step=restarts.step)
+    last_kept = preview.last_entry if preview else 0
+    return JournalCalls.of(row, await controls.calls_of(invocation), last_kept)
 
 
 async def for_each(

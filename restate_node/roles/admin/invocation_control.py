@@ -18,7 +18,7 @@ from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS
+from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS, SYS_JOURNAL
 from restate_node.types.messages.invocations import (
     Control,
     ControlInBatch,
@@ -142,6 +142,20 @@ class InvocationControl:
         page = await self._calls.call(partition_key_of_id(invocation), read, Rows)
         rows = page.rows if page.is_narrow else table.narrowed(page.rows, columns)
         return dict(zip(columns, rows[0], strict=True)) if rows else None
+
+    async def calls_of(self, invocation: RawInvocationId) -> list[tuple[int, str, str]]:
+        """Index, callee and target of each call and send in a journal. Raises Unanswered."""
+        columns = ("index", "invoked_id", "invoked_target")
+        read = partial(ReadRows, table=SYS_JOURNAL.name, invocation=invocation, columns=columns)
+        key = partition_key_of_id(invocation)
+        calls: list[tuple[int, str, str]] = []
+        after: bytes | None = b""
+        while after is not None:
+            page = await self._calls.call(key, partial(read, after=after), Rows)
+            rows = page.rows if page.is_narrow else SYS_JOURNAL.narrowed(page.rows, columns)
+            calls += ((index, id, target) for index, id, target in rows if id and target)
+            after = page.after
+        return calls
 
     async def _new_uuid(self, request: ControlRequest) -> int:
         former = await self.standing_of(request.invocation) if request.once else None

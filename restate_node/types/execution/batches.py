@@ -80,7 +80,7 @@ class BatchPlan(msgspec.Struct, frozen=True):
     matched: int
     """The subjects, and the existing invocations that are refused."""
     left_alone: int
-    """Further invocations that match, but belong to a chain that gets the action elsewhere."""
+    """Those that match, but whose chain gets the action elsewhere. Some may be refused, too."""
     has_workflows: bool
     notes: list[str]
     """Sentences that the operator must read before confirming."""

@@ -1,6 +1,7 @@
-"""Filters for invocations, as SQL and as tests of rows. The page and `restatectl` use the same.
+"""Filters for invocations, as SQL and as tests of rows.
 
-Values become SQL literals here. Only `where` is SQL itself.
+Python, `restatectl` and the web UI use the same. Values become SQL literals here.
+Only `where` is SQL itself.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ class Status(StrEnum):
                 return in_status(self)
 
 
-class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Selection(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """An invocation must match all that is given."""
 
     ids: tuple[str, ...] = ()
@@ -77,6 +78,7 @@ class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     where: tuple[str, ...] = ()
     """Conditions on the table `sys_invocation`."""
     created_before_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)] | None = None
+    key: str | None = None
 
     def condition(self, cluster_format: int) -> Condition:
         conditions = [*self._conditions(cluster_format)] or [Condition("true")]
@@ -88,6 +90,7 @@ class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for column, value in (
             ("target_service_name", self.service),
             ("target_handler_name", self.handler),
+            ("target_service_key", self.key),
             ("pinned_deployment_id", self.deployment),
         ):
             if value is not None:
@@ -133,6 +136,9 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
     completion_result: str | None = None
     completion_failure: str | None = None
     last_failure: str | None = None
+    target_service_key: str | None = None
+    target_service_ty: str | None = None
+    idempotency_key: str | None = None
 
     @property
     def failure(self) -> str | None:

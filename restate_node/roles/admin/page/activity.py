@@ -17,8 +17,9 @@ import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.invocation.chains import ChainRow, is_covered
-from restate_node.roles.admin.call_chains import with_callers
+from restate_node.protocol.invocation.chains import ChainRow
+from restate_node.protocol.invocation.repeated_calls import Repetition, Restarts
+from restate_node.roles.admin.call_chains import with_callers, with_journals
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import QueryFailed
@@ -53,7 +54,8 @@ _COMPLETIONS: Final = """
 _FAILURES: Final = """
     select id, status, target_service_name as service, target_handler_name as handler,
         coalesce(pinned_deployment_id, last_attempt_deployment_id) as deployment,
-        left(coalesce(completion_failure, last_failure), 2000) as message, invoked_by_id, invoked_as
+        left(coalesce(completion_failure, last_failure), 2000) as message, invoked_by_id,
+        invoked_as, idempotency_key, target_service_ty
     from sys_invocation where {condition} order by modified_at desc limit {limit}"""
 
 
@@ -104,14 +106,14 @@ class Activity:
         return await self._rows(_FAILURES.format(condition=condition, limit=FAILURES_MAX))
 
     async def _unrepaired(self, failed: list[Row]) -> list[Row]:
-        """Without the calls whose callers were restarted."""
-        action = BatchAction.RESTART
+        """Without the calls that the restart of a caller repeats."""
         links = msgspec.convert(failed, list[ChainRow])
         try:
-            known = await with_callers(self._controls, action, links)
+            restarts = Restarts(await with_callers(self._controls, BatchAction.RESTART, links))
+            found = await with_journals(self._controls, restarts, restarts.repetition, links)
         except Unanswered as unanswered:
             raise QueryFailed(f"cannot check the invocations: {unanswered}; try again") from None
-        return [row for row in failed if not is_covered(known[row["id"]], action, known, (), None)]
+        return [row for row in failed if found[row["id"]] is not Repetition.REPEATED]
 
     async def _rows(self, sql: str) -> list[Row]:
         async with aclosing(self._engine.query(sql, ResultFormat.JSON)) as chunks:

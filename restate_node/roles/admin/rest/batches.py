@@ -16,6 +16,8 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import chain, islice
+from operator import countOf
 from typing import Final
 
 import msgspec
@@ -24,8 +26,15 @@ from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation import chains
 from restate_node.protocol.invocation.chains import ChainRow
+from restate_node.protocol.invocation.repeated_calls import Repetition, Restarts
 from restate_node.protocol.partition.commands.calls import resolve
-from restate_node.roles.admin.call_chains import for_each, portions, with_callers
+from restate_node.roles.admin.call_chains import (
+    for_each,
+    portions,
+    read_row,
+    with_callers,
+    with_journals,
+)
 from restate_node.roles.admin.invocation_control import DELETING, InvocationControl
 from restate_node.roles.admin.rest.exchange import RequestRefused
 from restate_node.roles.admin.rest.invocations import (
@@ -69,6 +78,8 @@ from restate_node.types.messages.invocations import (
 
 LISTED_MAX: Final = 10
 NAME_CHARACTERS_MAX: Final = 200
+SAMPLED_SUBJECTS_MAX: Final = 100
+SAMPLED_CALLS_MAX: Final = 1000
 
 Select = Callable[[Condition, int], Awaitable[list[ChainRow]]]
 """The oldest invocations with a condition, up to a number. Raises RequestRefused."""
@@ -109,6 +120,24 @@ _RULES: Final = {
     ),
     BatchAction.PURGE: _Rule(Control.PURGE, COMPLETED, "has not ended"),
 }
+_NOT_REPEATED: Final = {
+    Repetition.OMITTED: "its caller was, but no retained journal shows this call again; "
+    "restart it by its id if it is still needed, or purge it",
+    Repetition.UNDECIDED: "the restart of its caller runs it again only with another workflow key "
+    "or idempotency key; when that has ended, restart the failed calls of this handler",
+}
+_CALLEE_RESTARTED: Final = (
+    "{} is not restarted: that would repeat its call {}, which was restarted by itself; "
+    "restart it from a later step, or by its id"
+)
+_RUNS_AGAIN: Final = (
+    "Calls that have not failed will run again, such as {}. "
+    "To keep them, restart from a later step, or restart only the failed callees."
+)
+_SAME_FAILURE: Final = (
+    "Failed calls with a workflow key or an idempotency key, such as {}, will fail again if the "
+    "restart uses the same key. Purge them first, so that they can run."
+)
 _HANDLED_CALLEES: Final = FAILED & Condition(
     "invoked_by_id is not null and (restarted_as is not null or stop_reason is not null)",
     lambda row: bool(row.invoked_by_id and (row.restarted_as or row.stop_reason)),
@@ -219,7 +248,9 @@ class Batches:
             unknown = len(draft.refusals)
             outermost = await self._outermost(draft, rows, callees)
             checked = await for_each(outermost, partial(self._checked, draft))
-        subjects = [one for one in checked if one is not None]
+            subjects = [one for one in checked if one is not None]
+            if request.action is BatchAction.RESTART:
+                await self._note_callees(draft, subjects)
         if request.key is not None and subjects and not draft.has_workflows:
             raise RequestRefused(422, "only workflows take a new key, and none is selected")
         return BatchPlan(
@@ -253,21 +284,60 @@ class Batches:
         action, named = draft.request.action, set(draft.request.selection.ids) or None
         known = await with_callers(self._controls, action, [*rows, *callees])
         matching = {row.id for row in rows}
-        for some in portions(callees):
-            matching.difference_update(chains.held_back(some, known))
-            await asyncio.sleep(0)
-        outermost: list[ChainRow] = []
+        restarts = Restarts(known, matching, draft.request.step)
+        matching -= await self._held_back(draft, restarts, callees)
+        covered: list[ChainRow] = []
         for some in portions([row for row in rows if row.id in matching]):
-            outermost += (
-                r for r in some if not chains.is_covered(r, action, known, matching, named)
-            )
+            covered += (r for r in some if chains.is_covered(r, action, known, matching, named))
             await asyncio.sleep(0)
-        if covered := len(matching) - len(outermost):
-            draft.notes.append(f"{_more(covered)} {_RULES[action].covered}.")
-        if held := len(rows) - len(matching):
-            reason = "a restart would run a call again that was restarted or stopped by itself"
-            draft.notes.append(f"{_more(held)} left alone: {reason}. An id overrides this.")
-        return outermost
+        repetitions = {row.id: Repetition.REPEATED for row in covered}
+        if action is BatchAction.RESTART:
+            repetitions = await with_journals(
+                self._controls, restarts, restarts.repetition, covered
+            )
+        for id, repetition in repetitions.items():
+            if repetition is not Repetition.KEPT:
+                matching.remove(id)
+            if repetition in _NOT_REPEATED:
+                draft.refusals.append(
+                    Refusal(id, f"{id} is not restarted: {_NOT_REPEATED[repetition]}")
+                )
+        if count := countOf(repetitions.values(), Repetition.REPEATED):
+            draft.notes.append(f"{_more(count)} {_RULES[action].covered}.")
+        return [row for row in rows if row.id in matching]
+
+    async def _held_back(
+        self, draft: _Draft, restarts: Restarts, callees: list[ChainRow]
+    ) -> set[str]:
+        """A caller that has failed because of a cancellation needs no repair. Any other does."""
+        callers = await with_journals(self._controls, restarts, restarts.held_back_by, callees)
+        held = {id: callee for callee in callees for id in callers[callee.id]}
+        for id, callee in held.items():
+            if callee.restarted_as is not None:
+                draft.refusals.append(Refusal(id, _CALLEE_RESTARTED.format(id, callee.id)))
+        if count := sum(callee.restarted_as is None for callee in held.values()):
+            reason = "a restart would run a call again that was stopped"
+            draft.notes.append(f"{_more(count)} left alone: {reason}. An id overrides this.")
+        return set(held)
+
+    async def _note_callees(self, draft: _Draft, subjects: list[Subject]) -> None:
+        """Warn of calls that a restart makes again, but perhaps should not. Reads a sample."""
+
+        async def repeated(subject: Subject) -> list[tuple[str, str]]:
+            calls = await self._controls.calls_of(parse_invocation(subject.id))
+            return [(id, target) for index, id, target in calls if index > subject.last_entry]
+
+        calls = await for_each(subjects[:SAMPLED_SUBJECTS_MAX], repeated)
+        targets = dict(islice(chain.from_iterable(calls), SAMPLED_CALLS_MAX))
+        rows = await for_each(list(targets), partial(read_row, self._controls))
+        notes: dict[str, str] = {}
+        for row in filter(None, rows):
+            has_failed = row.completion_failure is not None
+            if row.is_deduplicated and has_failed:
+                notes.setdefault(_SAME_FAILURE, targets[row.id])
+            elif not row.is_deduplicated and not has_failed:
+                notes.setdefault(_RUNS_AGAIN, targets[row.id])
+        draft.notes += (note.format(_shown(target)) for note, target in notes.items())
 
     # ------------------------------------------------------------ checking
 

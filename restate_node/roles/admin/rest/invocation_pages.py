@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final, get_args
+from datetime import UTC, datetime
+from typing import Final
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.cluster.partition_calls import Unanswered
-from restate_node.roles.admin.invocation_list import (
-    InvocationFilter,
-    InvocationList,
-    ListedInvocation,
-    ListedStatus,
-)
+from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.types.cluster.access import AccessRole
+from restate_node.types.execution.selections import SelectedRow, Selection, Status
 
 LISTED_MAX: Final = 10_000
 LISTED_DEFAULT: Final = 100
@@ -25,9 +22,34 @@ _PARAMETERS: Final = (
     Parameter("service", str, "Only those of this service"),
     Parameter("handler", str, "Only those of a handler with this name"),
     Parameter("key", str, "Only those with this key of an object or a workflow"),
-    Parameter("status", ListedStatus, "Only those with this status"),
+    Parameter("status", Status, "Only those with this status"),
     Parameter("limit", int, f"At most so many. The default is {LISTED_DEFAULT}"),
 )
+
+
+class ListedInvocation(msgspec.Struct, frozen=True):
+    """One invocation."""
+
+    id: str
+    service: str
+    handler: str
+    key: str | None
+    status: str
+    created_at: datetime
+    failure: str | None
+    """Why it has failed for good, or why its last attempt has failed."""
+
+    @staticmethod
+    def of(row: SelectedRow) -> ListedInvocation:
+        return ListedInvocation(
+            row.id,
+            row.target_service_name or "",
+            row.target_handler_name or "",
+            row.target_service_key,
+            row.status,
+            datetime.fromtimestamp(row.created_at / 1000, UTC),
+            row.failure,
+        )
 
 
 class ListedInvocations(msgspec.Struct, frozen=True):
@@ -49,11 +71,12 @@ class InvocationPages:
         limit = given.pop("limit", str(LISTED_DEFAULT))
         if not (limit.isdecimal() and len(limit) < 10 and 0 < int(limit) <= LISTED_MAX):
             raise RequestRefused(400, f"give a limit from 1 to {LISTED_MAX}")
-        if given.get("status", "paused") not in (statuses := get_args(ListedStatus)):
+        if given.get("status", "paused") not in (statuses := tuple(Status)):
             raise RequestRefused(400, f"the status must be one of {', '.join(statuses)}")
-        wanted = msgspec.convert(given, InvocationFilter)
+        filters = {one.name: given[one.name] for one in _PARAMETERS if one.name in given}
+        wanted = msgspec.convert(filters, Selection)
         try:
             listed = await self._invocations.newest(wanted, int(limit))
         except Unanswered as error:
             raise RequestRefused(503, f"no leader answered: {error}; try again") from None
-        return json_response(200, ListedInvocations(listed))
+        return json_response(200, ListedInvocations([*map(ListedInvocation.of, listed)]))

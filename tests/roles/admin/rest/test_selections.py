@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+from importlib.resources import files
 from itertools import product
+from typing import get_args
 
 import pyarrow
 import pytest
 from datafusion import SessionContext
 from msgspec.structs import asdict
 
+from restate_node.application import invocations
 from restate_node.protocol.partition.invocations.stages import STAGES
 from restate_node.roles.admin.rest.batches import _HANDLED_CALLEES, _needed
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import BatchAction, BatchRequest
 from restate_node.types.execution.invocations import STOP_TEXTS
-from restate_node.types.execution.selections import SelectedRow, Selection, Status
+from restate_node.types.execution.selections import SelectedRow, Selection, Status, stopped_sql
 
 OPEN = sorted({one for stage in STAGES.values() for one in stage.statuses} - {"completed"})
 FAILURES = ["[500] it's full", "[409] taken", *(f"[409] {text}" for text in STOP_TEXTS)]
@@ -27,7 +30,7 @@ STANDINGS = [
     ),
 ]
 PASTS = [
-    {"target_service_name": "A", "target_handler_name": "a"},
+    {"target_service_name": "A", "target_handler_name": "a", "target_service_key": "k"},
     {"stop_reason": "cancelled", "pinned_deployment_id": "dp_1"},
     {"restarted_as": "1", "invoked_by_id": "2"},
     {"stop_reason": "killed", "invoked_by_id": "2"},
@@ -41,6 +44,7 @@ SELECTIONS = [
     Selection(),
     Selection(ids=("1", "7")),
     Selection(service="A", handler="a"),
+    Selection(key="k"),
     Selection(deployment="dp_1"),
     Selection(failure="it's"),
     Selection(created_before_ms=9),
@@ -68,3 +72,10 @@ def test_both_forms_select_the_same(known: int) -> None:
         held = [row.id for row in ROWS if condition.holds(row)]
         assert sorted(selected, key=int) == held != [], condition.sql
     assert all(row.state(known).condition(known).holds(row) for row in ROWS)
+
+
+def test_clients_have_the_same_statuses() -> None:
+    """Goal: the two clients that cannot import the filter agree with it."""
+    assert set(get_args(invocations.Status)) == set(Status)
+    script = files("restate_node.roles.admin.page") / "static/status.js"
+    assert f"STOPPED = sql`{stopped_sql(Feature.STOPS.since)}`" in script.read_text()

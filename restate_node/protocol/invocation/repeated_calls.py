@@ -1,0 +1,141 @@
+"""Decides whether the restart of a caller runs a failed callee again.
+
+    Order/place ──sends──▶ Mail/confirm, which has failed
+      └─ restarted as ──sends──▶ another invocation     REPEATED
+                        ──sends──▶ the same invocation    KEPT: by `--from`, or by its key
+                        ──ends without that call          OMITTED
+
+Past restarts are judged by their journals. Two calls correspond if each is the n-th call of the
+same handler. A planned restart repeats all calls that it does not keep, except that a call with a
+key may be deduplicated. Driven by `roles.admin.call_chains`, which reads journals on demand.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import TypeAlias
+
+from restate_node.protocol.invocation.chains import ChainRow, callers, held_back
+from restate_node.types.execution.batches import BatchAction
+
+Position: TypeAlias = tuple[str, str, int]
+"""Service, handler, and the number of the call among those to that handler."""
+
+
+class Repetition(Enum):
+    """What the restarts of its callers do with a callee."""
+
+    REPEATED = auto()
+    KEPT = auto()
+    OMITTED = auto()
+    UNDECIDED = auto()
+    """It has a key, and the restart has yet to show whether it uses the same one."""
+
+
+@dataclass(slots=True)
+class JournalCalls:
+    """The calls and sends in the journal of one invocation."""
+
+    row: ChainRow
+    callees: dict[Position, str] = field(default_factory=dict[Position, str])
+    positions: dict[str, Position] = field(default_factory=dict[str, Position])
+    kept: set[Position] = field(default_factory=set[Position])
+    """Those that the planned restart keeps."""
+
+    @staticmethod
+    def of(row: ChainRow, calls: Iterable[tuple[int, str, str]], last_kept: int) -> JournalCalls:
+        """`calls` has the columns `index`, `invoked_id` and `invoked_target` of `sys_journal`."""
+        journal = JournalCalls(row)
+        counts = Counter[tuple[str, str]]()
+        for index, callee, target in calls:
+            service, *_, handler = target.split("/")
+            counts[service, handler] += 1
+            position = service, handler, counts[service, handler]
+            journal.callees[position] = callee
+            journal.positions.setdefault(callee, position)
+            if index <= last_kept:
+                journal.kept.add(position)
+        return journal
+
+
+class JournalNeeded(Exception):
+    """Add this invocation to `Restarts.journals`, and ask again."""
+
+    def __init__(self, id: str) -> None:
+        self.id = id
+
+
+@dataclass(frozen=True, slots=True)
+class Restarts:
+    """The past and planned restarts in some chains. All methods raise JournalNeeded."""
+
+    known: Mapping[str, ChainRow]
+    planned: Container[str] = ()
+    step: str | None = None
+    """Planned restarts keep the entries before this step."""
+    journals: dict[str, JournalCalls | None] = field(default_factory=dict[str, JournalCalls | None])
+    """None for an invocation that is not retained."""
+
+    def repetition(self, callee: ChainRow) -> Repetition:
+        """The nearest restart that does not keep the callee decides."""
+        path = [callee]
+        for above in callers(callee, BatchAction.RESTART, self.known):
+            is_restarted = above.restarted_as is not None or above.id in self.planned
+            if is_restarted and (found := self._follow(above, path)) is not Repetition.KEPT:
+                return found
+            path.insert(0, above)
+        return Repetition.KEPT
+
+    def held_back_by(self, callee: ChainRow) -> list[str]:
+        """The planned restarts of `chains.held_back`, except those that keep the call."""
+        held: list[str] = []
+        path = [callee]
+        for id in held_back([callee], self.known):
+            if id in self.planned and self._follow(self.known[id], path) is not Repetition.KEPT:
+                held.append(id)
+            path.insert(0, self.known[id])
+        return held
+
+    def _follow(self, caller: ChainRow, path: Sequence[ChainRow]) -> Repetition:
+        """Descend along the calls that correspond to `path`, which ends with the callee."""
+        if self.step is None and caller.restarted_as is None:
+            return _expected(path)
+        former = current = caller.id
+        for depth, callee in enumerate(path):
+            original = self._journal(former)
+            position = original and original.positions.get(callee.id)
+            latest = self._latest_restart(current)
+            if latest is None or position is None:
+                return _expected(path[depth:]) if depth else Repetition.OMITTED
+            if latest.row.id in self.planned and position not in latest.kept:
+                return _expected(path[depth:])
+            if position not in latest.callees:
+                has_ended = latest.row.status == "completed"
+                return Repetition.OMITTED if has_ended else _expected(path[depth:])
+            former = callee.id
+            current = latest.callees[position]
+            if former in latest.positions:
+                return Repetition.KEPT
+        return Repetition.REPEATED
+
+    def _latest_restart(self, id: str) -> JournalCalls | None:
+        seen = {id}  # The key of a purged workflow may be used again.
+        while (journal := self._journal(id)) and (later := journal.row.restarted_as):
+            if later in seen:
+                return None
+            seen.add(id := later)
+        return journal
+
+    def _journal(self, id: str) -> JournalCalls | None:
+        if id not in self.journals:
+            raise JournalNeeded(id)
+        return self.journals[id]
+
+
+def _expected(path: Sequence[ChainRow]) -> Repetition:
+    """For calls that are still to be made."""
+    may_join = any(row.is_deduplicated for row in path)
+    return Repetition.UNDECIDED if may_join else Repetition.REPEATED
