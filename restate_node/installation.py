@@ -29,6 +29,7 @@ class Extra(Enum):
     TRACING = ("opentelemetry.exporter.otlp.proto.grpc", "opentelemetry.exporter.otlp.proto.http")
     CLOUDS = ("obstore",)
     KAFKA = ("confluent_kafka",)
+    WEBSOCKET = ("wsproto",)
 
     @property
     def is_installed(self) -> bool:

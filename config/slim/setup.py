@@ -30,7 +30,7 @@ with TemporaryDirectory() as empty:  # `build/` may still have files of an earli
         project_urls=project["urls"],
         extras_require={
             "node": [line for line in project["dependencies"] if line not in separate],
-            **{name: extras[name] for name in (*SEPARATE, "clouds", "kafka")},
+            **{name: extras[name] for name in (*SEPARATE, "clouds", "kafka", "websocket")},
         },
         entry_points={
             group: [f"{name} = {target}" for name, target in targets.items()]

@@ -13,6 +13,7 @@ The link:
 
     kept_link        joins a node, offers the handlers, and joins again when the link is lost
     dialer           how it reaches a node: `local_dialer` starts one, `cluster_dialer` dials a port
+    cluster_sockets  the way to that port: TLS, proxies, a WebSocket
     socket_pipe      its socket
     directory        creates and checks the data directory of an embedded node
     node_log         that node's log lines, in Python's logging

@@ -54,6 +54,10 @@ class BlockingNode:
         """See `EmbeddedNode`. Raises TimeoutError."""
         self._run(lambda node: asyncio.wait_for(node.idle(), timeout_s))
 
+    def result(self, invocation_id: str, timeout_s: float | None = None) -> Any:
+        """See `EmbeddedNode`."""
+        return self._run(lambda node: node.result(invocation_id, timeout_s))
+
     def request(self, method: str, path: str, document: object = None) -> Any:
         """See `EmbeddedNode`."""
         return self._run(lambda node: node.request(method, path, document))

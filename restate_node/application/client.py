@@ -7,16 +7,20 @@ ticket also works for workflows, and for handlers that keep no outcome.
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import ConfigurationError
 from restate_node.application.kept_link import KeptLink
 from restate_node.application.tracing import trace_headers
 from restate_node.runtime import python_sdk
+from restate_node.runtime.terminal import visible
 from restate_node.types.workers.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
 
 if TYPE_CHECKING:
@@ -25,6 +29,7 @@ if TYPE_CHECKING:
 SERIES_CALLS: Final = 64
 """The length of a series: calls in a row that prefer one partition, and so share its writes."""
 HEAD_BYTES_MAX: Final = 2 * 1024 * 1024
+REASON_CHARACTERS_MAX: Final = 1000
 PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
 
@@ -43,6 +48,20 @@ class IngressAnswer:
     def text(self) -> str:
         return self.content.decode(errors="replace")
 
+    def checked(self) -> IngressAnswer:
+        """Raise the SDK's `HttpError` for a failure, with the reason in its text."""
+        if self.status_code < HTTPStatus.BAD_REQUEST:
+            return self
+        from restate import HttpError
+
+        reason = self.text
+        with suppress(ValueError, LookupError, TypeError):
+            reason = str(json.loads(reason)["message"])
+        error = HttpError(self.status_code, self.reason_phrase, self.text)
+        if reason:
+            error.args = (f"{str(error).rstrip(': ')}: {visible(reason[:REASON_CHARACTERS_MAX])}",)
+        raise error
+
 
 class LinkedIngress:
     """Makes requests to the ingress of the node."""
@@ -57,13 +76,18 @@ class LinkedIngress:
 
     async def post(self, path: str, headers: Mapping[str, str], content: bytes) -> IngressAnswer:
         """What the SDK calls on its HTTP client."""
-        return await self.request("POST", path, headers, content)
+        return (await self.request("POST", path, headers, content)).checked()
 
     async def request(
         self, method: str, path: str, headers: Mapping[str, str], content: bytes
     ) -> IngressAnswer:
         """Send a request to the ingress. Raises EmbeddingError."""
         fields = {name.lower(): value for name, value in headers.items()}
+        if fields.get("idempotency-key") == "":
+            raise ConfigurationError(
+                "the idempotency key is empty, so all such calls would share one result: "
+                "give a key, or None"
+            )
         if "traceparent" not in fields:
             fields = trace_headers() | fields
         fields |= {TICKET_HEADER: self._new_ticket(), "content-length": str(len(content))}
@@ -85,14 +109,30 @@ def _check_head(path: str, fields: Mapping[str, str]) -> None:
     try:
         size_bytes = len("".join((path, *fields, *fields.values())).encode())
     except (TypeError, UnicodeError):
-        raise EmbeddingError("a key or a header is not valid text: correct it") from None
+        raise ConfigurationError("a key or a header is not valid text: correct it") from None
     if size_bytes > HEAD_BYTES_MAX:
-        raise EmbeddingError(f"key and headers exceed {HEAD_BYTES_MAX} bytes: shorten them")
+        raise ConfigurationError(f"key and headers exceed {HEAD_BYTES_MAX} bytes: shorten them")
 
 
 async def sdk_client(ingress: LinkedIngress, application: object) -> RestateClient:
     """The client, with the application's codec for values. Raises EmbeddingError."""
     try:
-        return await python_sdk.new_client(ingress, application, ingress.calling, EmbeddingError)
+        client = await python_sdk.new_client(
+            ingress, application, ingress.calling, ConfigurationError
+        )
     except python_sdk.UnusableSdk as error:
-        raise EmbeddingError(str(error)) from error
+        raise ConfigurationError(str(error)) from error
+    sdk_post = client.post
+
+    def post(
+        *arguments: object, key: object = None, delay: int | None = None, **named: object
+    ) -> Any:
+        return sdk_post(*arguments, key=_key_text(key), delay=delay and max(0, delay), **named)
+
+    client.post = post
+    return client
+
+
+def _key_text(key: object) -> object:
+    """The primary key of a row is a common key, but the SDK takes only text."""
+    return str(key) if isinstance(key, int | UUID) else key

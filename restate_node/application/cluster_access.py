@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeAlias, cast
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import ConfigurationError
 from restate_node.runtime.trust import client_context
 
 PORTS: Final = {"http": 80, "https": 443}
@@ -26,10 +26,24 @@ class NodeAddress:
     host: str
     port: int
     has_tls: bool
+    path: str = ""
+    """The prefix at a reverse proxy, without a slash at its end."""
+
+    @property
+    def scheme(self) -> str:
+        return "https" if self.has_tls else "http"
+
+    @property
+    def authority(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def host_header(self) -> str:
+        """Without a default port, which the rules of some proxies would not match."""
+        return self.authority.removesuffix(f":{PORTS[self.scheme]}")
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{'https' if self.has_tls else 'http'}://{host}:{self.port}"
+        return f"{self.scheme}://{self.authority}{self.path}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +64,13 @@ class ClusterAccess:
     ) -> ClusterAccess:
         """Check the arguments, and that their files can be used."""
         if token is not None and token_file is not None:
-            raise EmbeddingError("give token= or token_file=, not both")
+            raise ConfigurationError("give token= or token_file=, not both")
         paths = _absolute("token_file", token_file), _absolute("ca_file", ca_file)
         access = ClusterAccess(_addresses(address), token, *paths)
         access.authorization()
         if ca_file is not None:
             if not all(address.has_tls for address in access.addresses):
-                raise EmbeddingError("ca_file= is for TLS: write https:// in each address")
+                raise ConfigurationError("ca_file= is for TLS: write https:// in each address")
             access.tls_context()
         return access
 
@@ -68,13 +82,13 @@ class ClusterAccess:
                 token = Path(self.token_file).read_text("utf-8-sig")
             except (OSError, UnicodeError) as error:
                 text = f"token_file={self.token_file!r} cannot be read ({error}): correct it"
-                raise EmbeddingError(text) from None
+                raise ConfigurationError(text) from None
         if token is None:
             return None
         words = token.split() if isinstance(token, str) else []
         if len(words) != 1 or not words[0].isascii() or len(words[0]) > TOKEN_CHARACTERS_MAX:
             where = "token=" if self.token_file is None else self.token_file
-            raise EmbeddingError(
+            raise ConfigurationError(
                 f"{where} has no token: give the one word that `restatectl tokens create` prints"
             )
         return f"Bearer {words[0]}"
@@ -84,7 +98,7 @@ class ClusterAccess:
         try:
             return client_context(self.ca_file)
         except OSError as error:
-            raise EmbeddingError(
+            raise ConfigurationError(
                 f"ca_file={self.ca_file!r} cannot be used ({error.strerror}): give a PEM file with "
                 "the authority of the nodes' certificates"
             ) from None
@@ -96,7 +110,7 @@ def _absolute(name: str, path: Any) -> str | None:
     try:
         return os.path.abspath(os.fsdecode(path))
     except TypeError:
-        raise EmbeddingError(f"{name}= is not the path of a file: give one") from None
+        raise ConfigurationError(f"{name}= is not the path of a file: give one") from None
 
 
 def _addresses(given: Any) -> tuple[NodeAddress, ...]:
@@ -109,11 +123,14 @@ def _address(text: object) -> NodeAddress:
     try:
         url = urlsplit(text.strip() if isinstance(text, str) else "")
         if url.username is not None:
-            raise EmbeddingError("an address must not contain credentials: use token=")
-        if url.scheme in PORTS and url.hostname and url.path in ("", "/") and not url.query:
-            return NodeAddress(url.hostname, url.port or PORTS[url.scheme], url.scheme == "https")
+            raise ConfigurationError("an address must not contain credentials: use token=")
+        if url.scheme in PORTS and url.hostname and not url.query:
+            path = quote(url.path.rstrip("/"), safe="/%")
+            return NodeAddress(
+                url.hostname, url.port or PORTS[url.scheme], url.scheme == "https", path
+            )
     except ValueError:
         pass
-    raise EmbeddingError(
+    raise ConfigurationError(
         f"{text!r} is not the address of a workers' port: write it as https://restate.internal:9072"
     )

@@ -1,6 +1,6 @@
 """How a process reaches a cluster: it dials the workers' port of any of its nodes.
 
-    all addresses of all names, shuffled ─▶ TCP ─▶ TLS ─▶ `MAGIC` ─▶ `JOIN` with the token
+    all addresses of all names, shuffled ─▶ `cluster_sockets` ─▶ `JOIN` with the token
 
 It resolves all names at once, so a slow one delays no other. It reads the files of the token and of
 the authorities for each join, and sends a renewed token on the open link.
@@ -12,16 +12,22 @@ import asyncio
 import os
 import random
 import socket
-import ssl
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import AsyncGenerator, Callable, Collection
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from restate_node import __version__
 from restate_node.application.cluster_access import ClusterAccess, NodeAddress
+from restate_node.application.cluster_sockets import (
+    Route,
+    direct_route,
+    open_socket,
+    proxy_route,
+    unanswered,
+)
 from restate_node.application.dialer import LinkOwner, accepted, encoded
 from restate_node.application.errors import EmbeddingError, NotNow
 from restate_node.application.node_log import logger
@@ -30,16 +36,16 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
 from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
-from restate_node.types.workers.link import JOIN, MAGIC, PING_S, REDIAL_S, TOKEN, Joining
+from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, TOKEN, Joining
 
 RESOLUTION_DELAY_S: Final = 0.05
 RESOLVE_S_MAX: Final = 3.0
 """The lookup goes on after that, and the next join gets its result."""
-CONNECT_S_MAX: Final = 3.0
 JOIN_S_MAX: Final = 5.0
 TICK_S: Final = 1.0
 
 Result = TypeVar("Result")
+Routes: TypeAlias = AsyncGenerator[tuple[NodeAddress, Route]]
 
 
 class ClusterDialer:
@@ -54,6 +60,8 @@ class ClusterDialer:
         self._access = access
         self._application = application
         self._random = random.SystemRandom()
+        self._uses_proxy = True
+        """What the next join tries first. `HTTPS_PROXY` may be meant only for other hosts."""
         self._sent: str | None = None
         """The header with the token, as the node has last got it."""
 
@@ -63,7 +71,32 @@ class ClusterDialer:
 
     async def join(self, owner: LinkOwner) -> tuple[LinkConnection, int]:
         """See `Dialer`. One node's refusal is not final: a new token may not have reached all."""
-        self._sent, problems = self._access.authorization(), list[Exception]()
+        self._sent = self._access.authorization()
+        problems: list[Exception] = []
+        for uses_proxy in (self._uses_proxy, not self._uses_proxy):
+            routes = self._proxy_routes() if uses_proxy else self._direct_routes(problems)
+            if (link := await self._join_first(routes, owner, problems)) is not None:
+                self._uses_proxy = uses_proxy
+                return link, 0
+        raise max(problems, key=lambda problem: isinstance(problem, EmbeddingError))
+
+    async def _join_first(
+        self, routes: Routes, owner: LinkOwner, problems: list[Exception]
+    ) -> LinkConnection | None:
+        async with aclosing(routes):
+            async for address, route in routes:
+                try:
+                    return await self._join_at(address, route, owner.new_link())
+                except (NotNow, EmbeddingError) as problem:
+                    problems.append(problem)
+        return None
+
+    async def _proxy_routes(self) -> Routes:
+        for address in self._shuffled(self._access.addresses):
+            if (route := proxy_route(address)) is not None:
+                yield address, route
+
+    async def _direct_routes(self, problems: list[Exception]) -> Routes:
         lookups = {asyncio.create_task(_resolve(one)): one for one in self._access.addresses}
         try:
             while lookups:
@@ -73,14 +106,10 @@ class ClusterDialer:
                     problems.append(resolved)
                     continue
                 for target in self._shuffled(resolved):
-                    try:
-                        return await self._join_at(address, target, owner.new_link()), 0
-                    except (NotNow, EmbeddingError) as problem:
-                        problems.append(problem)
+                    yield address, direct_route(target)
         finally:
             for lookup in lookups:
                 lookup.cancel()
-        raise max(problems, key=lambda problem: isinstance(problem, EmbeddingError))
 
     async def watch(self, link: LinkConnection) -> None:
         """See `Dialer`."""
@@ -119,11 +148,10 @@ class ClusterDialer:
                 self._sent = token
 
     async def _join_at(
-        self, address: NodeAddress, target: tuple[Any, ...], link: LinkConnection
+        self, address: NodeAddress, route: Route, link: LinkConnection
     ) -> LinkConnection:
-        connected = await _in_thread(partial(_connect, address, target, self._access))
-        pipe = SocketPipe(connected, link)
-        pipe.write(MAGIC)
+        connected, websocket = await _in_thread(partial(open_socket, address, route, self._access))
+        pipe = SocketPipe(connected, link, websocket)
         headers = [] if self._sent is None else [("authorization", self._sent)]
         joining = Joining(__version__, self._application, socket.gethostname(), os.getpid())
         try:
@@ -131,20 +159,15 @@ class ClusterDialer:
                 accepted(await ask(link, "POST", JOIN, headers, encoded(joining)))
         except BaseException as error:
             link.close()
-            raise _explained(error, address, link) from None
+            raise _explained(error, address) from None
         pipe.ping_each(PING_S)
         return link
 
 
-def _explained(error: BaseException, address: NodeAddress, link: LinkConnection) -> BaseException:
+def _explained(error: BaseException, address: NodeAddress) -> BaseException:
     """The error of a join, with the address and the remedy."""
-    check = "check that this is the workers.bind-port of a node with 0.5.0 or newer"
-    if not address.has_tls:
-        check += ", and write https:// if it has TLS"
-    if link.is_foreign:
-        return EmbeddingError(f"{address} answers in another protocol: {check}")
     if isinstance(error, StreamBroken | TimeoutError):
-        return NotNow(f"{address} does not answer the join: if its node is not stopping, {check}")
+        return unanswered(address)
     if isinstance(error, NotNow | EmbeddingError):
         return type(error)(f"{address} refuses this process: {error}")
     return error
@@ -158,33 +181,6 @@ async def _resolve(address: NodeAddress) -> tuple[AddressInfo, ...] | NotNow:
         return NotNow(f"the DNS lookup for {address} has timed out: check the name server")
     except (OSError, UnicodeError) as error:
         return NotNow(f"the name of {address} is not known ({error}): correct it")
-
-
-def _connect(address: NodeAddress, target: tuple[Any, ...], access: ClusterAccess) -> socket.socket:
-    """Blocks. Raises NotNow, EmbeddingError."""
-    family, kind, protocol, _, numeric = target
-    context = access.tls_context() if address.has_tls else None
-    try:
-        with socket.socket(family, kind, protocol) as plain:
-            plain.settimeout(CONNECT_S_MAX)
-            plain.connect(numeric)
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if context is None:
-                return plain.dup()
-            return context.wrap_socket(plain, server_hostname=address.host)
-    except ssl.SSLCertVerificationError as error:
-        raise EmbeddingError(
-            f"the certificate of {address} is not trusted ({error.verify_message}): use a name "
-            "that it has, and give its authority as ca_file="
-        ) from None
-    except OSError as error:
-        if isinstance(error, ssl.SSLError) and error.reason == "WRONG_VERSION_NUMBER":
-            text = f"{address} does not use TLS: write http://, or set workers.tls-mode at the node"
-            raise EmbeddingError(text) from None
-        raise NotNow(
-            f"cannot reach {address} ({error.strerror or error}): check that a node runs there, "
-            "with workers.bind-port, and with tokens if it is on another machine"
-        ) from None
 
 
 async def _in_thread(work: Callable[[], Result]) -> Result:

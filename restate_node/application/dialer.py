@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from dataclasses import asdict
 from typing import Any, Protocol
 
-from restate_node.application.errors import EmbeddingError, NotNow
+from restate_node.application.errors import ConfigurationError, NotNow
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.terminal import visible
@@ -65,4 +65,4 @@ def accepted(answer: LinkResponse) -> dict[str, Any]:
     """The document in the answer to `JOIN` or `SERVE`. Raises NotNow, EmbeddingError."""
     if answer.status == 200:
         return json.loads(answer.body)
-    raise (NotNow if answer.status == NOT_NOW else EmbeddingError)(visible(answer.text))
+    raise (NotNow if answer.status == NOT_NOW else ConfigurationError)(visible(answer.text))

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import ConfigurationError
 from restate_node.types.workers.embedding import NODE_NAME
 
 ROOT: Final = 0
@@ -26,7 +26,7 @@ def prepare_home(directory: Path) -> Path:
     if found.st_uid != ROOT:  # The root of a volume belongs to root.
         _check_owner(directory, found)
     if found.st_mode & stat.S_IWOTH:
-        raise EmbeddingError(
+        raise ConfigurationError(
             f"other users can write to {directory}: run `chmod go-w` on it, "
             "or use a new directory within it"
         )
@@ -56,7 +56,7 @@ def _check_entries(home: Path) -> None:
 
 def _check_owner(path: Path, found: os.stat_result) -> None:
     if found.st_uid != os.geteuid():
-        raise EmbeddingError(
+        raise ConfigurationError(
             f"{path} belongs to another user: run as its owner, the user {found.st_uid}, "
             "or use a new directory within it"
         )

@@ -4,9 +4,20 @@ from __future__ import annotations
 
 
 class EmbeddingError(Exception):
-    """An argument is wrong, or the node cannot be started or reached. The message is one line that
-    says what to change. A call that was open may have been stored, and then runs when the node is
-    back.
+    """The base of the next three. The message is one line that says what to change."""
+
+
+class ConfigurationError(EmbeddingError):
+    """An argument, a credential or the setup is wrong. Nothing was sent, and a retry fails, too."""
+
+
+class NotSentError(EmbeddingError):
+    """No node could be started or reached. Nothing was sent, so it is safe to retry."""
+
+
+class OutcomeUnknownError(EmbeddingError):
+    """The request was sent, but not answered. If the cluster has stored it, it still runs. Retry
+    only with the same idempotency key or workflow key.
     """
 
 

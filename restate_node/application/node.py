@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import secrets
 from collections.abc import AsyncGenerator
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
 
 from restate_node.application.client import IngressAnswer, LinkedIngress
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import ConfigurationError, OutcomeUnknownError
 from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.kept_link import KeptLink
 from restate_node.application.schedules import (
@@ -33,6 +34,7 @@ JSON: Final = "application/json"
 APPLY_BATCH: Final = "/internal/batches/apply"
 BATCH_BITS: Final = 53
 """Both as in `types.execution.batches`. A batch acts once, however often it is sent."""
+NOT_READY: Final = 470
 REPEATABLE: Final = ("GET", "HEAD", "PUT")
 """Other requests to the admin API are not repeated when the link is lost: they could act twice."""
 
@@ -59,7 +61,27 @@ class EmbeddedNode:
         sets a limit.
         """
         answer = await self._link.ask("GET", IDLE)
-        _checked(IngressAnswer(answer.status, answer.body))
+        IngressAnswer(answer.status, answer.body).checked()
+
+    async def result(self, invocation_id: str, timeout_s: float | None = None) -> Any:
+        """Wait for the result of a sent call: its JSON value, or bytes if it is no JSON. Raises
+        `restate.HttpError` if the call has failed. After TimeoutError, the call goes on.
+        """
+        path = f"/restate/invocation/{_segment(invocation_id)}"
+        if timeout_s is not None and timeout_s <= 0:
+            answer = await self._ingress.request("GET", f"{path}/output", {}, b"")
+            if answer.status_code == NOT_READY:
+                raise TimeoutError
+        else:
+            async with asyncio.timeout(timeout_s), self._ingress.calling():
+                answer = await self._ingress.request("GET", f"{path}/attach", {}, b"")
+        value = answer.checked().content
+        if (codec := getattr(self.client, "journal_codec", None)) is not None:
+            value = await codec.decode(value)
+        try:
+            return json.loads(value.decode()) if value else None
+        except ValueError:
+            return value
 
     async def request(self, method: str, path: str, document: object = None) -> Any:
         """Use a route of the ingress that the SDK's client lacks, such as
@@ -78,7 +100,7 @@ class EmbeddedNode:
     async def metrics(self) -> str:
         """The node's metrics in the text format of Prometheus, for the application to serve."""
         answer = await self._link.ask("GET", METRICS)
-        return _checked(IngressAnswer(answer.status, answer.body)).text
+        return IngressAnswer(answer.status, answer.body).checked().text
 
     async def invocations(
         self,
@@ -112,7 +134,9 @@ class EmbeddedNode:
         part = {"action": "cancel", "batch": secrets.randbits(BATCH_BITS), "subjects": subjects}
         results = _document(await self._admin("POST", APPLY_BATCH, part))
         if results["refusals"]:
-            raise EmbeddingError(visible(results["refusals"][0]["error"]))
+            refusal = results["refusals"][0]
+            kind = OutcomeUnknownError if refusal.get("is_unconfirmed") else ConfigurationError
+            raise kind(visible(refusal["error"]))
         return results["done"] == 1
 
     async def schedule(
@@ -132,7 +156,9 @@ class EmbeddedNode:
         that an operator has paused stays paused.
         """
         if arg is not None and getattr(self.client, "journal_codec", None) is not None:
-            raise EmbeddingError("the codec of the application cannot encode arg=: leave it out")
+            raise ConfigurationError(
+                "the codec of the application cannot encode arg=: leave it out"
+            )
         rule = {"cron": cron, "every": interval_of(every), "time_zone": zone_of(time_zone)}
         given = {"name": name, **rule, "overlap": overlap, "catch_up": catch_up}
         definition = {field: value for field, value in given.items() if value is not None}
@@ -140,12 +166,12 @@ class EmbeddedNode:
         answer = await self._admin("POST", "/schedules", definition)
         if answer.status_code == 409:
             answer = await self._admin("PUT", f"/schedules/{_segment(name)}", definition)
-        _checked(_blamed(answer))
+        _blamed(answer).checked()
 
     async def unschedule(self, name: str) -> bool:
         """Remove a schedule. False if there is none with this name."""
         answer = await self._admin("DELETE", f"/schedules/{_segment(name)}")
-        return answer.status_code != 404 and bool(_checked(_blamed(answer)))
+        return answer.status_code != 404 and bool(_blamed(answer).checked())
 
     async def _admin(
         self, method: str, path: str, document: object = None, *, may_repeat: bool = True
@@ -158,7 +184,7 @@ class EmbeddedNode:
 
 def _segment(text: object) -> str:
     if not (isinstance(text, str) and text):
-        raise EmbeddingError(f"{text!r} is neither a name nor an id: give one as text")
+        raise ConfigurationError(f"{text!r} is neither a name nor an id: give one as text")
     return quote(text, safe="", errors="replace")
 
 
@@ -166,23 +192,17 @@ def _json(document: object) -> bytes:
     try:
         return b"" if document is None else json.dumps(document).encode()
     except (TypeError, ValueError) as error:
-        raise EmbeddingError(f"an argument cannot be sent as JSON ({error}): change it") from None
+        raise ConfigurationError(
+            f"an argument cannot be sent as JSON ({error}): change it"
+        ) from None
 
 
 def _blamed(answer: IngressAnswer) -> IngressAnswer:
-    """Raise EmbeddingError if the node finds an argument wrong."""
+    """Raise ConfigurationError if the node finds an argument wrong."""
     if answer.status_code in (400, 422):
-        raise EmbeddingError(visible(json.loads(answer.content)["message"]))
-    return answer
-
-
-def _checked(answer: IngressAnswer) -> IngressAnswer:
-    from restate import HttpError
-
-    if answer.status_code >= 400:
-        raise HttpError(answer.status_code, answer.reason_phrase, answer.text)
+        raise ConfigurationError(visible(json.loads(answer.content)["message"]))
     return answer
 
 
 def _document(answer: IngressAnswer) -> Any:
-    return json.loads(answer.content) if _checked(answer).content else None
+    return json.loads(answer.content) if answer.checked().content else None

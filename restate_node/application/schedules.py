@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, timedelta, timezone, tzinfo
 from typing import Any, Literal, TypeAlias
 
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import ConfigurationError
 from restate_node.runtime import python_sdk
 
 Handler: TypeAlias = str | Callable[..., Awaitable[Any]]
@@ -24,16 +24,18 @@ def call_of(handler: Handler, key: str | None, arg: object) -> dict[str, object]
     elif (described := python_sdk.describe_handler(handler)) is not None:
         service, name, serialize = described
     else:
-        raise EmbeddingError(f"{handler!r} is not a handler: give its function, or 'Service/name'")
+        raise ConfigurationError(
+            f"{handler!r} is not a handler: give its function, or 'Service/name'"
+        )
     if not isinstance(key, str | None):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise EmbeddingError(f"key={key!r} is not text: give it as a str")
+        raise ConfigurationError(f"key={key!r} is not text: give it as a str")
     target = "/".join([service, *([] if key is None else [key]), name])
     if arg is None:
         return {"target": target}
     try:
         return {"target": target, "body": json.loads(serialize(arg))}
     except (TypeError, ValueError, AttributeError) as error:
-        raise EmbeddingError(f"arg= cannot be sent as JSON ({error}): change it") from None
+        raise ConfigurationError(f"arg= cannot be sent as JSON ({error}): change it") from None
 
 
 def interval_of(every: object) -> str | None:
@@ -41,7 +43,7 @@ def interval_of(every: object) -> str | None:
     if every is None or isinstance(every, str):
         return every
     if not isinstance(every, timedelta):
-        raise EmbeddingError(f"every={every!r} is not a duration: give a timedelta")
+        raise ConfigurationError(f"every={every!r} is not a duration: give a timedelta")
     return f"{every // timedelta(milliseconds=1)}ms"
 
 
@@ -52,5 +54,7 @@ def zone_of(time_zone: object) -> object:
     if not isinstance(time_zone, timezone):
         return str(time_zone) if isinstance(time_zone, tzinfo) else time_zone
     if time_zone != UTC:
-        raise EmbeddingError(f"time_zone={time_zone} is an offset: give a zone, such as Asia/Tokyo")
+        raise ConfigurationError(
+            f"time_zone={time_zone} is an offset: give a zone, such as Asia/Tokyo"
+        )
     return "UTC"

@@ -16,10 +16,13 @@ import socket
 import ssl
 import threading
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
+
+if TYPE_CHECKING:
+    from restate_node.runtime.link.websocket import WebSocket
 
 READ_BYTES: Final = 256 * 1024
 _NOT_READY: Final = (BlockingIOError, InterruptedError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -30,7 +33,10 @@ _sockets = WeakSet[socket.socket]()
 class SocketPipe:
     """See `runtime.link.connection.Pipe`. It owns the socket, which is connected."""
 
-    def __init__(self, connected: socket.socket, link: LinkConnection) -> None:
+    def __init__(
+        self, connected: socket.socket, link: LinkConnection, websocket: WebSocket | None = None
+    ) -> None:
+        self._websocket = websocket
         self._socket = connected
         self._link = link
         self._loop = asyncio.get_running_loop()
@@ -92,7 +98,7 @@ class SocketPipe:
     def _send(self, data: bytes) -> bool:
         """Send what the socket takes. True if nothing is left. Raises OSError."""
         unsent = self._unsent
-        unsent += data
+        unsent += self._websocket.encode(data) if self._websocket and data else data
         try:
             while unsent:
                 del unsent[: self._socket.send(unsent)]
@@ -105,13 +111,18 @@ class SocketPipe:
         try:
             with self._lock:
                 count = self._socket.recv_into(self._buffer)
+                data = bytes(self._buffer[:count])
+                if self._websocket is not None and count:
+                    # A pong leaves with the next write, at the latest with the next ping.
+                    data = self._websocket.decode(data, self._unsent.extend)
         except _NOT_READY:
             return
         except OSError:
-            count = 0
-        if count:
-            self._link.data_received(bytes(self._buffer[:count]))
-        else:
+            self.abort()
+            return
+        if data:
+            self._link.data_received(data)
+        elif not count:
             self.abort()
 
 

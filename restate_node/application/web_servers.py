@@ -19,7 +19,7 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from restate_node.application.blocking_node import StartedNode
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import ConfigurationError
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_thread import NodeThread
 
@@ -29,9 +29,11 @@ Result = TypeVar("Result")
 def check_server() -> None:
     """Raise EmbeddingError if the node's thread cannot work under this server."""
     if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
-        raise EmbeddingError("uWSGI runs no threads, and the node needs one: add --enable-threads")
+        raise ConfigurationError(
+            "uWSGI runs no threads, and the node needs one: add --enable-threads"
+        )
     if _are_threads_greenlets() and _is_preloading():
-        raise EmbeddingError(
+        raise ConfigurationError(
             "under gevent or eventlet, each worker would repeat the steps of gunicorn's master: "
             "remove --preload, or call start() in the hook post_worker_init"
         )

@@ -6,7 +6,13 @@
 from restate_node.application.block import Embedding, connect, embedded
 from restate_node.application.blocking_client import BlockingClient
 from restate_node.application.blocking_node import BlockingNode
-from restate_node.application.errors import EmbeddingError, StreamError
+from restate_node.application.errors import (
+    ConfigurationError,
+    EmbeddingError,
+    NotSentError,
+    OutcomeUnknownError,
+    StreamError,
+)
 from restate_node.application.invocations import InvocationInfo
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.streams.block import BlockingStreamWriter, StreamWriter
@@ -16,10 +22,13 @@ __all__ = [
     "BlockingClient",
     "BlockingNode",
     "BlockingStreamWriter",
+    "ConfigurationError",
     "EmbeddedNode",
     "Embedding",
     "EmbeddingError",
     "InvocationInfo",
+    "NotSentError",
+    "OutcomeUnknownError",
     "StreamError",
     "StreamEvent",
     "StreamWriter",

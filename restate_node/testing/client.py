@@ -510,7 +510,7 @@ def _milliseconds(duration: timedelta | float | None) -> int | None:
     if duration is None:
         return None
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    return int(seconds * 1000)
+    return max(0, int(seconds * 1000))
 
 
 def _schema_version(machine: Machine) -> int:

@@ -3,14 +3,18 @@
 The jobs of anyio's threads go to the executor of the loop instead; Pydantic AI runs synchronous
 tools that way. The database of the SDK's sessions has a native thread that cannot be replaced, so
 time does not jump while a handler waits for it.
+
+Django refuses queries while a loop runs. So it sees none within a job, as in a real thread.
 """
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import copy_context
 from importlib import import_module
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from restate_node.runtime import python_sdk
@@ -37,6 +41,11 @@ class LibraryThreads:
         if "anyio" in sys.modules:
             backend = import_module("anyio._backends._asyncio").AsyncIOBackend
             yield replaced(backend, "run_sync_in_worker_thread", self._run_on_loop)
+        if "django" in sys.modules:
+            yield replaced(import_module("django.utils.asyncio"), "get_running_loop", _loop_of_task)
+            # This selects the connection of the thread, which has the transaction of the test.
+            hiding = SimpleNamespace(**vars(asyncio) | {"get_running_loop": _loop_of_task})
+            yield replaced(import_module("asgiref.local"), "asyncio", hiding)
         if (wait := python_sdk.database_wait()) is not None:
             yield around(*wait, self._await_database)
 
@@ -50,3 +59,10 @@ class LibraryThreads:
             return await settled(answer)
         finally:
             self._waiting.remove(process)
+
+
+def _loop_of_task() -> asyncio.AbstractEventLoop:
+    """`asyncio.get_running_loop`, except in the jobs of the executor, which have no task."""
+    if (task := asyncio.current_task()) is None:
+        raise RuntimeError("no running event loop")
+    return task.get_loop()

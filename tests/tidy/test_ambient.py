@@ -109,6 +109,7 @@ OWNERS = {
     "typer": ("ctl",),
     "uvloop": ("runtime/real",),
     "watchfiles": ("dev",),
+    "wsproto": ("runtime/link",),
     "zstandard": ("runtime/real", "wire"),
 }
 """Where code may import what reaches out of the process or belongs to one program."""

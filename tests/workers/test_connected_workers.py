@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import restate
 
-from restate_node.embedding import EmbeddingError
+from restate_node.embedding import ConfigurationError, EmbeddingError
 from restate_node.node.linking.link_guest import LinkGuest
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.protocol.cluster_format import ClusterFormat
@@ -324,5 +324,42 @@ def test_a_call_is_not_repeated_when_its_outcome_may_be_gone(cut_s: int, is_repe
         (result,) = await asyncio.gather(open_call, return_exceptions=True)
         assert len(runs) == 1
         assert result == 1 if is_repeated else "check whether the request was done" in str(result)
+
+    run(story)
+
+
+def test_results_and_arguments_of_the_client() -> None:
+    """Goal: the outcome of a send, with its reason; and values that views pass on unchecked."""
+    carts = restate.VirtualObject("Cart")
+
+    @carts.handler()
+    async def pay(ctx: restate.ObjectContext, seconds: int) -> list[str]:
+        if seconds < 0:
+            raise restate.TerminalError("the card was declined", 402)
+        await ctx.run_typed("wait", asyncio.sleep, delay=seconds)
+        return [ctx.key()]
+
+    async def use(node: Any) -> None:
+        sent = await node.client.object_send(pay, 0, 5, send_delay=timedelta(seconds=-2))
+        for timeout_s in (0, 1):
+            with pytest.raises(TimeoutError):
+                await node.result(sent.invocation_id, timeout_s=timeout_s)
+        for timeout_s in (10, 0, None):
+            assert await node.result(sent.invocation_id, timeout_s=timeout_s) == ["0"]
+        sent = await node.client.object_send(pay, "a", -1)
+        for failing in (node.result(sent.invocation_id), node.client.object_call(pay, "a", -1)):
+            with pytest.raises(restate.HttpError, match=r"HTTP 402: .*: the card was declined$"):
+                await failing
+        for empty in ({"idempotency_key": ""}, {"headers": {"Idempotency-Key": ""}}):
+            with pytest.raises(ConfigurationError, match="idempotency key is empty"):
+                await node.client.object_call(pay, "a", 0, **empty)
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster()
+        key = "publickeyv1_w7YHemBctH5Ck2nQRQ47iBBqhNHy4FV7t2Usbye2A6f"
+        with pytest.raises(ConfigurationError, match="remove identity_keys="):
+            await world.connect(restate.app([carts], identity_keys=[key]))
+        worker = await world.connect(restate.app([carts]))
+        await worker.run(use(worker.node))
 
     run(story)

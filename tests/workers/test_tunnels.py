@@ -44,6 +44,7 @@ class ScriptedWorker:
         self.verdict: str | None = None
         self.attempts: list[int] = []
         self.is_silent = False
+        self.is_draining = False
         self.tunnel = TunnelGuest(tunnels, "10.0.0.1").tunnel
         self.tunnel.connection_made(self)
         self.server.initiate_connection()
@@ -73,6 +74,8 @@ class ScriptedWorker:
             self.respond(stream, 200, *self._said.items())
         elif path == "/http/in-process/9080/discover":
             self.respond(stream, 200, MANIFEST_TYPE, body=MANIFEST)
+        elif path == "/_/drain-tunnel":
+            self.is_draining = True
         else:
             self.attempts.append(stream)
 
@@ -201,5 +204,30 @@ def test_strangers_are_closed() -> None:
         talking.flush()
         await until(lambda: not talking.tunnel.is_open, 0.1)
         await until(lambda: not silent.tunnel.is_open, 7)
+
+    with_tunnels(story)
+
+
+@pytest.mark.parametrize("step_ends", [True, False])
+def test_a_tunnel_drains_before_its_token_expires(step_ends: bool) -> None:
+    """Goal: running steps end in order, but none outlasts the token. How: a token for 30 s."""
+
+    async def story(world: WorkerWorld, tunnels: Tunnels) -> None:
+        node = tunnels.port.node
+        expiry_ms = node.clock.unix_ms() + 30_000
+        guarded = {"workers": WorkersOptions(bind_port=1), "auth": AuthOptions(tokens_file="t")}
+        entries = (entry("shop", "serve", expires_at_ms=expiry_ms),)
+        node.live.apply(NodeSettings(replace(node.options, **guarded), entries))
+        worker = ScriptedWorker(tunnels)
+        await until(node.workers.worker_counts)
+        exchange = await node.workers.open(ADDRESS, ATTEMPT)
+        await until(lambda: worker.is_draining, 20)
+        await asyncio.sleep(5)
+        assert worker.tunnel.is_open and not node.workers.worker_counts().get(ADDRESS.uri)
+        if step_ends:
+            exchange.abort()
+        await until(lambda: not worker.tunnel.is_open, 20)
+        assert (node.clock.unix_ms() < expiry_ms) == step_ends
+        exchange.abort()
 
     with_tunnels(story)

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
+from typing import Final
+
 from restate_node.node.linking.session import NotAdmitted
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.workers.link import REFUSED
 from restate_node.workers.worker import WorkerConnection
+
+UNSIGNED: Final = (
+    "it answers 401: remove identity_keys= and authentication middleware, since only the node can "
+    "call a connected process, or give the node the matching key as "
+    "worker.invoker.request-identity-private-key-pem-file"
+)
 
 
 class DirectTransport:
@@ -30,4 +39,5 @@ async def discover_worker(connection: WorkerConnection, uri: str) -> Deployment:
     try:
         return await discover(DirectTransport(connection), address)
     except DiscoveryFailed as error:
-        raise NotAdmitted(REFUSED, f"the application cannot be registered: {error}") from None
+        reason = UNSIGNED if error.status == HTTPStatus.UNAUTHORIZED else error
+        raise NotAdmitted(REFUSED, f"the application cannot be registered: {reason}") from None

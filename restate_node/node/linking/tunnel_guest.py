@@ -39,6 +39,8 @@ from restate_node.workers.worker import GiveWay, Worker, WorkerOrigin
 logger = structlog.get_logger(__name__)
 
 LATE_REFUSALS_MAX: Final = 1024
+DRAIN_MS_MAX: Final = 120_000
+"""The SDK for TypeScript closes a draining tunnel after this time."""
 VERDICT_CHARACTERS_MAX: Final = 512
 _FINAL_VERDICTS: Final = {400: BAD_NAME, 401: UNAUTHORIZED, 403: UNAUTHORIZED}
 """An operator can remove the cause of any other refusal while the worker runs."""
@@ -86,7 +88,7 @@ class TunnelGuest:
         tunnel, worker = self.tunnel, self.worker
         services = worker.services if worker else frozenset[str]()
         try:
-            self._port.admission.authorize(self._credentials, self._application, services)
+            owner = self._port.admission.authorize(self._credentials, self._application, services)
         except NotAdmitted:
             self.close()
             return
@@ -97,6 +99,17 @@ class TunnelGuest:
             before, self._unanswered = self._unanswered, tunnel.oldest_unanswered
             worker.is_stalled = before is not None and before is self._unanswered
             self._node.workers.local.offer(worker)
+            self._drain_before(owner.expires_at_ms, worker)
+
+    def _drain_before(self, expires_at_ms: int, worker: Worker) -> None:
+        """An SDK reads its token only when it dials. If it returns with the same one, it keeps that
+        tunnel for half of the remaining time.
+        """
+        drain_ms = min(DRAIN_MS_MAX, (expires_at_ms - worker.origin.since_ms) // 2)
+        if worker.is_in_pool and self._node.clock.unix_ms() >= expires_at_ms - drain_ms:
+            self._node.tasks.spawn(
+                TaskKind.CONNECTION, "drain", self.move(), lambda _: self.close()
+            )
 
     async def move(self) -> None:
         """See `Guest`."""

@@ -2,6 +2,7 @@
 
 first bytes ─┬─ `MAGIC`               ─▶ a link
              ├─ SETTINGS of HTTP/2    ─▶ a tunnel: the worker is the server, and speaks first
+             ├─ GET                   ─▶ a link within a WebSocket, if it is that upgrade
              └─ anything else         ─▶ one line that names the right port
 """
 
@@ -15,6 +16,7 @@ from restate_node.node.linking.link_guest import LinkGuest
 from restate_node.node.linking.port import GUESTS_MAX, STRANGERS_MAX, WorkersPort
 from restate_node.node.linking.tunnel_guest import TunnelGuest, Tunnels
 from restate_node.node.node import Node
+from restate_node.runtime.link.websocket import WebSocketPipe
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.http2_codes import ErrorCode, FrameType
 from restate_node.runtime.real.services.http2_client import PREFACE
@@ -48,6 +50,11 @@ def _accept_link(port: WorkersPort, transport: asyncio.Transport, head: bytes) -
 
 
 def _accept_other(tunnels: Tunnels, transport: asyncio.Transport, head: bytes) -> asyncio.Protocol:
+    if head.startswith(b"GET "):
+        link = LinkGuest(tunnels.port, transport.get_extra_info("peername")[0]).link
+        pipe = WebSocketPipe(transport, link, _wrong_port(head))
+        pipe.data_received(head)
+        return pipe
     if head[0] != 0 or head[3] != FrameType.SETTINGS:
         transport.write(_wrong_port(head))
         transport.close()

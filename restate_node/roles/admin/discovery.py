@@ -53,9 +53,11 @@ SHOWN_BYTES_MAX: Final = 512
 class DiscoveryFailed(Exception):
     """The deployment cannot be registered like this. `code` is one of Restate's."""
 
-    def __init__(self, code: str, message: str) -> None:
+    def __init__(self, code: str, message: str, status: int | None = None) -> None:
         super().__init__(f"[{code}] {message}")
         self.code = code
+        self.status = status
+        """Of the response, if that is the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +102,7 @@ async def discover(
         uri = without_credentials(address.uri)
         shown = answer.body[:SHOWN_BYTES_MAX].decode(errors="replace")
         text = f"'{uri}' answered with status code {answer.head.status}: {shown}"
-        raise DiscoveryFailed("META0003", text)
+        raise DiscoveryFailed("META0003", text, answer.head.status)
     content_type = answer.head.header("content-type")
     try:
         manifest = await run_steps(parse_manifest_in_steps(content_type, answer.body))

@@ -10,7 +10,8 @@ from contextlib import suppress
 from typing import Final
 
 from restate_node import __version__
-from restate_node.application.cluster_dialer import CONNECT_S_MAX, JOIN_S_MAX, ClusterDialer
+from restate_node.application.cluster_dialer import JOIN_S_MAX, ClusterDialer
+from restate_node.application.cluster_sockets import CONNECT_S_MAX
 from restate_node.application.dialer import LinkOwner, accepted, encoded
 from restate_node.application.errors import NotNow
 from restate_node.node.linking.link_guest import LinkGuest

@@ -62,11 +62,13 @@ class Subject(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     key: str | None = None
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why an invocation is not changed."""
 
     id: str
     error: str
+    is_unconfirmed: bool = False
+    """No leader has answered, so the action may have taken effect."""
 
 
 class BatchPlan(msgspec.Struct, frozen=True):

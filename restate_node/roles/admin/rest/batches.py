@@ -130,6 +130,10 @@ _CALLEE_RESTARTED: Final = (
     "{} is not restarted: that would repeat its call {}, which was restarted by itself; "
     "restart it from a later step, or by its id"
 )
+_CANCELLED_LATE: Final = (
+    "A handler gets its cancellation when it waits for a step, a call or a timer. "
+    "One that keeps failing before that is still retried: kill it."
+)
 _RUNS_AGAIN: Final = (
     "Calls that have not failed will run again, such as {}. "
     "To keep them, restart from a later step, or restart only the failed callees."
@@ -251,6 +255,9 @@ class Batches:
             subjects = [one for one in checked if one is not None]
             if request.action is BatchAction.RESTART:
                 await self._note_callees(draft, subjects)
+        is_failing = (row.status in ("backing-off", "paused") for row in outermost)
+        if request.action is BatchAction.CANCEL and any(is_failing):
+            draft.notes.append(_CANCELLED_LATE)
         if request.key is not None and subjects and not draft.has_workflows:
             raise RequestRefused(422, "only workflows take a new key, and none is selected")
         return BatchPlan(
@@ -406,7 +413,7 @@ class Batches:
                 results.refusals.append(Refusal(subject.id, refused.message))
             except Unanswered as unanswered:
                 error = f"{subject.id} is not confirmed: {unanswered}; try again"
-                results.refusals.append(Refusal(subject.id, error))
+                results.refusals.append(Refusal(subject.id, error, is_unconfirmed=True))
 
         await for_each(part.subjects, act)
         return results
