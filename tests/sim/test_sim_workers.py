@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_seed_holds_and_decides_everything() -> None:
-    """Goal: K1 to K5, and one trace. How: a run here, and one with other hashes of strings."""
+    """Goal: K1 to K6, and one trace. How: a run here, and one with other hashes of strings."""
     outcome = run_seed(1)
     assert outcome.findings == () and outcome.calls > 50 and outcome.faults > 15
     command = [sys.executable, "-m", "restate_node.sim", "workers", "--seed", "1"]
@@ -25,7 +25,14 @@ def test_a_seed_holds_and_decides_everything() -> None:
 
 @pytest.mark.parametrize(
     ("mutant", "code"),
-    [("relay-takes-no-slot", "K1"), ("node-ignores-ticket", "K2"), ("leaving-is-failing", "K3")],
+    [
+        ("relay-takes-no-slot", "K1"),
+        ("node-ignores-ticket", "K2"),
+        ("leaving-is-failing", "K3"),
+        ("new-leader-ignores-leases", "K6"),
+        ("dropped-link-ends-lease", "K6"),
+        ("unstored-result-is-dropped", "K6"),
+    ],
 )
 def test_the_planted_bug_is_found(mutant: str, code: str) -> None:
     """Goal: each by its own invariant. How: seeds until one fails."""

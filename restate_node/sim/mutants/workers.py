@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.runner import StepRunner
 from restate_node.node.linking.apis import LinkApis
+from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.services import EndpointAddress, ExchangeBroken, FailureCause
@@ -12,7 +15,9 @@ from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 from restate_node.workers import link_exchange
 from restate_node.workers.claims import OnChange, Wanted
+from restate_node.workers.leases import Leases
 from restate_node.workers.relay import RemoteWorkers
+from restate_node.workers.worker import Worker
 
 
 @mutant(RemoteWorkers, "claim")
@@ -40,6 +45,30 @@ def leaving_is_failing(
     return ExchangeBroken(address, blamed, detail)
 
 
-MUTANTS: Final = {
-    one.name: one for one in (relay_takes_no_slot, node_ignores_ticket, leaving_is_failing)
-}
+@mutant(TermLeases, "learn")
+async def new_leader_ignores_leases(_: Original, *_arguments: object) -> bool:
+    """A new leader begins attempts without asking for those of the former one; see K6."""
+    return False
+
+
+@mutant(Leases, "disconnect")
+def dropped_link_ends_lease(disconnect: Original, leases: Leases, worker: Worker, _: float) -> None:
+    """A worker gets no time to reconnect; see K6."""
+    disconnect(leases, worker, 0.0)
+
+
+@mutant(StepRunner, "_keep_results")
+def unstored_result_is_dropped(_: Original, runner: StepRunner, execution: Execution) -> None:
+    """A step that ends between two attempts loses its result; see K6."""
+    runner.release(execution)
+
+
+_ALL: Final = (
+    relay_takes_no_slot,
+    node_ignores_ticket,
+    leaving_is_failing,
+    new_leader_ignores_leases,
+    dropped_link_ends_lease,
+    unstored_result_is_dropped,
+)
+MUTANTS: Final = {one.name: one for one in _ALL}

@@ -33,7 +33,9 @@ class ShopProcess:
         self.life = world.loop.boot(host)
         nodes = rng.sample(world.hosts, len(world.hosts))
         self._dialer = SimDialer(world.network, self.life, nodes, APPLICATION)
-        self._offer = Offer(version, rng.choice(SLOTS), STOP_TIMEOUT_S)
+        self._steps = shop.steps
+        process = shop.steps.add_process(self.life)
+        self._offer = Offer(version, rng.choice(SLOTS), STOP_TIMEOUT_S, process=process)
         handlers = version and Handlers(shop.application(self._check_slots), self._offer)
         self._link = self.life.context.copy().run(KeptLink, self._dialer, handlers or None)
         self.ingress = LinkedIngress(self._link, rng.randbytes)
@@ -42,6 +44,7 @@ class ShopProcess:
 
     async def stop(self) -> None:
         """SIGTERM. Returns when the process has ended."""
+        self._steps.stopping.add(self.life)
         self._main.cancel()
         await asyncio.wait([self._main])
         self._loop.kill(self.life)
@@ -59,14 +62,20 @@ class ShopProcess:
         finally:
             await self._link.close()
 
-    def _check_slots(self, running: int) -> None:
-        """The process would let a surplus attempt wait. So the links are counted, too."""
-        sent = max(map(_attempts_on, self._dialer.pipes), default=0)
+    def _check_slots(self, running: int, retried: set[str]) -> None:
+        """The process would let a surplus attempt wait. So the links are counted, too, except
+        for the attempts that a lease may have brought: those need no free slot.
+        """
+        sent = max((len(_attempts_on(link) - retried) for link in self._dialer.pipes), default=0)
         if (slots := self._offer.slots) is not None and max(running, sent) > slots:
             text = f"{self.life!r} has {slots} slots, runs {running} attempts, and has got {sent}"
             self._found(f"K1 violated: {text}")
 
 
-def _attempts_on(link: LinkConnection) -> int:
-    names = (dict(stream.head[2]) for stream in link.served.values())
-    return sum(INVOCATION_HEADER in one and CHECK_HEADER not in one for one in names)
+def _attempts_on(link: LinkConnection) -> set[str]:
+    heads = (dict(stream.head[2]) for stream in link.served.values() if stream.head[0] == "POST")
+    return {
+        one[INVOCATION_HEADER]
+        for one in heads
+        if INVOCATION_HEADER in one and CHECK_HEADER not in one
+    }

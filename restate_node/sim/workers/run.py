@@ -1,12 +1,13 @@
 """One seed: three nodes, four workers and two callers, which all meet faults.
 
-    orderly stops of workers and a node ─▶ faults, and often a release ─▶ healing ─▶ idle: check
+    orderly stops ─▶ short faults ─▶ long faults, and often a release ─▶ healing ─▶ idle: check
 
 K1  a worker never gets or runs more attempts than it has slots, across all leaders
 K2  a call is one invocation, also if a new link repeats it; an accepted one is booked once
 K3  the orderly stop of a worker or a node uses no retry, and fails no call
 K4  a release with the same steps runs no step in a check, and finds no misfit
 K5  after healing, all calls end, and only the newest version stays
+K6  a step is not started again while its process is alive and keeps its lease
 """
 
 from __future__ import annotations
@@ -87,6 +88,7 @@ class _WorkersRun(StagedRun):
 
     def logged(self, who: str, level: str, text: str) -> None:
         """A move that cannot be proven pauses its invocation until the old version returns."""
+        self.shop.steps.logged(text)
         if text.startswith("invocation paused"):
             self._has_unproven = True
             if "is not proven to fit" not in text:
@@ -102,6 +104,8 @@ class _WorkersRun(StagedRun):
         await until(lambda: all(self._versions()), "all nodes know the application")
         await self._under_load(FRAGILE, self._stop_in_order)
         await until(lambda: not self.shop.has_open_calls, "the calls end after orderly stops")
+        await self._under_load(ORDERS, self._interrupt)
+        self.shop.steps.may_leases_expire = True
         await self._under_load(ORDERS, self._make_trouble)
         await self._settle()
         self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
@@ -162,6 +166,17 @@ class _WorkersRun(StagedRun):
         await until(lambda: self._site.has_replicas(COPIES), f"{life.host} returns")
 
     # ------------------------------------------------------------ faults
+
+    async def _interrupt(self) -> None:
+        """Faults that cost no worker its lease."""
+        for host in WORKERS:
+            await self._reset(host, self.rng.uniform(0.5, 1.5))
+        life = self.rng.choice(self._world.lives)
+        self._note(f"{life.host} is killed")
+        self._world.crash(life.host, Death.KILLED)
+        await asyncio.sleep(self.rng.uniform(0, CALM_SECONDS_MAX))
+        self._world.start(life.host)
+        await until(lambda: self._site.has_replicas(COPIES), f"{life.host} returns")
 
     async def _make_trouble(self) -> None:
         rng = self.loop.streams.stream("nemesis")

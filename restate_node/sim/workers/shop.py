@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
@@ -24,10 +24,12 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.runtime.simulated.services import ServiceCall
+from restate_node.runtime.simulated.services import CallerGone, ServiceCall
+from restate_node.runtime.step_host import STEP_HOST, StepCall
 from restate_node.sim.workers.application import application_of
+from restate_node.sim.workers.step_ledger import StepLedger
 from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
-from restate_node.types.workers.link import CHECK_HEADER
+from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER
 
 ORDERS: Final = "Orders"
 FRAGILE: Final = "Fragile"
@@ -61,26 +63,32 @@ class Shop:
         self._rng = rng
         self._found = found
         self.orders: dict[str, Order] = {}
+        self.steps = StepLedger(found)
 
     # ------------------------------------------------------------ workers
 
-    def application(self, on_attempt: Callable[[int], None]) -> AsgiApplication:
-        """The code of one process. `on_attempt` gets how many attempts run, as each begins."""
-        running = 0
+    def application(self, on_attempt: Callable[[int, set[str]], None]) -> AsgiApplication:
+        """The code of one process. `on_attempt` gets how many invocations run as an attempt
+        begins, and those that have had an attempt here before.
+        """
+        running, retried = Counter[str](), set[str]()
 
         async def invoke(call: ServiceCall) -> None:
-            nonlocal running
             is_check = CHECK_HEADER in dict(call.head.headers)
             run = partial(self._run, is_check=is_check)
             handlers: dict[str, Handler] = {f"{ORDERS}/run": run, f"{FRAGILE}/run": run}
             handlers["Ledger/book"] = self._book
             if is_check:
                 return await served(handlers, lambda _invocation, _reason: None)(call)
-            on_attempt(running := running + 1)
+            invocation = dict(call.head.headers)[INVOCATION_HEADER]
+            if invocation in running:
+                retried.add(invocation)
+            running[invocation] += 1
+            on_attempt(len(+running), retried | {one for one in running if not running[one]})
             try:
                 await served(handlers, self._broken)(call)
             finally:
-                running -= 1
+                running[invocation] -= 1
 
         return application_of(_SERVICES, invoke)
 
@@ -90,11 +98,12 @@ class Shop:
         async def step() -> bytes:
             if is_check:
                 self._found(f"K4 violated: a check has run the step of {name}")
-            await asyncio.sleep(step_seconds)
+            with self.steps.running(name):
+                await asyncio.sleep(step_seconds)
             return b""
 
         self.orders[name].invocations.add(ctx.invocation)
-        await ctx.run(step)
+        await _run_hosted(ctx, step)
         await ctx.call("Ledger", "book", ledger, name.encode())
         if sleep_ms:
             await ctx.sleep(self._clock.unix_ms() + sleep_ms)
@@ -144,3 +153,16 @@ class Shop:
                 yield f"K2 violated: {name} has become {', '.join(sorted(order.invocations))}"
             elif not order.is_accepted <= booked[name] <= 1:
                 yield f"K2 violated: {name} is booked {booked[name]} times"
+
+
+async def _run_hosted(ctx: Conversation, work: Callable[[], Awaitable[bytes]]) -> None:
+    """Run the handler's only step as `runtime.sdk_hooks` would."""
+    if (host := STEP_HOST.get()) is None:
+        await ctx.run(work)
+        return
+    host.begin(ctx.seed)
+    try:
+        await ctx.run(partial(host.run_step, StepCall(0, "step", work, is_async=True)))
+    except asyncio.CancelledError:
+        raise CallerGone("the attempt has ended during its step") from None
+    host.forget_step(0)
