@@ -79,6 +79,7 @@ class Application:
         self._application = application or self._application
         check_application(self._application)
         life = self._processes.boot(self._name)
+        life.keeps_order = True
         self._users.append(life)
         service = AsgiService(
             self._application, self._processes, life, self._virtual_ms, self._post

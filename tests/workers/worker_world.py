@@ -83,6 +83,7 @@ class WorkerWorld(NodeWorld):
         """Start a process. Raises EmbeddingError."""
         self._process_count += 1
         life = self.loop.boot(f"worker-{self._process_count}")
+        life.keeps_order = True
         dialer = SimDialer(self.network, life, nodes or NAMES, name, token)
 
         async def start() -> WorkerProcess:

@@ -52,7 +52,16 @@ DeathListener = Callable[[Death], None]
 class Incarnation:
     """One process of a host, from its start to its death."""
 
-    __slots__ = ("_listeners", "context", "held", "host", "life", "number", "step_seconds")
+    __slots__ = (
+        "_listeners",
+        "context",
+        "held",
+        "host",
+        "keeps_order",
+        "life",
+        "number",
+        "step_seconds",
+    )
 
     def __init__(self, host: str, number: int) -> None:
         self.host = host
@@ -60,6 +69,8 @@ class Incarnation:
         self.life = Life.RUNNING
         self.held: list[asyncio.Handle] = []
         self.step_seconds = 0.0
+        self.keeps_order = False
+        """Its tasks start in order, as with asyncio. The replay of a user's handler needs that."""
         self._listeners: list[DeathListener] = []
         # A new context: a process inherits no context variables from the code that started it.
         self.context = Context()

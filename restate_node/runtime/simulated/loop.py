@@ -43,6 +43,7 @@ from restate_node.runtime.simulated.hosts import Death, Incarnation, Life, curre
 from restate_node.runtime.simulated.no_machine import NoMachine
 from restate_node.runtime.simulated.streams import Streams
 from restate_node.runtime.simulated.trace import Trace, TraceSink
+from restate_node.runtime.simulated.turn_order import shuffle
 
 T = TypeVar("T")
 ExceptionHandler = Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object]
@@ -348,7 +349,7 @@ class SimLoop(NoMachine):
         # One by one, because the thread of a library in a user's test may add a callback meanwhile.
         batch = [self._ready.popleft() for _ in range(len(self._ready))]
         if len(batch) > 1:
-            self._order.shuffle(batch)
+            shuffle(batch, self._order)
         self._count_turn()
         for handle in batch:
             self._step(handle)
