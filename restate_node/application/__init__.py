@@ -22,6 +22,7 @@ The handlers:
 
     attempts         runs them within the limit, and ends them in order
     late_attempts    drops those that the node has taken back while the loop was blocked
+    liveness         shows that the process is alive while it cannot answer, with `watchdog`
     loop_hooks       follows their threads and tasks
     steps            the step runner
     program_end      stops them at SIGTERM, and before Python closes its thread pools

@@ -25,7 +25,7 @@ from restate_node.application.steps.backpressure import Backpressure
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.runner import StepRunner
 from restate_node.application.steps.threads import CALLS_MAX, THREADS_MIN, Job, StepThreads
-from restate_node.application.tracing import continue_trace
+from restate_node.application.tracing import continue_trace, own_error_scope
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.asgi_calls import request_scope
 from restate_node.runtime.link.connection import LinkConnection
@@ -38,6 +38,7 @@ from restate_node.types.workers.link import (
     BUSY,
     CHECK_HEADER,
     INVOCATION_HEADER,
+    JOINS_THREAD_HEADER,
     LEASE_HEADER,
     LEFT,
     WAITING,
@@ -250,7 +251,9 @@ class Attempts:
             else:
                 return
             continue_trace(headers)
-            await answer_with(application, request_scope(*stream.head), stream)
+            own = [(JOINS_THREAD_HEADER, "1")] if execution.jobs else ()
+            with own_error_scope():
+                await answer_with(application, request_scope(*stream.head), stream, own)
         except Exception:
             logger.exception("the application has failed to answer %s", stream.head[1])
         except SystemExit as error:

@@ -19,6 +19,7 @@ from restate_node.application.blocking_node import BlockingNode, StartedNode
 from restate_node.application.cluster_access import ClusterAccess, FileName
 from restate_node.application.cluster_dialer import ClusterDialer
 from restate_node.application.errors import EmbeddingError
+from restate_node.application.liveness import with_lock, with_watchdog
 from restate_node.application.local_dialer import LocalDialer
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_log import logger
@@ -86,7 +87,15 @@ def embedded(
         return Embedding(Opening(partial(LocalDialer, path, None), None, None, path))
     offer = _with_version(offer, app)
     handlers = Handlers(app, offer)
-    return Embedding(Opening(partial(LocalDialer, path, options), app, handlers, path))
+    return Embedding(
+        Opening(
+            partial(LocalDialer, path, options),
+            app,
+            handlers,
+            path,
+            liveness=partial(with_lock, path),
+        )
+    )
 
 
 def connect(
@@ -123,7 +132,15 @@ def connect(
     elif app is not None:
         handlers = Handlers(app, offer)
     new_dialer = partial(ClusterDialer, access, name or "")
-    return Embedding(Opening(new_dialer, app, handlers, (access.addresses, name)))
+    return Embedding(
+        Opening(
+            new_dialer,
+            app,
+            handlers,
+            (access.addresses, name),
+            liveness=partial(with_watchdog, new_dialer),
+        )
+    )
 
 
 def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) -> Offer:

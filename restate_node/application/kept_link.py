@@ -91,6 +91,7 @@ class KeptLink:
         self._reported_limits: dict[str, int] = {}
         self._reported_slots: int | None = None
         self._is_serving = handlers is not None and not handlers.offer.is_leaving
+        self.process = handlers.offer.process if handlers else ""
         self.node_pid = 0
 
     async def open(self) -> None:

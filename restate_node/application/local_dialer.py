@@ -144,7 +144,7 @@ def _connect(path: Path) -> socket.socket | None:
 
 def _start_node(home: Path, lock: int) -> tuple[socket.socket, subprocess.Popen[bytes]]:
     """The node gets a session of its own, so that Ctrl-C and reloaders do not reach it."""
-    command = [_interpreter(), "-P", "-m", NODE_PROGRAM, str(home), str(lock)]
+    command = [interpreter(), "-P", "-m", NODE_PROGRAM, str(home), str(lock)]
     near, far = socket.socketpair()
     with near, far, open(home / LOG_FILE, "ab") as log:
         launcher = subprocess.Popen(
@@ -153,13 +153,13 @@ def _start_node(home: Path, lock: int) -> tuple[socket.socket, subprocess.Popen[
             stdout=log,
             stderr=log,
             pass_fds=[lock],
-            env={**os.environ, "PYTHONPATH": _library_path()},
+            env={**os.environ, "PYTHONPATH": library_path()},
             start_new_session=True,
         )
         return near.dup(), launcher
 
 
-def _interpreter() -> str:
+def interpreter() -> str:
     """A Python of this version. Under uWSGI and mod_wsgi, `sys.executable` is the server."""
     if os.path.basename(sys.executable).lower().startswith("python"):
         return sys.executable
@@ -174,7 +174,7 @@ def _interpreter() -> str:
     )
 
 
-def _library_path() -> str:
+def library_path() -> str:
     """This interpreter's path. The application's own directories come last or not at all: a module
     such as `email.py` there must not hide a library from the node.
     """

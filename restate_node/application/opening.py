@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import asynccontextmanager, nullcontext
-from dataclasses import dataclass, replace
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from restate_node.application.attempts import Handlers
@@ -30,6 +30,10 @@ class Opening:
     """None: the process only calls."""
     destination: object
     """Equal for the openings of one directory, or of one application in one cluster."""
+    liveness: Callable[[str], AbstractContextManager[None]] = field(
+        default=lambda _: nullcontext(), kw_only=True
+    )
+    """Shows nodes that the process with this id is alive. See `liveness`."""
 
     def new_link(self) -> KeptLink:
         """To the cluster, each opening is a process of its own, also after a fork."""
@@ -49,7 +53,7 @@ class Opening:
         try:
             ingress = LinkedIngress(link)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, self.application))
-            with known_to_signals(link), LoopHooks.installed() if self.handlers else nullcontext():
+            with known_to_signals(link), self._serving(link) if self.handlers else nullcontext():
                 await link.open()
                 try:
                     yield node
@@ -58,3 +62,8 @@ class Opening:
                     await (keep_threads(link) if link.in_threads else link.outlast_threads())
         finally:
             await link.close()
+
+    @contextmanager
+    def _serving(self, link: KeptLink) -> Generator[None]:
+        with LoopHooks.installed(), self.liveness(link.process):
+            yield

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
 from typing import Final
 
@@ -25,3 +26,8 @@ def continue_trace(headers: Mapping[str, str]) -> None:
     """Make the trace of an attempt current. Call it in the attempt's own task."""
     if _LOADED in sys.modules:
         sys.modules[_LOADED].attach(import_module("opentelemetry.propagate").extract(headers))
+
+
+def own_error_scope() -> AbstractContextManager[object]:
+    """Within the block, the user and the tags that a handler gives to Sentry stay its own."""
+    return getattr(sys.modules.get("sentry_sdk"), "isolation_scope", nullcontext)()

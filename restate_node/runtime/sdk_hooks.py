@@ -66,6 +66,8 @@ _NEEDS: Final = {
 """What happens without a group of hooks; its functions, and names that they must use. Each group
 needs those before it.
 """
+START_TURNS: Final = 3
+"""Turns of the loop in which a task that the handler has just created reaches its first wait."""
 _SERIALIZED: Final = SimpleNamespace(serialize=bytes)
 
 Function: TypeAlias = Callable[..., Any]
@@ -302,6 +304,8 @@ def _log_failure(step: RunningStep, error: Exception) -> None:
     level = logging.INFO if is_meant else logging.ERROR
     invocation = step.context.invocation.invocation_id
     logger.log(level, "the step %r of %s has failed", step.name, invocation, exc_info=error)
+    if not is_meant and (sentry := sys.modules.get("sentry_sdk")) is not None:
+        sentry.capture_exception(error)  # From release 3 on, it ignores the log by default.
 
 
 def _is_news(record: logging.LogRecord) -> bool:
@@ -349,6 +353,8 @@ async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
 async def _wait(context: Any, target: Any) -> None:
     attempt = _attempt(context)
     try:
+        for _ in range(START_TURNS if attempt.poller is None else 0):
+            await asyncio.sleep(0)
         if attempt.poller is None and (_is_single(target) or ORDER in number_steps()):
             try:
                 return await _poll(context, attempt, target)

@@ -260,6 +260,15 @@ class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-ho
     hook: Hook | None = None
 
 
+class AnnounceTimeout(Whole, frozen=True, tag="announce-timeout"):
+    """A step of the run has timed out, and its thread goes on."""
+
+    since = Feature.STEP_LEASES.since
+    invocation: RawInvocationId
+    run: int
+    hook: Hook
+
+
 class WriteStream(Whole, frozen=True, tag="write-stream"):
     """A write of the run. With `replaces`, its step first loses what it had in that part."""
 
@@ -524,6 +533,7 @@ Command: TypeAlias = (
     | AttemptProgressWithHook
     | WriteStream
     | DropDrafts
+    | AnnounceTimeout
     | PassEvent
     | Notify
     | NotifyInPieces

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+import structlog
 from msgspec.structs import replace
 
 from restate_node.fabric.fabric import Fabric
@@ -39,6 +40,9 @@ from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.worker import Worker
 
+logger = structlog.get_logger(__name__)
+
+SHOWN_ID_CHARACTERS: Final = 8
 HOLDERS_FILE: Final = ".workers"
 GONE_KEPT_S: Final = 60.0
 """So long after a crash, a new leader still learns of it."""
@@ -105,6 +109,8 @@ class Leases:
             del self._local.holders[holder.process]
             if holder.invocations and lease_s:
                 self._await(replace(holder, state=HolderState.DISCONNECTED), lease_s)
+            elif holder.process in self._absent:
+                self._forget(holder.process)
             self._on_change()
 
     def renew(self, process: str) -> None:
@@ -176,8 +182,7 @@ class Leases:
         table = LeaseTable(reports)
         for process, holder in list(self._absent.items()):
             if table.holders[process].connection > holder.connection:
-                del self._absent[process]
-                self._timers.pop(process).cancel()
+                self._forget(process)
         self._presence.announce(self._local.groups, (*connected, *self._absent.values()))
         self.table.set(table)
         if len(self._stored) <= PROMPT_HOLDERS_MAX:
@@ -214,11 +219,17 @@ class Leases:
         self._absent[holder.process] = holder
         self._timers[holder.process] = self._loop.call_at(due_s, partial(self._expire, holder))
 
+    def _forget(self, process: str) -> None:
+        del self._absent[process]
+        self._timers.pop(process).cancel()
+
     def _expire(self, holder: LeaseHolder) -> None:
-        del self._absent[holder.process], self._timers[holder.process]
+        self._forget(holder.process)
         living = self.table.value.living(holder.process)
         if holder.state not in GONE and living and living.state is not HolderState.CONNECTED:
             self._await(replace(living, state=HolderState.EXPIRED), GONE_KEPT_S)
+            process = holder.process[:SHOWN_ID_CHARACTERS]
+            logger.info("lease of a worker has expired", uri=holder.uri, process=process)
         self._on_change()
 
     # ------------------------------------------------------------ the file

@@ -75,6 +75,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/application/local_dialer.py": "in an application: it starts the node",
     "restate_node/application/loop_hooks.py": "the SDK runs plain steps in threads",
     "restate_node/application/steps/threads.py": "the SDK runs plain steps in threads",
+    "restate_node/application/liveness.py": "in an application: it starts the watchdog",
     "restate_node/application/steps/attempt.py": "a handler may bring its own executor",
     "restate_node/application/node_thread.py": "an application without a loop gets one",
     "restate_node/application/program_end.py": "only the main thread can handle signals",

@@ -141,7 +141,7 @@ def test_an_application_pays_nothing() -> None:
     """Goal: other imports do not pass our finder or load its table. How: a new interpreter."""
     code = (
         "import sys; before = list(sys.meta_path); import restate_node.types.ids;"
-        "assert sys.meta_path[:-1] == before and 'restate_node.moved_modules' not in sys.modules"
+        "assert sys.meta_path[1:-1] == before and 'restate_node.moved_modules' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True, timeout=60)
     package = import_module("restate_node")

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.output import StepOutput
-from restate_node.application.steps.step import CURRENT_STEP, Step
+from restate_node.application.steps.step import CURRENT_STEP, StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.application.streams.carriers import Carrier
 from restate_node.runtime import python_sdk
@@ -45,7 +45,7 @@ class Attempt:
         self.execution = execution
         self._owner = owner
         self._now_s = asyncio.get_running_loop().time
-        self._started: dict[Step, None] = {}
+        self._started: dict[StepTask, None] = {}
         """They may use what its handler has opened."""
 
     def run_in_thread(
@@ -136,7 +136,7 @@ class Attempt:
         if self.stream.is_over:
             raise asyncio.CancelledError
 
-    async def _run_new(self, call: StepCall) -> Step:
+    async def _run_new(self, call: StepCall) -> StepTask:
         owner, execution = self._owner, self.execution
         while owner.is_ending and not owner.has_time_for(execution.handler):
             was_working = execution.is_working
@@ -155,7 +155,7 @@ class Attempt:
             owner.longest_steps_s[execution.handler] = took_s
         return step
 
-    async def _join(self, step: Step, call: StepCall) -> None:
+    async def _join(self, step: StepTask, call: StepCall) -> None:
         if step.name != call.name:
             step.stop()
             step.output = None

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from restate_node.application.steps.step import Step
+from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
@@ -37,10 +37,10 @@ class Execution:
         self.invocation = invocation
         self.handler = handler
         self._on_change = on_change
-        self.steps: dict[int, Step] = {}
+        self.steps: dict[int, StepTask] = {}
         """By position: those that run, and those whose outcome the journal may lack."""
-        self.running: dict[Step, None] = {}
-        self.jobs: dict[Job, Step | None] = {}
+        self.running: dict[StepTask, None] = {}
+        self.jobs: dict[Job, StepTask | None] = {}
         """Also those from outside of steps, and from sessions."""
         self.handlers: dict[asyncio.Task[Any], None] = {}
         """The tasks of its attempts. Those of ended ones wait for the steps they have begun."""
@@ -59,16 +59,16 @@ class Execution:
         """Since when it has waited for a thread. None if it needs none, or has one."""
         return None if self.has_thread else next((job.queued_s for job in self.jobs), None)
 
-    def start(self, call: StepCall, cancellations: int) -> Step:
-        step = self.steps[call.position] = Step(call, cancellations, self._step_ended)
+    def start(self, call: StepCall, cancellations: int) -> StepTask:
+        step = self.steps[call.position] = StepTask(call, cancellations, self._step_ended)
         self.running[step] = None
         return step
 
-    def forget(self, step: Step) -> None:
+    def forget(self, step: StepTask) -> None:
         if self.steps.get(step.position) is step:
             del self.steps[step.position]
 
-    def add_job(self, job: Job, step: Step | None) -> None:
+    def add_job(self, job: Job, step: StepTask | None) -> None:
         """The job MUST end with `job_ended`."""
         self.jobs[job] = step
         if step is not None:
@@ -102,7 +102,7 @@ class Execution:
             is_free = self.is_leased and not (self.steps or self.has_thread)
             self.stream.abort(BUSY if is_free else LEFT)
 
-    def _step_ended(self, step: Step) -> None:
+    def _step_ended(self, step: StepTask) -> None:
         del self.running[step]
         if step.result is None and step.error is None:
             self.forget(step)

@@ -16,7 +16,7 @@ from typing import Final
 
 from restate_node.application.node_log import logger
 from restate_node.application.steps.execution import Execution
-from restate_node.application.steps.step import Step
+from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
@@ -133,7 +133,7 @@ class StepRunner:
                 respond(lease, 200)
 
 
-def _continue(execution: Execution, step: Step, job: Job) -> Step:
+def _continue(execution: Execution, step: StepTask, job: Job) -> StepTask:
     """The same `def` step, with the outcome of this job."""
     call = StepCall(step.position, step.name, lambda: job.result, is_async=False)
     return execution.start(call, step.cancellations)

@@ -17,7 +17,7 @@ from restate_node.runtime.step_host import StepCall
 from restate_node.runtime.waiters import Waiters
 
 
-class Step:
+class StepTask:
     """It runs in a task of its own, in the context of the attempt that has started it."""
 
     is_running = True
@@ -28,7 +28,9 @@ class Step:
     output: StepOutput | None = None
     _is_cancelled = False
 
-    def __init__(self, call: StepCall, cancellations: int, on_end: Callable[[Step], None]) -> None:
+    def __init__(
+        self, call: StepCall, cancellations: int, on_end: Callable[[StepTask], None]
+    ) -> None:
         """`cancellations`: how many its handler has seen before. Only later ones concern it."""
         self.position = call.position
         self.name = call.name
@@ -89,4 +91,4 @@ class Step:
             self._on_end(self)
 
 
-CURRENT_STEP: Final = ContextVar[Step | None]("step", default=None)
+CURRENT_STEP: Final = ContextVar[StepTask | None]("step", default=None)

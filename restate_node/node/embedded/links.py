@@ -115,8 +115,6 @@ class Links:
 
     def serve(self, serving: Serving) -> None:
         """The node is ready."""
-        if (leases := serving.apis.node.workers.leases) is not None:
-            leases.open_port()
         self._serving.set(serving)
 
     def refuse(self, reason: str | None) -> None:

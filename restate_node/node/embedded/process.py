@@ -51,6 +51,7 @@ from restate_node.node.reloading.reloader import first_settings
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
+from restate_node.runtime.real.host.process_locks import is_locked
 from restate_node.runtime.real.sockets.data_plane import LonePlane
 from restate_node.runtime.real.sockets.front_address import AddressUnusable
 from restate_node.runtime.real.sockets.link_sockets import accept_links, accept_starter
@@ -67,6 +68,7 @@ from restate_node.types.workers.embedding import (
 logger = structlog.get_logger(__name__)
 
 PORT_ARGUMENTS: Final = {"admin": "page", "ingress": "ingress"}
+PROCESS_POLL_S: Final = 0.25
 PORT_POLL_S: Final = 0.05
 PORT_POLLS_MAX: Final = 60
 """The node of another directory, such as that of the test before, may still be stopping."""
@@ -170,6 +172,7 @@ class _Embedded:
             return False
 
         await hosting.listening.wait()
+        node.tasks.spawn(TaskKind.BACKGROUND, "leases", _check_former_processes(node, self._home))
         if given is not None:
             remember_run(node.ports.disk, given)
         apis = LinkApis(node, Gate("ingress", node.clock, node.ports.meters))
@@ -191,6 +194,16 @@ async def _wait_for_ports(config: EmbeddedConfig) -> None:
                     remedy = f"stop what uses it, or change {PORT_ARGUMENTS[name]}="
                     raise StartError(f"{error}; {remedy}") from None
             await asyncio.sleep(PORT_POLL_S)
+
+
+async def _check_former_processes(node: Node, home: Path) -> None:
+    """Those of the node before this one keep their leases for as long as they live."""
+    leases = node.workers.leases
+    assert leases is not None, "the node has started"
+    while missing := leases.table.value.missing():
+        for holder in missing:
+            (leases.renew if is_locked(home, holder.process) else leases.revoke)(holder.process)
+        await asyncio.sleep(PROCESS_POLL_S)
 
 
 async def _refuse_cluster(node: Node) -> None:

@@ -38,7 +38,8 @@ from restate_node.workers.worker import GiveWay, Worker
 
 OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 NUMBER_BYTES_MAX: Final = 16
-_NEVER_REFUSED: Final = (paths.LEAVE, paths.SLOTS, paths.LIMITS)
+PROCESS_BYTES_MAX: Final = 64
+_NEVER_REFUSED: Final = (paths.LEAVE, paths.SLOTS, paths.LIMITS, paths.HEARTBEAT)
 
 
 class NotAdmitted(Exception):
@@ -145,6 +146,8 @@ class LinkSession:
             paths.SERVE: self._serve,
             paths.SLOTS: self._set_slots,
             paths.LIMITS: self._set_limits,
+            paths.HEARTBEAT: self._hear_watchdog,
+            paths.EXITED: self._hear_watchdog,
             paths.LEAVE: self._leave,
         }
         try:
@@ -203,6 +206,13 @@ class LinkSession:
         self._process.limits = msgspec.json.decode(body, type=dict[str, int])
         if self.worker is not None:
             self._apis.node.workers.local.offer(self.worker)
+        respond(stream, 200)
+
+    async def _hear_watchdog(self, stream: LinkStream) -> None:
+        """The id of a process is a secret, so knowing it is enough."""
+        process = (await stream.receive_all(PROCESS_BYTES_MAX)).decode(errors="replace")
+        if (leases := self._apis.node.workers.leases) is not None:
+            (leases.renew if stream.head[1] == paths.HEARTBEAT else leases.revoke)(process)
         respond(stream, 200)
 
     async def _leave(self, stream: LinkStream) -> None:

@@ -53,10 +53,10 @@ class LeaseTable:
 
     def is_complete(self, uris: Container[str]) -> bool:
         """Whether the leases of all workers of these deployments are known."""
-        return not any(
-            holder.state is HolderState.MISSING and holder.uri in uris
-            for holder in self.holders.values()
-        )
+        return not any(holder.uri in uris for holder in self.missing())
+
+    def missing(self) -> list[LeaseHolder]:
+        return [one for one in self.holders.values() if one.state is HolderState.MISSING]
 
     def has_unseen_crash(self, uris: Container[str]) -> bool:
         """Whether a worker of these deployments has ended together with its node."""

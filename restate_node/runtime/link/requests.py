@@ -54,9 +54,16 @@ def respond(stream: LinkStream, status: int, body: str | bytes = b"") -> None:
     stream.send(body.encode(errors="replace") if isinstance(body, str) else body, is_last=True)
 
 
-async def answer_with(application: AsgiApplication, scope: Scope, stream: LinkStream) -> None:
-    """Let the application answer. Raises what it raises. The caller MUST then abort the stream."""
-    request = _ServedRequest(stream)
+async def answer_with(
+    application: AsgiApplication,
+    scope: Scope,
+    stream: LinkStream,
+    headers: Iterable[tuple[str, str]] = (),
+) -> None:
+    """Let the application answer, with these further headers. Raises what it raises. The caller
+    MUST then abort the stream.
+    """
+    request = _ServedRequest(stream, headers)
     await application(scope, request.receive, request.send)
     if stream.is_finished:
         await stream.drained()
@@ -65,9 +72,10 @@ async def answer_with(application: AsgiApplication, scope: Scope, stream: LinkSt
 class _ServedRequest:
     """A stream, from the view of an ASGI application."""
 
-    __slots__ = ("_is_read", "_stream")
+    __slots__ = ("_headers", "_is_read", "_stream")
 
-    def __init__(self, stream: LinkStream) -> None:
+    def __init__(self, stream: LinkStream, headers: Iterable[tuple[str, str]]) -> None:
+        self._headers = headers
         self._stream = stream
         self._is_read = False
 
@@ -90,4 +98,4 @@ class _ServedRequest:
             if stream.unsent_bytes:
                 await stream.drained()
         elif message["type"] == "http.response.start":
-            stream.start(message["status"], response_headers(message))
+            stream.start(message["status"], [*response_headers(message), *self._headers])

@@ -19,7 +19,7 @@ CHECK: Final = "replay check"
 CHECK_OF_WAIT: Final = "replay check of a wait"
 """A pause drops what the invocation has waited for, so no later check can tell that this fits."""
 
-IncidentStatus: TypeAlias = Literal["failed", "paused"]
+IncidentStatus: TypeAlias = Literal["failed", "paused", "timed-out"]
 
 
 class Incident(msgspec.Struct, frozen=True):

@@ -45,6 +45,9 @@ LEASE: Final = "link:lease"
 """From the node, with `INVOCATION_HEADER`. The process answers when it has no step and no result of
 that invocation any more. A reset with `RELEASED` tells it that none is needed.
 """
+HEARTBEAT: Final = "link:heartbeat"
+EXITED: Final = "link:exited"
+"""Both from the watchdog of a process, with its `Offer.process`: it is alive, or it has ended."""
 TOKEN: Final = "link:token"
 """Its header `authorization` replaces that of the join."""
 LEAVE: Final = "link:leave"
@@ -80,6 +83,8 @@ CHECK_HEADER: Final = "x-restate-replay-check"
 INVOCATION_HEADER: Final = "x-restate-invocation-id"
 LEASE_HEADER: Final = "x-restate-lease"
 """The steps of this attempt may outlive it. Only a reset ends its stream."""
+JOINS_THREAD_HEADER: Final = "x-restate-joins-thread"
+"""In the response to an attempt: a thread of an earlier attempt still runs."""
 TICKET_HEADER: Final = "x-restate-ticket"
 """Random bytes in hexadecimal digits. Calls with the same ticket are one invocation."""
 TICKET_BYTES: Final = 26

@@ -17,7 +17,11 @@ from msgspec.structs import replace
 from restate_node.protocol.invocation.awaiting import is_runnable
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.effects import Stored
-from restate_node.protocol.partition.invocations.incidents import announce, take_passed_event
+from restate_node.protocol.partition.invocations.incidents import (
+    announce,
+    announce_timeout,
+    take_passed_event,
+)
 from restate_node.protocol.partition.invocations.journal_events import last_event
 from restate_node.protocol.partition.invocations.lifecycle import (
     add_notification,
@@ -44,6 +48,7 @@ from restate_node.types.execution.invocations import Failure, RawInvocationId, S
 from restate_node.types.execution.journal import Entry, MessageType, is_notification
 from restate_node.types.wal import (
     COUNTS,
+    AnnounceTimeout,
     AttemptProgress,
     AttemptProgressWithHook,
     BackingOff,
@@ -166,5 +171,6 @@ def _end(machine: Machine, report: AttemptProgress, record: InvocationRecord, en
 COMMANDS: Final[Commands] = {
     AttemptProgress: progress,
     AttemptProgressWithHook: progress,
+    AnnounceTimeout: announce_timeout,
     PassEvent: take_passed_event,
 }

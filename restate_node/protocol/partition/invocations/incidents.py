@@ -41,7 +41,7 @@ from restate_node.protocol.partition.rows.journal_table import (
 from restate_node.protocol.partition.rows.tables import read_format
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, NO_FAILURES
-from restate_node.types.execution.incidents import MESSAGE_CHARACTERS_MAX, Incident
+from restate_node.types.execution.incidents import MESSAGE_CHARACTERS_MAX, Incident, IncidentStatus
 from restate_node.types.execution.invocations import (
     CANCELLED,
     Caller,
@@ -62,9 +62,11 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.wal import (
+    AnnounceTimeout,
     AttemptProgress,
     AttemptProgressWithHook,
     Failed,
+    Hook,
     Invoke,
     PassEvent,
     Paused,
@@ -89,18 +91,7 @@ def announce(machine: Machine, report: AttemptProgress, record: InvocationRecord
         cause = _of_attempts(machine, invocation, record, report.end)
     elif (cause := _of_handler(machine, invocation, record)) is None:
         return
-    incident = Incident(
-        id_text(invocation),
-        str(record.target),
-        record.target.service,
-        record.target.scope,
-        "paused" if is_paused else "failed",
-        cause.failure.code,
-        cause.failure.message[:MESSAGE_CHARACTERS_MAX],
-        cause.step[:STEP_CHARACTERS_MAX] if cause.step else None,
-        cause.attempts,
-        None if record.caller is None else id_text(record.caller.invocation),
-    )
+    incident = _incident(invocation, record, "paused" if is_paused else "failed", cause)
     machine.effects.append(incident)
     if (event := _event_for(machine, report, record, incident)) is None:
         return
@@ -109,6 +100,16 @@ def announce(machine: Machine, report: AttemptProgress, record: InvocationRecord
     elif read_format(machine.rows, machine.partition.id) >= Feature.PASSED_EVENTS.since:
         passed = PassEvent(caller.invocation, caller.waiter_seed, event)
         machine.send(partition_key_of_id(caller.invocation), passed)
+
+
+def announce_timeout(machine: Machine, command: AnnounceTimeout) -> None:
+    """Call the hook for the last failed attempt. The invocation goes on."""
+    invocation = command.invocation
+    record = read_invocation(machine.rows, invocation)
+    if record is not None and record.run == command.run and is_for_hook(record):
+        cause = _of_attempts(machine, invocation, record, None)
+        incident = _incident(invocation, record, "timed-out", cause)
+        _send(machine, _call_of(machine, command.hook, invocation, record, incident))
 
 
 def take_passed_event(machine: Machine, command: PassEvent) -> None:
@@ -129,6 +130,23 @@ def is_for_hook(record: InvocationRecord) -> bool:
     return record.origin is not Origin.HOOK
 
 
+def _incident(
+    invocation: RawInvocationId, record: InvocationRecord, status: IncidentStatus, cause: _Cause
+) -> Incident:
+    return Incident(
+        id_text(invocation),
+        str(record.target),
+        record.target.service,
+        record.target.scope,
+        status,
+        cause.failure.code,
+        cause.failure.message[:MESSAGE_CHARACTERS_MAX],
+        cause.step[:STEP_CHARACTERS_MAX] if cause.step else None,
+        cause.attempts,
+        None if record.caller is None else id_text(record.caller.invocation),
+    )
+
+
 def _event_for(
     machine: Machine, report: AttemptProgress, record: InvocationRecord, incident: Incident
 ) -> Invocation | None:
@@ -137,13 +155,23 @@ def _event_for(
     if hook is None or not is_for_hook(record):
         is_failure = incident.status == "failed"
         return read_passed_event(machine.rows, report.invocation) if is_failure else None
+    return _call_of(machine, hook, report.invocation, record, incident)
+
+
+def _call_of(
+    machine: Machine,
+    hook: Hook,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    incident: Incident,
+) -> Invocation:
     return Invocation(
         hook.invocation,
         hook.target,
         msgspec.json.encode(incident),
         _HEADERS,
         Origin.HOOK,
-        Caller(report.invocation, record.target),
+        Caller(invocation, record.target),
         retention=hook.retention,
         created_at_ms=machine.now_ms,
         random_seed=int.from_bytes(hook.invocation[-8:], "big"),
@@ -162,7 +190,10 @@ def _send(machine: Machine, event: Invocation) -> None:
 
 
 def _of_attempts(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, end: Paused | Failed
+    machine: Machine,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    end: Paused | Failed | None,
 ) -> _Cause:
     """The last failed attempt. Its event is the last one, or precedes that of the pause."""
     if isinstance(end, Paused):

@@ -67,6 +67,7 @@ from restate_node.types.wal import (
     RunEnd,
     Suspended,
 )
+from restate_node.types.workers.link import JOINS_THREAD_HEADER
 from restate_node.wire.service_pieces import ValueCutter
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.worker import SlottedExchange
@@ -226,6 +227,8 @@ class Attempt:
             self.server = response.header("x-restate-server")
             if not destination.is_conversation(response):
                 return await self._refusal(response, exchange)
+            if self.worker is not None and response.header(JOINS_THREAD_HEADER):
+                self._run.joins_thread(destination)
             return await self._listen(session, exchange)
         except ServiceError as error:
             if error.cause is not FailureCause.DECLINED:

@@ -36,10 +36,10 @@ from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.partitions import KeyRange, PartitionTable
-from restate_node.types.wal import AttemptProgress, DropDrafts, WriteStream
+from restate_node.types.wal import AnnounceTimeout, AttemptProgress, DropDrafts, WriteStream
 from restate_node.workers.pool import WorkerPool
 
-RunReport: TypeAlias = AttemptProgress | WriteStream | DropDrafts
+RunReport: TypeAlias = AttemptProgress | WriteStream | DropDrafts | AnnounceTimeout
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +109,10 @@ class Run(Protocol):
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """Begin the exchange. Raises ServiceUnreachable."""
+        ...
+
+    def joins_thread(self, destination: Destination) -> None:
+        """A thread of an earlier attempt still runs."""
         ...
 
     def beginning(self, destination: Destination) -> Awaitable[SessionBegin]:

@@ -48,7 +48,7 @@ from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
 from restate_node.roles.worker.invoker.events import paused
 from restate_node.roles.worker.invoker.failures import Failures
-from restate_node.roles.worker.invoker.hooks import with_hook
+from restate_node.roles.worker.invoker.hooks import hook_of, with_hook
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal
 from restate_node.roles.worker.invoker.spans import (
@@ -78,6 +78,7 @@ from restate_node.types.execution.streams import STREAM_HEADER
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.streams import WriteStatus
 from restate_node.types.wal import (
+    AnnounceTimeout,
     AttemptProgress,
     AttemptProgressWithHook,
     BackingOff,
@@ -118,6 +119,7 @@ class InvocationRun:
     _dispatcher: Dispatcher | None = None
     _worker: ProcessId | None = None
     """That of the last attempt, if it can hold leases."""
+    _announced: AttemptFailure | None = None
     is_inherited = False
     """An earlier leader may have made attempts of it."""
 
@@ -461,6 +463,19 @@ class InvocationRun:
         return beginning
 
     # ------------------------------------------------------------ failures
+
+    def joins_thread(self, destination: Destination) -> None:
+        """See `Run`. After a timeout, only a person can end that thread, so report it."""
+        failure, target, context = self.last_failure, self._target, self._context
+        if failure is None or target is None or failure.error_code is not ErrorCode.ABORTED:
+            return
+        now_ms, until_next_ms = context.clock.unix_ms(), destination.handler.step_timeout_ms
+        context.services.failing.failed(
+            self.invocation, self._called(target), failure, now_ms, until_next_ms
+        )
+        if failure != self._announced and (hook := hook_of(target, context.services, context.rng)):
+            self._announced = failure
+            context.log.report(AnnounceTimeout(self.invocation, self.number, hook), lambda: None)
 
     def _unexpected(self, error: Exception) -> AttemptFailure:
         """A fault of this node fails only the attempt, so the retry policy applies."""

@@ -1,0 +1,215 @@
+"""Steps in real threads, on an embedded node."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import threading
+from collections import Counter
+from datetime import timedelta
+
+import pytest
+import restate
+
+import restate_node
+from restate_node.application.steps.threads import THREADS_MIN
+from tests.process.node_processes import ctl
+from tests.waiting import until
+
+pytestmark = pytest.mark.process
+WAIT_S = 60
+SECOND = timedelta(seconds=1)
+
+
+@pytest.fixture
+def gate():
+    """Steps wait for it, at most until the end of the test."""
+    yield (event := threading.Event())
+    event.set()
+
+
+async def test_a_cancellation_waits_for_the_thread(directory, gate):
+    """Goal: the step can ask, and the compensation and the next call follow it. How: a ledger."""
+    seats, events = restate.VirtualObject("Seat"), []
+
+    def book() -> None:
+        events.append("asking")
+        while not (restate_node.should_stop() or gate.wait(0.01)):
+            pass
+        gate.wait(0.2)
+        events.append("booked")
+
+    @seats.handler()
+    async def plan(ctx):
+        try:
+            await ctx.run_typed("book", book)
+        except restate.TerminalError:
+            await ctx.run_typed("release", lambda: events.append("released"))
+
+    @seats.handler()
+    async def show(ctx):
+        return events
+
+    async with restate_node.embedded(restate.app([seats]), directory, version="1") as node:
+        sent = await node.client.object_send(plan, "7", None)
+        await until(lambda: events)
+        await node.cancel(sent.invocation_id)
+        assert await node.client.object_call(show, "7", None) == ["asking", "booked", "released"]
+
+
+@pytest.mark.slow
+async def test_a_backlog_stays_on_the_node(directory, gate):
+    """Goal: no timeout runs there, and nothing else waits. How: fill all threads for longer than
+    the timeouts; use the loop's executor, another `def` step, and 2,000 async steps.
+    """
+    once = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="kill")
+    mail, runs, together = restate.Service("Mail"), Counter(), asyncio.Barrier(2000)
+
+    @mail.handler(inactivity_timeout=SECOND, abort_timeout=4 * SECOND, invocation_retry_policy=once)
+    async def deliver(ctx, number: int):
+        await ctx.run_typed("deliver", lambda: runs.update([number]) or gate.wait(2))
+
+    @mail.handler()
+    async def other(ctx):
+        return await ctx.run_typed("other", lambda: len(runs))
+
+    @mail.handler()
+    async def meet(ctx):
+        await ctx.run_typed("meet", together.wait)
+
+    async def is_on_node() -> bool:
+        return len(await node.invocations(handler="deliver", status="running")) <= THREADS_MIN
+
+    count = 60 * THREADS_MIN
+    async with restate_node.embedded(restate.app([mail]), directory, version="1") as node:
+        await asyncio.gather(*(node.client.service_send(deliver, one) for one in range(count)))
+        await until(lambda: len(runs) > 3 * THREADS_MIN)
+        await until(is_on_node)
+        before = len(runs)
+        await asyncio.to_thread(str)
+        assert await node.client.service_call(other, None) <= before + THREADS_MIN < count
+        gate.set()
+        await asyncio.wait_for(node.idle(), WAIT_S)
+        calls = (node.client.service_call(meet, None) for _ in range(together.parties))
+        await asyncio.wait_for(asyncio.gather(*calls), 2 * WAIT_S)
+        assert not await node.invocations(status="failed")
+    assert runs == Counter(range(count))
+
+
+@pytest.mark.slow
+async def test_the_retry_joins_a_thread_that_has_timed_out(directory, gate):
+    """Goal: it runs once, and the hook and `doctor` report it. How: short timeouts."""
+    scans, runs, incidents = restate.Service("Scan"), [], []
+
+    @scans.handler(inactivity_timeout=SECOND, abort_timeout=SECOND)
+    async def read(ctx):
+        return await ctx.run_typed("recognize", lambda: runs.append(1) or gate.wait(WAIT_S))
+
+    @scans.handler()
+    async def page(ctx, incident: dict):
+        incidents.append((incident["status"], incident["step"]))
+
+    async def doctor_reports() -> bool:
+        outcome = await asyncio.to_thread(ctl, ["--data-dir", str(directory), "doctor"])
+        return "'recognize' has timed out" in " ".join(outcome.out.split())
+
+    config = {"default-on-failure": "Scan/page"}
+    async with restate_node.embedded(
+        restate.app([scans]), directory, version="1", config=config
+    ) as node:
+        call = asyncio.ensure_future(node.client.service_call(read, None))
+        await until(lambda: incidents)
+        await until(doctor_reports, WAIT_S)
+        gate.set()
+        assert await call is True
+    assert runs == [1] and incidents == [("timed-out", "recognize")]
+
+
+def output_of(program: str, directory, *arguments: str) -> list[str]:
+    (file := directory.with_name("main.py")).write_text(program)
+    command = [sys.executable, file, directory, *arguments]
+    return subprocess.check_output(command, text=True, timeout=2 * WAIT_S).splitlines()
+
+
+OUTLASTS = """
+import asyncio, sys, threading, restate, restate_node
+export, begun, stopping = restate.Service("Export"), threading.Event(), threading.Event()
+
+def poll():
+    print("step")
+    begun.set()
+    stopping.wait()
+    threading.Event().wait(1)
+    return "exported"
+
+@export.handler()
+async def run(ctx):
+    return await ctx.run_typed("poll", poll)
+
+async def main():
+    async with block as node:
+        await node.client.service_send(run, None, idempotency_key="k")
+        await asyncio.to_thread(begun.wait)
+
+block = restate_node.embedded(restate.app([export]), sys.argv[1], stop_timeout_s=0.1)
+if sys.argv[2] == "async":
+    asyncio.run(main())
+elif sys.argv[2] == "blocking":
+    with block as node:
+        node.client.service_send(run, None, idempotency_key="k")
+        begun.wait()
+else:
+    stopping.set()
+    with block as node:
+        print(node.client.service_call(run, None, idempotency_key="k"))
+    sys.exit()
+with block:  # It would start the step again, if that had no lease.
+    threading.Event().wait(2)
+stopping.set()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["async", "blocking"])
+def test_a_thread_outlasts_its_block(directory, form):
+    """Goal: the block ends, the step stays leased, and its result is stored. How: the step waits
+    for a line after the block, and a second program fetches the result.
+    """
+    assert output_of(OUTLASTS, directory, form) == ["step"]
+    assert output_of(OUTLASTS, directory, "result") == ["exported"]
+
+
+SENTRY = """
+import sys, restate, restate_node, sentry_sdk
+
+class Printer(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            error = event["exception"]["values"][-1]
+            print(error["type"], error["stacktrace"]["frames"][-1]["function"], event.get("user"))
+
+sentry_sdk.init("http://key@127.0.0.1/1", transport=Printer)
+mail = restate.Service("Mail")
+
+def render():
+    return {}["surname"]
+
+@mail.handler()
+async def send(ctx, user: str):
+    if user:
+        sentry_sdk.set_user({"id": user})
+    await ctx.run_typed("render", render, restate.RunOptions(max_attempts=2))
+
+with restate_node.embedded(restate.app([mail]), sys.argv[1]) as node:
+    for user in ("ada", ""):
+        node.client.service_send(send, user)
+        node.idle()
+"""
+
+
+@pytest.mark.slow
+def test_sentry_gets_each_failure_once(directory):
+    """Goal: with the user's line, and no other job's user. How: two jobs with two attempts."""
+    expected = ["KeyError render {'id': 'ada'}"] * 2 + ["KeyError render None"] * 2
+    assert output_of(SENTRY, directory) == expected

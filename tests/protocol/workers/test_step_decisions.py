@@ -1,0 +1,79 @@
+"""Tables for leases, backpressure and crashes."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.protocol.invocation.crashes import crash_of, isolation_wait_s
+from restate_node.protocol.workers.backpressure import HandlerLoad, free_threads, next_limit
+from restate_node.protocol.workers.leases import LeaseTable
+from restate_node.types.messages.workers import HolderState, LeaseHolder
+
+EXPIRED, MISSING, DISCONNECTED, CONNECTED, DEAD = HolderState
+
+
+@pytest.mark.parametrize(
+    ("reports", "is_held", "is_complete", "has_crash"),
+    [
+        ([(1, CONNECTED, ("i",))], True, True, False),
+        ([(1, DISCONNECTED, ("i",)), (1, MISSING, None)], True, True, False),
+        ([(1, MISSING, None), (1, EXPIRED, None)], False, False, False),
+        ([(2, CONNECTED, ()), (1, DISCONNECTED, ("i",))], False, True, False),
+        ([(2, CONNECTED, ("i",)), (1, EXPIRED, None)], True, True, False),
+        ([(1, DEAD, ("i",)), (1, CONNECTED, ("i",))], False, True, False),
+        ([(1, EXPIRED, None)], False, True, True),
+    ],
+)
+def test_the_report_that_counts(reports, is_held, is_complete, has_crash):
+    """Goal: the newest connection, then the highest state; only for its own deployment. How: a
+    table.
+    """
+    table = LeaseTable((None, LeaseHolder("p", number, "v1", *rest)) for number, *rest in reports)
+    for uris, expected in (
+        ({"v1"}, (is_held, is_complete, has_crash)),
+        ({"x"}, (False, True, False)),
+    ):
+        found = bool(table.holder_of("i", uris)), table.is_complete(uris)
+        assert (*found, table.has_unseen_crash(uris)) == expected
+
+
+@pytest.mark.parametrize(
+    ("limit", "load", "expected"),
+    [
+        (128, (128, 0, 0, 6), 256),
+        (128, (128, 122, 6, 0), 6),
+        (6, (6, 0, 6, 0), 6),
+        (6, (6, 0, 5, 1), 7),
+        (6, (6, 6, 1, 0), 1),
+        (4096, (3, 0, 0, 6), 128),
+    ],
+)
+def test_the_limit_of_a_handler(limit, load, expected):
+    """Goal: it grows with free threads, and falls with a queue. How: a table."""
+    assert next_limit(limit, HandlerLoad(*load)) == expected
+
+
+@pytest.mark.parametrize(
+    ("busy", "own", "handlers", "free"),
+    [(0, 0, 1, 6), (6, 6, 1, 0), (6, 0, 2, 3), (8, 5, 2, 0), (9, 0, 10, 1), (4, 3, 2, 2)],
+)
+def test_each_handler_gets_its_share_of_threads(busy, own, handlers, free):
+    """Goal: at once, and more only if they are idle. How: a table, for six threads."""
+    assert free_threads(6, busy, own, handlers) == free
+
+
+@pytest.mark.parametrize(
+    ("suspicion", "is_shared", "uses_retry", "waits_s"),
+    [
+        (0, False, True, (30, 0)),
+        (0, True, True, (30, 0)),
+        (1, True, False, (300, 300)),
+        (1, False, True, (3600, 3600)),
+        (3, True, False, (3600, 3600)),
+    ],
+)
+def test_what_a_crash_costs(suspicion, is_shared, uses_retry, waits_s):
+    """Goal: a retry the first time, and when alone. How: a table, with a short and a long queue."""
+    crash = crash_of("ended", suspicion, is_shared=is_shared)
+    assert crash.uses_retry == uses_retry
+    assert tuple(isolation_wait_s(crash.failure.suspicion, queue) for queue in (0, 99)) == waits_s
