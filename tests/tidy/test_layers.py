@@ -17,6 +17,8 @@ PICTURE = re.compile(r"<!-- layers -->\s*```text\n(.*?)```", re.DOTALL)
 def test_contracts_hold(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
     """Goal: no import goes up or aside. How: import-linter on the contracts of pyproject.toml."""
     monkeypatch.chdir(ROOT)
+    # It would disable the loggers that later tests read.
+    monkeypatch.setattr("logging.config.dictConfig", lambda _: None)
     code = lint_imports(config_filename="pyproject.toml", no_cache=True)
     assert code == 0, capsys.readouterr().out
 
