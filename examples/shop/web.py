@@ -4,9 +4,10 @@ import os
 from contextlib import asynccontextmanager
 
 import orders
-from fastapi import FastAPI
+from fastapi import FastAPI, Request, Response
 
 import restate_node
+from restate_node.embedding import NotSentError, OutcomeUnknownError
 
 
 @asynccontextmanager
@@ -18,6 +19,13 @@ async def lifespan(api: FastAPI):
 
 
 api = FastAPI(lifespan=lifespan)
+
+
+@api.exception_handler(NotSentError)
+@api.exception_handler(OutcomeUnknownError)
+async def unavailable(request: Request, error: Exception) -> Response:
+    """The order's number is its workflow key, so clients can safely retry."""
+    return Response("try again later", 503)
 
 
 @api.put("/orders/{number}", status_code=202)

@@ -15,7 +15,10 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import (
+    NotSentError,
+    OutcomeUnknownError,
+)
 from restate_node.application.late_attempts import LateAttempts
 from restate_node.application.loop_hooks import fail_unless_signalled
 from restate_node.application.node_log import logger
@@ -161,9 +164,9 @@ class Attempts:
             return
         asks_from_thread = attempt.execution.has_thread
         if self._limit and len({attempt.execution, *self._calls.values()}) >= self._limit:
-            raise EmbeddingError(NO_ROOM.format(f"slot of concurrency={self._limit}"))
+            raise NotSentError(NO_ROOM.format(f"slot of concurrency={self._limit}"))
         if asks_from_thread and len(self._calls) >= CALLS_MAX:
-            raise EmbeddingError(NO_ROOM.format("thread"))
+            raise NotSentError(NO_ROOM.format("thread"))
         wait = asyncio.timeout(None)
         try:
             with self._threads.with_one_more() if asks_from_thread else nullcontext():
@@ -173,7 +176,7 @@ class Attempts:
         except TimeoutError:
             if not wait.expired():
                 raise
-            raise EmbeddingError(ENDED_IN_CALL) from None
+            raise OutcomeUnknownError(ENDED_IN_CALL) from None
         finally:
             self._calls.pop(wait, None)
 

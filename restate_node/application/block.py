@@ -18,7 +18,7 @@ from restate_node.application.attempts import Handlers
 from restate_node.application.blocking_node import BlockingNode, StartedNode
 from restate_node.application.cluster_access import ClusterAccess, FileName
 from restate_node.application.cluster_dialer import ClusterDialer
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import ConfigurationError
 from restate_node.application.liveness import with_lock, with_watchdog
 from restate_node.application.local_dialer import LocalDialer
 from restate_node.application.node import EmbeddedNode
@@ -28,9 +28,8 @@ from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
 from restate_node.application.sources import source_version
 from restate_node.application.web_servers import (
-    UwsgiNode,
     check_server,
-    is_uwsgi_master,
+    master_node,
     outlast_uvicorn,
 )
 from restate_node.installation import Extra
@@ -43,9 +42,6 @@ STOP_TIMEOUT_S: Final = 5.0
 """It fits into the 10 s that Docker gives."""
 OUTDATED_WORKER: Final = "this process runs no handlers: restart the program, or give version="
 """Nodes of 0.5.0 would take its old code for the newest version."""
-
-_started: dict[object, StartedNode] = {}
-"""The node that runs this program's handlers, for each destination of `start()`."""
 
 
 def embedded(
@@ -73,15 +69,17 @@ def embedded(
     process, and its running steps get `stop_timeout_s` at its end. Raises EmbeddingError.
     """
     if (reason := Extra.NODE.why_missing("an embedded node")) is not None:
-        raise EmbeddingError(reason)
+        raise ConfigurationError(reason)
     offer = _offer(app, version, concurrency, stop_timeout_s)
     for name, port in (("page", page), ("ingress", ingress)):
         if port is not None and (type(port) is not int or port not in PORTS):
-            raise EmbeddingError(f"{name}={port!r} is not a port: give a number from 1 to 65535")
+            raise ConfigurationError(
+                f"{name}={port!r} is not a port: give a number from 1 to 65535"
+            )
     options, path = EmbeddedOptions(page, ingress, _portable(config)), _directory(directory)
     if app is None:
         if options != EmbeddedOptions():
-            raise EmbeddingError(
+            raise ConfigurationError(
                 "a process that only calls has no options: leave out page=, ingress= and config="
             )
         return Embedding(Opening(partial(LocalDialer, path, None), None, None, path))
@@ -109,6 +107,8 @@ def connect(
     ca_file: FileName | None = None,
     concurrency: int | None = None,
     stop_timeout_s: float = STOP_TIMEOUT_S,
+    lazy: bool = False,
+    request_timeout_s: float | None = None,
 ) -> Embedding:
     """Run the handlers of `app` for a cluster, as a worker of the application `name`. This process
     dials the workers' port of a node, and needs no port itself.
@@ -118,13 +118,21 @@ def connect(
 
     The block and the other arguments are those of `embedded`. `address` may be a list, or a name
     with several addresses. `token_file` is read again when it changes, and `ca_file` has the
-    authority of the nodes' certificates. Raises EmbeddingError.
+    CA of the nodes' certificates. With `lazy`, the block begins at once, and connects in the
+    background. `request_timeout_s` bounds how long a request waits for an unreachable cluster.
+    Raises EmbeddingError.
     """
+    if request_timeout_s is not None and (
+        type(request_timeout_s) not in (int, float) or not 0 < request_timeout_s < math.inf
+    ):
+        raise ConfigurationError(
+            f"request_timeout_s={request_timeout_s!r} is not a time: give seconds above 0"
+        )
     offer = _offer(app, version, concurrency, stop_timeout_s)
     if app is not None and name is None:
-        raise EmbeddingError("a worker needs the name of its application: add name='shop'")
+        raise ConfigurationError("a worker needs the name of its application: add name='shop'")
     if name is not None and (reason := why_no_name(name)) is not None:
-        raise EmbeddingError(reason)
+        raise ConfigurationError(reason)
     access = ClusterAccess.of(address, token, token_file, ca_file)
     handlers = None
     if app is not None and (offer := _with_version(offer, app)).is_outdated:
@@ -132,30 +140,26 @@ def connect(
     elif app is not None:
         handlers = Handlers(app, offer)
     new_dialer = partial(ClusterDialer, access, name or "")
+    destination = access.addresses, name
+    liveness = partial(with_watchdog, new_dialer)
     return Embedding(
-        Opening(
-            new_dialer,
-            app,
-            handlers,
-            (access.addresses, name),
-            liveness=partial(with_watchdog, new_dialer),
-        )
+        Opening(new_dialer, app, handlers, destination, lazy, request_timeout_s, liveness=liveness)
     )
 
 
 def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) -> Offer:
     """Check the arguments that both functions have."""
     if app is not None and (reason := why_no_application(app)) is not None:
-        raise EmbeddingError(reason)
+        raise ConfigurationError(reason)
     if version is not None and (reason := why_no_version(version)) is not None:
-        raise EmbeddingError(reason)
+        raise ConfigurationError(reason)
     if concurrency is not None and (type(concurrency) is not int or not 0 < concurrency < 1 << 31):
-        raise EmbeddingError(
+        raise ConfigurationError(
             f"concurrency={concurrency!r} is not a number of attempts: give 1 or more, "
             "or None as the application of a process that only calls"
         )
     if type(stop_timeout_s) not in (int, float) or not 0 <= stop_timeout_s < math.inf:
-        raise EmbeddingError(f"stop_timeout_s={stop_timeout_s!r} is not a time: give seconds")
+        raise ConfigurationError(f"stop_timeout_s={stop_timeout_s!r} is not a time: give seconds")
     return Offer(None if version is None else str(version), concurrency, stop_timeout_s)
 
 
@@ -175,7 +179,7 @@ def _with_version(offer: Offer, app: object) -> Offer:
 def _directory(directory: Any) -> Path:
     text = cast(object, os.fspath(directory) if hasattr(directory, "__fspath__") else directory)
     if not isinstance(text, str) or "://" in text or "\0" in text:
-        raise EmbeddingError(
+        raise ConfigurationError(
             f"{directory!r} is not a directory: give a path, or use restate_node.connect"
         )
     return Path(text).resolve()
@@ -188,7 +192,7 @@ def _portable(config: Any) -> Any:
             return config and os.path.abspath(config)
         return json.loads(json.dumps(dict(cast("Mapping[str, Any]", config)), default=os.fspath))
     except (TypeError, ValueError):
-        raise EmbeddingError(
+        raise ConfigurationError(
             "config has a value that TOML lacks: use text, numbers, booleans, lists and dicts"
         ) from None
 
@@ -211,9 +215,12 @@ class Embedding:
             end = OrderlyEnd()
             block.enter_context(end.handling())
             opening = self._opening
-            opened = opening.opened(opening.new_link(), partial(hand_over_threads, opening))
+            link = opening.new_link()
+            opened = opening.opened(link, partial(hand_over_threads, opening))
             node = await block.enter_async_context(opened)
             end.opened()
+            if opening.is_lazy:
+                link.spawn(end.follow_sdk(link))
             self._blocks.append(block.pop_all())
         return node
 
@@ -233,17 +240,18 @@ class Embedding:
         """
         check_server()
         outlast_uvicorn()
-        node = (UwsgiNode if is_uwsgi_master() else StartedNode)(self._opening)
-        destination = self._opening.destination
-        if self._opening.handlers is not None:
-            if destination in _started:
-                _started[destination].retire()
-            _started[destination] = node
-        if isinstance(node, UwsgiNode):
-            node.link_workers()
-            atexit.register(node.close)
-        else:
+        master = master_node(self._opening)
+        node = master or StartedNode(self._opening)
+        node.take_over()
+
+        def open_until_exit() -> None:
             atexit.register(_opened(node).close)
+
+        if master is None:
+            open_until_exit()
+        else:
+            master.link_workers(open_until_exit)
+            atexit.register(node.close)  # Other children link at their first call.
         before_pools_close(node.wind_down)
         return node
 

@@ -16,9 +16,11 @@ Result = TypeVar("Result")
 
 
 class RunInThread(Protocol):
-    """Makes a call in the thread of the node."""
+    """Makes a call in the thread of the node. It may wait for handlers."""
 
-    def __call__(self, call: Callable[[EmbeddedNode], Awaitable[Result]], /) -> Result: ...
+    def __call__(
+        self, call: Callable[[EmbeddedNode], Awaitable[Result]], /, *, needs_handlers: bool = False
+    ) -> Result: ...
 
 
 class _WaitingClient:
@@ -36,7 +38,8 @@ class _WaitingClient:
 
             def call(*arguments: Any, **named: Any) -> Any:
                 return self._run(
-                    lambda node: getattr(self._client_of(node), name)(*arguments, **named)
+                    lambda node: getattr(self._client_of(node), name)(*arguments, **named),
+                    needs_handlers=name.endswith("_call"),
                 )
 
             return call

@@ -2,8 +2,8 @@
 
     any thread ─▶ BlockingNode ─▶ loop in the thread ─▶ EmbeddedNode ─▶ link
 
-A fork copies neither the thread nor the link. So a child opens its own at its first call, as the
-workers of `gunicorn --preload` need it. Children that make no call run no handlers.
+A fork copies neither the thread nor the link. So a child opens its own at its first call. Children
+that make no call run no handlers, except the workers in `web_servers`.
 """
 
 from __future__ import annotations
@@ -16,10 +16,12 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta, tzinfo
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from restate_node.application.blocking_client import BlockingClient
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import (
+    ConfigurationError,
+)
 from restate_node.application.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.kept_link import CLOSED
 from restate_node.application.node import EmbeddedNode
@@ -52,15 +54,18 @@ class BlockingNode:
 
     def idle(self, timeout_s: float | None = None) -> None:
         """See `EmbeddedNode`. Raises TimeoutError."""
-        self._run(lambda node: asyncio.wait_for(node.idle(), timeout_s))
+        self._run(lambda node: asyncio.wait_for(node.idle(), timeout_s), needs_handlers=True)
 
     def result(self, invocation_id: str, timeout_s: float | None = None) -> Any:
         """See `EmbeddedNode`."""
-        return self._run(lambda node: node.result(invocation_id, timeout_s))
+        return self._run(lambda node: node.result(invocation_id, timeout_s), needs_handlers=True)
 
     def request(self, method: str, path: str, document: object = None) -> Any:
         """See `EmbeddedNode`."""
-        return self._run(lambda node: node.request(method, path, document))
+        is_send = path.partition("?")[0].endswith("/send")
+        return self._run(
+            lambda node: node.request(method, path, document), needs_handlers=not is_send
+        )
 
     def admin(self, method: str, path: str, body: object = None) -> Any:
         """See `EmbeddedNode`."""
@@ -94,7 +99,7 @@ class BlockingNode:
             while (event := self._run(lambda _: anext(events, None))) is not None:
                 yield event
         except CancelledError:  # The loop has ended while the reader waited to resume.
-            raise EmbeddingError(CLOSED) from None
+            raise ConfigurationError(CLOSED) from None
         except GeneratorExit:
             with suppress(RuntimeError):  # The loop is closed, and has closed the events.
                 thread.link.loop.call_soon_threadsafe(lambda: thread.link.spawn(events.aclose()))
@@ -154,13 +159,15 @@ class BlockingNode:
                     or closing is None
                     or not closing.is_alive
                 ):
-                    raise EmbeddingError(CLOSED)
+                    raise ConfigurationError(CLOSED)
                 return closing  # The link stays for this step, which may still send.
             if pid not in self._threads or not self._threads[pid].is_alive:
                 self._threads[pid] = NodeThread(self._opening)
             return self._threads[pid]
 
-    def _run(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
+    def _run(
+        self, call: Callable[[EmbeddedNode], Awaitable[Result]], *, needs_handlers: bool = False
+    ) -> Result:
         thread = self.thread()
         if self._has_wound_down:  # The caller may wait for a handler, which only this process has.
             self._has_wound_down = False
@@ -170,6 +177,33 @@ class BlockingNode:
 
 class StartedNode(BlockingNode):
     """What `start()` returns: it has no block that ends it."""
+
+    _serving: ClassVar[dict[object, StartedNode]] = {}
+    """The one that runs this program's handlers, for each destination."""
+
+    def __init__(self, opening: Opening) -> None:
+        super().__init__(opening)
+        self._handlers = opening.handlers
+
+    def take_over(self) -> None:
+        """Replace the handlers of an earlier start."""
+        if self._handlers is not None:
+            if (former := self._serving.get(self._opening.destination)) is not None:
+                former.retire()
+            self._serving[self._opening.destination] = self
+
+    def thread(self) -> NodeThread:
+        """Once the later start is closed, a retired node that is used serves again."""
+        destination = self._opening.destination
+        if self._opening.handlers is not self._handlers and not self._is_closed:
+            with self._locks.setdefault(os.getpid(), threading.Lock()):
+                if self._serving[destination]._is_closed:
+                    self._serving[destination] = self
+                    self._opening = replace(self._opening, handlers=self._handlers)
+                    former = self._threads.pop(os.getpid(), None)
+                    if former is not None and not former.calls:
+                        former.close()
+        return super().thread()
 
     def wind_down(self) -> None:
         """End the attempts for the end of the program, unless a thread waits for a call."""

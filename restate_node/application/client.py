@@ -49,9 +49,13 @@ class IngressAnswer:
         return self.content.decode(errors="replace")
 
     def checked(self) -> IngressAnswer:
-        """Raise the SDK's `HttpError` for a failure, with the reason in its text."""
-        if self.status_code < HTTPStatus.BAD_REQUEST:
-            return self
+        """Raise `error` if this is a failure."""
+        if self.status_code >= HTTPStatus.BAD_REQUEST:
+            raise self.error()
+        return self
+
+    def error(self) -> Exception:
+        """The SDK's `HttpError`, with the reason in its text."""
         from restate import HttpError
 
         reason = self.text
@@ -60,7 +64,7 @@ class IngressAnswer:
         error = HttpError(self.status_code, self.reason_phrase, self.text)
         if reason:
             error.args = (f"{str(error).rstrip(': ')}: {visible(reason[:REASON_CHARACTERS_MAX])}",)
-        raise error
+        return error
 
 
 class LinkedIngress:

@@ -12,7 +12,7 @@ class ConfigurationError(EmbeddingError):
 
 
 class NotSentError(EmbeddingError):
-    """No node could be started or reached. Nothing was sent, so it is safe to retry."""
+    """Nothing was sent, as when no node can be reached. It is safe to retry."""
 
 
 class OutcomeUnknownError(EmbeddingError):

@@ -20,9 +20,17 @@ from typing import Any, Final
 
 from restate_node.application.attempts import Attempts, Handlers
 from restate_node.application.dialer import Dialer, accepted, encoded
-from restate_node.application.errors import EmbeddingError, NotNow, StreamError
+from restate_node.application.errors import (
+    ConfigurationError,
+    EmbeddingError,
+    NotNow,
+    NotSentError,
+    OutcomeUnknownError,
+    StreamError,
+)
 from restate_node.application.late_attempts import LateAttempts
 from restate_node.application.node_log import logger
+from restate_node.application.outage_timeout import Outage, outage_timeout
 from restate_node.application.steps.execution import Execution
 from restate_node.application.streams.carriers import CARRIER, run_on
 from restate_node.protocol.workers.backpressure import FIRST_LIMIT
@@ -55,6 +63,9 @@ REPEAT_S_MAX: Final = 55.0
 minute. Later, the call would run again.
 """
 UNANSWERED: Final = "the link was lost before the answer: check whether the request was done"
+NO_ANSWER: Final = "no node answers: check the cluster and the network"
+SILENT_S_MIN: Final = PING_S + 2
+"""A shorter silence may be the gap between two pings."""
 CLOSED: Final = "the node is closed: use it only within its `with` block"
 OTHER_LOOP: Final = (
     "the node was opened on another event loop, or before a fork: open it where it is used, or use "
@@ -69,19 +80,26 @@ class _Unlinked:
     """Requests wait while the process joins, and fail once there is a reason."""
 
     reason: str | None = None
+    kind: type[EmbeddingError] = ConfigurationError
 
 
 class KeptLink:
     """The link of one process. It belongs to the loop on which it is created."""
 
-    def __init__(self, dialer: Dialer, handlers: Handlers | None) -> None:
+    def __init__(
+        self, dialer: Dialer, handlers: Handlers | None, request_timeout_s: float | None = None
+    ) -> None:
         """Without handlers, the process only calls."""
+        self._request_timeout_s = request_timeout_s
         self._dialer = dialer
         self._handlers = handlers
         self.loop = asyncio.get_running_loop()
         self._context = copy_context()
         self._context.run(CARRIER.set, self)
         self._state = Watch[LinkConnection | _Unlinked](_Unlinked())
+        self._unlinked_s = self.loop.time()
+        self._problem = NO_ANSWER
+        """Why the last join has failed."""
         self._links: dict[LinkConnection, LateAttempts | None] = {}
         """The open ones. A link from which the process has moved stays while its attempts run."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -99,6 +117,13 @@ class KeptLink:
         self._state.set(await self._join(self._dialer.first_patience_s))
         self.spawn(self._keep())
 
+    def open_lazily(self) -> None:
+        """Join in the background. Requests raise what `open` would."""
+        self.spawn(self._keep(has_joined=False))
+
+    async def until_linked(self) -> None:
+        await self._state.until(lambda state: isinstance(state, LinkConnection))
+
     async def ask(
         self,
         method: str,
@@ -107,28 +132,56 @@ class KeptLink:
         body: bytes = b"",
         *,
         may_repeat: bool = True,
+        has_timeout: bool = True,
     ) -> LinkResponse:
         """Make a request, again if the link is lost. Raises EmbeddingError."""
         if asyncio.get_running_loop() is not self.loop:
-            raise EmbeddingError(OTHER_LOOP)
+            raise ConfigurationError(OTHER_LOOP)
+        timeout_s = self._request_timeout_s if has_timeout else None
         link = self._state.value
         if not (isinstance(link, LinkConnection) and link.is_open):
-            link = await self._next_link()
+            async with self._timeout(timeout_s):
+                link = await self.next_link()
+        try:
+            async with self._timeout(timeout_s):
+                return await self._exchange(
+                    link, (method, path, headers), body, may_repeat=may_repeat
+                )
+        except (NotSentError, ConfigurationError) as error:
+            raise OutcomeUnknownError(f"{error}; the request may have been done") from None
+
+    async def _exchange(
+        self,
+        link: LinkConnection,
+        head: tuple[str, str, Sequence[tuple[str, str]]],
+        body: bytes,
+        *,
+        may_repeat: bool,
+    ) -> LinkResponse:
+        method, path, headers = head
         known_s, repeated_s = self.loop.time(), -inf  # An outcome is not older than `known_s`.
         while True:
             stream = link.open(method, path, headers)
             with suppress(StreamBroken):
                 return await finish_request(stream, body)
             if link.is_open and stream.reason != LEFT:
-                raise EmbeddingError("the node has broken off its answer: see its log")
+                raise OutcomeUnknownError("the node has broken off its answer: see its log")
             if not may_repeat:
-                raise EmbeddingError(UNANSWERED)
+                raise OutcomeUnknownError(UNANSWERED)
             if link.heard_s > repeated_s + PING_S:  # Otherwise that node may not have got it.
                 known_s = max(known_s, link.heard_s)
             self._unlink(link)
-            link, repeated_s = await self._next_link(), self.loop.time()
+            link, repeated_s = await self.next_link(), self.loop.time()
             if method != "GET" and repeated_s - known_s > REPEAT_S_MAX:
-                raise EmbeddingError(UNANSWERED)
+                raise OutcomeUnknownError(UNANSWERED)
+
+    def _timeout(self, timeout_s: float | None) -> AbstractAsyncContextManager[None]:
+        return nullcontext() if timeout_s is None else outage_timeout(timeout_s, self._outage)
+
+    def _outage(self) -> Outage:
+        if isinstance(link := self._state.value, _Unlinked):
+            return Outage(self.loop.time() - self._unlinked_s, self._problem)
+        return Outage(link.silences if link.silences >= SILENT_S_MIN else 0, NO_ANSWER)
 
     def calling(self) -> AbstractAsyncContextManager[None]:
         """See `Attempts`."""
@@ -139,15 +192,17 @@ class KeptLink:
         EmbeddingError.
         """
         if asyncio.get_running_loop() is not self.loop:
-            raise EmbeddingError(OTHER_LOOP)
-        stream = (await self._next_link()).open("GET", path, [_NO_CALL, *headers])
+            raise ConfigurationError(OTHER_LOOP)
+        async with self._timeout(self._request_timeout_s):
+            link = await self.next_link()
+        stream = link.open("GET", path, [_NO_CALL, *headers])
         stream.finish()
         return stream
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
         """See `Carrier`."""
         try:
-            return await self.ask("POST", path, [_NO_CALL], body)
+            return await self.ask("POST", path, [_NO_CALL], body, has_timeout=False)
         except EmbeddingError as error:
             raise StreamError(f"the stream cannot be written: {error}") from None
 
@@ -195,7 +250,7 @@ class KeptLink:
             self._is_serving = True
             self._attempts.resume()
             with suppress(StreamBroken, NotNow):  # The next join offers them.
-                await self._offer(await self._next_link())
+                await self._offer(await self.next_link())
 
     async def close(self) -> None:
         """Close the link, and cancel what still runs. Open requests raise EmbeddingError."""
@@ -229,31 +284,36 @@ class KeptLink:
 
     # ------------------------------------------------------------ joining
 
-    async def _next_link(self) -> LinkConnection:
+    async def next_link(self) -> LinkConnection:
+        """Wait for the end of a join. Raises EmbeddingError."""
         state = await self._state.until(lambda state: state != _Unlinked())
         if isinstance(state, _Unlinked):
-            raise EmbeddingError(state.reason)
+            raise state.kind(state.reason)
         return state
 
     def _unlink(self, link: LinkConnection) -> None:
         """Make no further request on this link."""
         if self._state.value is link:
+            self._unlinked_s = self.loop.time() - self._outage().duration_s
+            self._problem = NO_ANSWER
             self._state.set(_Unlinked())
 
-    async def _keep(self) -> None:
+    async def _keep(self, *, has_joined: bool = True) -> None:
+        patience_s = max(self._dialer.patience_s, self._request_timeout_s or 0)
         while True:
             await self._state.until(lambda state: isinstance(state, _Unlinked))
-            is_lost = self._state.value != _Unlinked() or not self._links
+            is_lost = self._state.value != _Unlinked() or (has_joined and not self._links)
             if self._state.value == _Unlinked() and is_lost:
                 self._dialer.report_loss(None)
             try:
-                self._state.set(await self._join(self._dialer.patience_s))
+                self._state.set(await self._join(patience_s))
             except EmbeddingError as error:
-                if self._state.value != _Unlinked(str(error)):
+                if self._state.value != (failed := _Unlinked(str(error), type(error))):
                     logger.error("this process has no node: %s", error)
-                self._state.set(_Unlinked(str(error)))
+                self._state.set(failed)
                 await asyncio.sleep(FAILED_PAUSE_S)
             else:
+                has_joined = True
                 if is_lost:
                     self._dialer.report_return()
 
@@ -264,8 +324,9 @@ class KeptLink:
             try:
                 return await self._try_to_join()
             except NotNow as problem:
+                self._problem = str(problem)
                 if self.loop.time() >= deadline_s:
-                    raise EmbeddingError(str(problem)) from None
+                    raise NotSentError(str(problem)) from None
                 if not is_reported:
                     self._dialer.report_loss(str(problem))
                 is_reported = True

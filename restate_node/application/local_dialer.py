@@ -22,7 +22,11 @@ from typing import Final
 from restate_node import __version__
 from restate_node.application.dialer import LinkOwner, accepted, encoded
 from restate_node.application.directory import prepare_home
-from restate_node.application.errors import EmbeddingError, NotNow
+from restate_node.application.errors import (
+    ConfigurationError,
+    NotNow,
+    NotSentError,
+)
 from restate_node.application.node_log import logger, relay_log
 from restate_node.application.socket_pipe import SocketPipe
 from restate_node.runtime.link.connection import LinkConnection
@@ -62,7 +66,7 @@ class LocalDialer:
         try:
             near, lock_inode, launcher = _dial(prepare_home(self._directory))
         except OSError as error:
-            raise EmbeddingError(
+            raise ConfigurationError(
                 f"cannot start a node in {self._directory}: {error.strerror}; "
                 "use a directory that this user may write to, on a disk with free space"
             ) from error
@@ -107,7 +111,7 @@ class LocalDialer:
         if self._failed_starts < STARTS_MAX:
             return self._no_answer()
         self._failed_starts, log = 0, self._directory / NODE_NAME / LOG_FILE
-        return EmbeddingError(f"the node has ended during its start: see {log}")
+        return NotSentError(f"the node has ended during its start: see {log}")
 
     def _reap_former_node(self) -> None:
         """The first process of a container inherits the nodes, which would stay as zombies."""
@@ -168,7 +172,7 @@ def interpreter() -> str:
     for folder in () if getattr(sys, "frozen", False) else folders:
         if os.access(folder / name, os.X_OK):
             return str(folder / name)
-    raise EmbeddingError(
+    raise ConfigurationError(
         f"the node needs {name}, but sys.executable is {sys.executable!r}: set it to that Python, "
         "as with py-sys-executable of uWSGI, or use restate_node.connect"
     )

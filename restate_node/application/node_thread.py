@@ -18,7 +18,10 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import (
+    ConfigurationError,
+    EmbeddingError,
+)
 from restate_node.application.kept_link import STORED_S_MAX, KeptLink
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_log import logger
@@ -61,7 +64,9 @@ class NodeThread:
     def run(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
         """Make the call in the thread, in the caller's context, and wait. Ctrl-C cancels it."""
         if threading.current_thread() is self._thread:
-            raise EmbeddingError("a handler cannot wait for the blocking client: call through ctx")
+            raise ConfigurationError(
+                "a handler cannot wait for the blocking client: call through ctx"
+            )
 
         async def make() -> Result:
             return await call(self.node)
@@ -113,7 +118,7 @@ class NodeThread:
 
 async def hand_over_threads(opening: Opening, former: KeptLink) -> None:
     """Give the running `def` steps to a link in a thread: the program may end its loop next."""
-    opening = replace(opening, handlers=former.successor())
+    opening = replace(opening, handlers=former.successor(), is_lazy=False)
     adopted, opened = threading.Event(), Future[None]()
     opened.set_running_or_notify_cancel()
 

@@ -34,6 +34,8 @@ class Opening:
         default=lambda _: nullcontext(), kw_only=True
     )
     """Shows nodes that the process with this id is alive. See `liveness`."""
+    is_lazy: bool = False
+    request_timeout_s: float | None = None
 
     def new_link(self) -> KeptLink:
         """To the cluster, each opening is a process of its own, also after a fork."""
@@ -41,7 +43,7 @@ class Opening:
         if handlers is not None and not handlers.offer.process:
             process = os.urandom(PROCESS_ID_BYTES).hex()
             handlers = replace(handlers, offer=replace(handlers.offer, process=process))
-        return KeptLink(self.new_dialer(), handlers)
+        return KeptLink(self.new_dialer(), handlers, self.request_timeout_s)
 
     @asynccontextmanager
     async def opened(
@@ -54,7 +56,10 @@ class Opening:
             ingress = LinkedIngress(link)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, self.application))
             with known_to_signals(link), self._serving(link) if self.handlers else nullcontext():
-                await link.open()
+                if self.is_lazy:
+                    link.open_lazily()
+                else:
+                    await link.open()
                 try:
                     yield node
                 finally:

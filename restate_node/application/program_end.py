@@ -65,6 +65,13 @@ class OrderlyEnd:
         """Note the handler as ours. The SDK may have put its own around it."""
         self._installed, self._is_open = signal.getsignal(signal.SIGTERM), True
 
+    async def follow_sdk(self, link: KeptLink) -> None:
+        """On a lazy link, the SDK gets its first request after `opened`."""
+        await link.until_linked()
+        module = getattr(signal.getsignal(signal.SIGTERM), "__module__", "")
+        if str(module).startswith("restate."):
+            self.opened()
+
     @classmethod
     def is_inherited_from_attempt(cls) -> bool:
         """Whether the caller is an attempt, and its fork would inherit this handler."""

@@ -2,26 +2,32 @@
 
 uWSGI      Its master forks without Python's lock and hooks. A worker would hang if a thread had
            held that lock. So the master keeps no thread, and each worker links after its fork.
-gunicorn   Under gevent, threads are greenlets, which a fork copies with their running steps.
+gunicorn   The same, because its master reaps all child processes: a step would see a failed one
+           succeed. Under gevent, threads are greenlets, which a fork copies.
 uvicorn    It raises SIGTERM again after its shutdown, which would skip the end of the program.
 """
 
 from __future__ import annotations
 
+import inspect
 import signal
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Callable
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import closing, suppress
+from dataclasses import replace
 from importlib import import_module
 from types import FrameType
 from typing import Any, TypeVar
 
-from restate_node.application.blocking_node import StartedNode
+from restate_node.application.blocking_node import BlockingNode, StartedNode
 from restate_node.application.errors import ConfigurationError
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_thread import NodeThread
+from restate_node.application.opening import Opening
+from restate_node.types.execution.streams import StreamEvent
 
 Result = TypeVar("Result")
 
@@ -45,20 +51,83 @@ def is_uwsgi_master() -> bool:
     return hasattr(uwsgi, "worker_id") and not (uwsgi.worker_id() or uwsgi.mule_id())
 
 
-class UwsgiNode(StartedNode):
-    """The node of an application that uWSGI's master has loaded. There, it links for each call."""
+def master_node(opening: Opening) -> MasterNode | None:
+    """None unless this process is the master of a server's workers."""
+    if is_uwsgi_master():
+        return UwsgiNode(opening)
+    return GunicornNode(opening) if _is_gunicorn_master() else None
+
+
+class MasterNode(StartedNode, ABC):
+    """The node of an application that a master has loaded. There, it links for each call, and takes
+    no attempts. Only a call that waits for a handler before there is any worker must run it.
+    """
 
     @property
     def pid(self) -> int:
-        if not is_uwsgi_master():
-            return super().pid
+        if not self._is_master():
+            thread = self.thread()
+            thread.run(lambda _: thread.link.next_link())
+            return thread.node.pid
         with self._brief_thread() as thread:
             return thread.node.pid
 
-    def link_workers(self) -> None:
+    def link_workers(self, open_node: Callable[[], None]) -> None:
         """Register the handlers, and let each worker link later. Raises EmbeddingError."""
-        with self._brief_thread():
-            pass
+        if not self._opening.is_lazy:
+            with self._brief_thread():
+                pass
+
+        def in_worker() -> None:
+            # An error would end the server, if it replaces a worker during an outage.
+            self._opening = replace(self._opening, is_lazy=True)
+            if not self._is_closed:
+                open_node()
+
+        self._at_worker_start(in_worker)
+
+    def stream(self, invocation_id: str, *, after: str | None = None) -> Generator[StreamEvent]:
+        if not self._is_master() or self._is_closed:
+            yield from super().stream(invocation_id, after=after)
+            return
+        with closing(BlockingNode(self._brief_opening(needs_handlers=True))) as node:
+            yield from node.stream(invocation_id, after=after)
+
+    def _run(
+        self, call: Callable[[EmbeddedNode], Awaitable[Result]], *, needs_handlers: bool = False
+    ) -> Result:
+        if not self._is_master() or self._is_closed:
+            return super()._run(call)
+        with self._brief_thread(needs_handlers=needs_handlers) as thread:
+            return thread.run(call)
+
+    def _brief_thread(self, *, needs_handlers: bool = False) -> closing[NodeThread]:
+        return closing(NodeThread(self._brief_opening(needs_handlers=needs_handlers)))
+
+    def _brief_opening(self, *, needs_handlers: bool) -> Opening:
+        handlers = self._opening.handlers if self._delays_workers() else None
+        if handlers is not None and not needs_handlers:
+            handlers = replace(handlers, offer=replace(handlers.offer, slots=0))
+        return replace(self._opening, handlers=handlers)
+
+    def _delays_workers(self) -> bool:
+        """The main thread loads the application, runs the hooks, and forks."""
+        return threading.current_thread() is threading.main_thread()
+
+    @abstractmethod
+    def _is_master(self) -> bool: ...
+
+    @abstractmethod
+    def _at_worker_start(self, action: Callable[[], None]) -> None: ...
+
+
+class UwsgiNode(MasterNode):
+    """Without `--lazy-apps`."""
+
+    def _is_master(self) -> bool:
+        return is_uwsgi_master()
+
+    def _at_worker_start(self, action: Callable[[], None]) -> None:
         with suppress(Exception):  # A later import would replace the hook. It needs a master.
             import_module("uwsgidecorators")
         uwsgi: Any = sys.modules["uwsgi"]
@@ -67,19 +136,34 @@ class UwsgiNode(StartedNode):
         def after_fork() -> None:
             if former is not None:
                 former()
-            if uwsgi.worker_id() and not self._is_closed:
-                self.thread()
+            if uwsgi.worker_id():
+                action()
 
         uwsgi.post_fork_hook = after_fork
 
-    def _run(self, call: Callable[[EmbeddedNode], Awaitable[Result]]) -> Result:
-        if not is_uwsgi_master() or self._is_closed:
-            return super()._run(call)
-        with self._brief_thread() as thread:
-            return thread.run(call)
 
-    def _brief_thread(self) -> closing[NodeThread]:
-        return closing(NodeThread(self._opening))
+class GunicornNode(MasterNode):
+    """With `--preload`, or from gunicorn's configuration file."""
+
+    _is_worker = False
+
+    def _is_master(self) -> bool:
+        return not self._is_worker
+
+    def _at_worker_start(self, action: Callable[[], None]) -> None:
+        """Each kind of worker asks for the application when it is set up. SIGHUP would drop a hook
+        in the configuration.
+        """
+        server = import_module("gunicorn.app.base").BaseApplication
+        former = server.wsgi
+
+        def wsgi(application: object) -> object:
+            if not (self._is_worker or _is_gunicorn_master()):
+                self._is_worker = True
+                action()
+            return former(application)
+
+        server.wsgi = wsgi
 
 
 def outlast_uvicorn() -> None:
@@ -104,6 +188,16 @@ def _are_threads_greenlets() -> bool:
         (gevent and gevent.is_module_patched("threading"))
         or (eventlet and eventlet.is_monkey_patched("thread"))
     )
+
+
+def _is_gunicorn_master() -> bool:
+    """A child has the frames of the master, in one of which `fork` has returned 0."""
+    frames = [
+        frame
+        for frame, _ in traceback.walk_stack(inspect.currentframe())
+        if frame.f_globals.get("__name__") in ("gunicorn.arbiter", "gunicorn.app.base")
+    ]
+    return bool(frames) and all(frame.f_locals.get("pid") != 0 for frame in frames)
 
 
 def _is_preloading() -> bool:

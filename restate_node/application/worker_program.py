@@ -22,7 +22,10 @@ from typing import Final, NoReturn
 
 from restate_node.application.block import OUTDATED_WORKER, STOP_TIMEOUT_S, Embedding, connect
 from restate_node.application.cluster_dialer import ClusterDialer
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.errors import (
+    ConfigurationError,
+    EmbeddingError,
+)
 from restate_node.application.kept_link import STORED_S_MAX
 from restate_node.application.node_log import logger
 from restate_node.application.program_end import reset_in_forks
@@ -56,7 +59,7 @@ def main(arguments: Sequence[str]) -> int:
     try:
         block = _block(given)
         if not block.runs_handlers:
-            raise EmbeddingError(OUTDATED_WORKER)
+            raise ConfigurationError(OUTDATED_WORKER)
         _configure_log()
         asyncio.run(_serve(block, given))
     except (NoApplication, EmbeddingError) as error:

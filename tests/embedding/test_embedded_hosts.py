@@ -83,6 +83,37 @@ def application(environment, respond):
     respond("200 OK", [])
     return [json.dumps([node.client.service_call(ping, None) for _ in range(4)]).encode()]
 """
+IN_MASTER = """
+import os, restate, restate_node
+jobs = restate.Service("Jobs")
+
+@jobs.handler()
+async def parent(ctx, title: str):
+    print(title, "under", os.getppid(), flush=True)
+
+node = restate_node.embedded(restate.app([jobs]), "../restate-data").start()
+node.client.service_call(parent, "awaited")
+node.client.service_send(parent, "sent")
+node.invocations()
+application = print
+"""
+STARTED_TWICE = """
+import restate, restate_node
+
+def start(version):
+    jobs = restate.Service("Jobs")
+
+    @jobs.handler()
+    async def name(ctx):
+        return version
+
+    return restate_node.embedded(restate.app([jobs]), "../restate-data", version=version).start()
+
+first, second = start("first"), start("second")
+print(first.request("POST", "/Jobs/name"))
+second.close()
+print(first.request("POST", "/Jobs/name"))
+"""
 TESTS = """
 import os, pytest, restate, restate_node
 jobs = restate.Service("Jobs")
@@ -154,6 +185,27 @@ async def test_uwsgi(club: Club, uwsgi: Path, flags: str) -> None:
     await restart_during_a_step(club, f"{UWSGI} {flags}", uwsgi)
     if "--lazy-apps" not in flags:
         assert club.events("step")[-1].pid != club.events("started")[-1].pid
+
+
+async def test_preloaded_workers_serve_without_a_request(club: Club) -> None:
+    """Goal: the master runs only what its import waits for. Workers serve, also after SIGHUP."""
+    (port,), release = free_ports(1), club.home / "release-0"
+    (release / "plain.py").write_text(IN_MASTER)
+    command = f"{GUNICORN} --preload plain".replace("PORT", str(port)).split()
+    async with club.served(release, *command) as server:
+        await until(lambda: f"sent under {server.pid}" in club.printed(), WITHIN_S)
+        server.send_signal(signal.SIGHUP)
+        await until(lambda: "Worker exiting" in club.printed(), WITHIN_S)
+        async with restate_node.embedded(None, club.data) as node, asyncio.timeout(WITHIN_S):
+            await node.request("POST", "/Jobs/parent", "later")
+        assert f"later under {server.pid}" in club.printed()
+
+
+async def test_a_closed_start_gives_the_handlers_back(club: Club) -> None:
+    """Goal: the calls of the first node do not hang afterwards."""
+    async with club.served(club.home / "release-0", "-c", STARTED_TWICE) as program:
+        assert await ended(program) == 0
+    assert [line for line in club.printed().splitlines() if " " not in line] == ["second", "first"]
 
 
 async def test_greenlets_are_not_forked(club: Club) -> None:

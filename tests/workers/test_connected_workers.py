@@ -11,7 +11,12 @@ from typing import Any
 import pytest
 import restate
 
-from restate_node.embedding import ConfigurationError, EmbeddingError
+from restate_node.embedding import (
+    ConfigurationError,
+    EmbeddingError,
+    NotSentError,
+    OutcomeUnknownError,
+)
 from restate_node.node.linking.link_guest import LinkGuest
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.protocol.cluster_format import ClusterFormat
@@ -361,5 +366,30 @@ def test_results_and_arguments_of_the_client() -> None:
             await world.connect(restate.app([carts], identity_keys=[key]))
         worker = await world.connect(restate.app([carts]))
         await worker.run(use(worker.node))
+
+    run(story)
+
+
+def test_the_request_timeout_bounds_only_outages() -> None:
+    """Goal: a long call succeeds, and errors say whether a request may have run."""
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster()
+        worker = await world.connect(Steps().app("only"), request_timeout_s=2)
+
+        async def call() -> object:
+            try:
+                return await worker.node.request("POST", "/Shop/work", ["step", 20])
+            except EmbeddingError as error:
+                return type(error)
+
+        assert await worker.run(call()) == "only"
+        sent = worker.run(call())
+        await asyncio.sleep(5)
+        world.kill("node-1")
+        assert await asyncio.wait_for(sent, 3) is OutcomeUnknownError
+        for _ in range(2):
+            await asyncio.sleep(40)
+            assert await asyncio.wait_for(worker.run(call()), 2.1) is NotSentError
 
     run(story)

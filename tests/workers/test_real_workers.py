@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -15,7 +18,12 @@ import restate
 
 import restate_node
 from restate_node.application.cluster_dialer import ClusterDialer
-from restate_node.embedding import EmbeddingError
+from restate_node.embedding import (
+    ConfigurationError,
+    EmbeddingError,
+    NotSentError,
+    OutcomeUnknownError,
+)
 from restate_node.types.workers.link import SILENT_S_MAX
 from tests.access.guarded_node import ENTRIES, entry, running, token, wait_for_line, write_tokens
 from tests.ports import free_ports
@@ -62,6 +70,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         ({"address": "restate:9072"}, "write it as https://restate.internal:9072"),
         ({"address": []}, "is not the address of a workers' port"),
         ({"address": "http://me:secret@host:1"}, "must not contain credentials"),
+        ({"request_timeout_s": 0}, "give seconds above 0"),
         ({"name": None}, "add name='shop'"),
         ({"name": "my shop"}, "is not a name for an application"),
         ({"token": ""}, "token= has no token"),
@@ -73,7 +82,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 def test_bad_arguments(given: dict[str, Any], expected: str) -> None:
     """Goal: each gets its remedy before any connection. How: a table."""
     given = {"address": "https://127.0.0.1:1", "name": "shop"} | given
-    with pytest.raises(EmbeddingError, match=expected):
+    with pytest.raises(ConfigurationError, match=expected):
         restate_node.connect(Steps().app("x"), **given)
 
 
@@ -152,3 +161,60 @@ async def test_the_log_tells_of_the_return(site: Site, caplog: pytest.LogCapture
     async with site.connect(None) as node:
         node._link._state.value.close()
         await until(lambda: "the link to the cluster is open again" in caplog.messages)
+
+
+@pytest.mark.process
+async def test_a_lazy_block_raises_in_its_requests(site: Site, tmp_path: Path) -> None:
+    """Goal: it begins without a cluster, and serves without a call once it is admitted."""
+    closed = f"https://127.0.0.1:{free_ports(1)[0]}"
+    with (
+        site.connect(None, address=closed, lazy=True, request_timeout_s=0.1) as blocking,
+        pytest.raises(NotSentError, match=r"request_timeout_s=0\.1 is over"),
+    ):
+        blocking.result("inv_1")
+    (file := tmp_path / "token").write_text("wrong")
+    app = Steps().app("lazy", "Lazy")
+    async with site.connect(app, name="lazy", token=None, token_file=file, lazy=True) as node:
+        with pytest.raises(ConfigurationError, match="the token is not known"):
+            await node.request("POST", "/Lazy/echo", "early")
+        file.write_text(token("renewed"))
+        await node._link.until_linked()
+        assert await node.request("POST", "/Lazy/echo", "late") == "late"
+
+
+@pytest.mark.process
+@pytest.mark.slow
+async def test_the_request_timeout_covers_a_silent_node(site: Site) -> None:
+    """Goal: the request ends before the link is given up. How: freeze the node."""
+    async with site.connect(None, request_timeout_s=1) as node:
+        link = await node._link.next_link()
+        site.node.process.send_signal(signal.SIGSTOP)
+        try:
+            with pytest.raises(OutcomeUnknownError, match="no node answers"):
+                await node.request("POST", "/Shop/echo", "lost")
+            assert link.is_open
+        finally:
+            site.node.process.send_signal(signal.SIGCONT)
+
+
+LAZY_PROGRAM = """
+import asyncio, signal, sys, restate_node
+from tests.workers.shop_app import Steps
+
+async def main(address, token, ca_file):
+    given = {"name": "lazy", "version": "v1", "token": token, "ca_file": ca_file}
+    async with restate_node.connect(Steps().app("x", "Lazy"), address, lazy=True, **given) as node:
+        await node.request("POST", "/Lazy/echo", "linked")
+        signal.raise_signal(signal.SIGTERM)
+        await asyncio.sleep(30)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_sigterm_ends_a_lazy_worker(site: Site) -> None:
+    """Goal: also when the SDK adds its signal handler after the block has begun."""
+    arguments = f"https://127.0.0.1:{site.port}", token("renewed"), site.ca_file
+    assert subprocess.call([sys.executable, "-c", LAZY_PROGRAM, *arguments]) == -signal.SIGTERM

@@ -79,6 +79,7 @@ class WorkerWorld(NodeWorld):
         version: str = "v1",
         slots: int | None = None,
         token: str | None = None,
+        request_timeout_s: float | None = None,
     ) -> WorkerProcess:
         """Start a process. Raises EmbeddingError."""
         self._process_count += 1
@@ -87,7 +88,11 @@ class WorkerWorld(NodeWorld):
         dialer = SimDialer(self.network, life, nodes or NAMES, name, token)
 
         async def start() -> WorkerProcess:
-            link = KeptLink(dialer, app and Handlers(app, Offer(version, slots, process=life.host)))
+            link = KeptLink(
+                dialer,
+                app and Handlers(app, Offer(version, slots, process=life.host)),
+                request_timeout_s,
+            )
             ingress = LinkedIngress(link, self.loop.streams.stream(life.host).randbytes)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, app))
             await link.open()

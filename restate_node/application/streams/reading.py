@@ -7,8 +7,10 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import Final
 
-from restate_node.application.client import PHRASES
-from restate_node.application.errors import EmbeddingError
+from restate_node.application.client import IngressAnswer
+from restate_node.application.errors import (
+    ConfigurationError,
+)
 from restate_node.application.kept_link import KeptLink
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.types.execution.streams import (
@@ -25,7 +27,7 @@ PAUSE_S: Final = 0.1
 async def read_stream(link: KeptLink, path: str, last_id: str) -> AsyncGenerator[StreamEvent]:
     """The events after `last_id`, up to the end. Raises EmbeddingError, `restate.HttpError`."""
     if last_id and not is_name(last_id):
-        raise EmbeddingError("after= is not the id of an event: pass `event.id`")
+        raise ConfigurationError("after= is not the id of an event: pass `event.id`")
     is_first = True
     while last_id != END_ID:
         response, parser = await link.open_get(path, [(RESUME_HEADER, last_id)]), EventParser()
@@ -43,13 +45,10 @@ async def read_stream(link: KeptLink, path: str, last_id: str) -> AsyncGenerator
 
 async def _next_bytes(response: LinkStream, *, is_first: bool) -> bytes:
     """Empty at the end of the response, and if the reader should ask again."""
-    from restate import HttpError
-
     with suppress(StreamBroken):
         status, _ = await response.started()
         if status == 200:
             return await response.receive()
         if is_first or status != 503:
-            reason = (await response.receive_all()).decode(errors="replace")
-            raise HttpError(status, PHRASES.get(status, ""), reason)
+            raise IngressAnswer(status, await response.receive_all()).error()
     return b""

@@ -72,6 +72,11 @@ class LinkConnection(asyncio.Protocol):
     def unsent_bytes(self) -> int:
         return 0 if self._pipe is None else self._pipe.get_write_buffer_size()
 
+    @property
+    def silences(self) -> int:
+        """The calls of `count_silence` since something has arrived."""
+        return self._silences
+
     def attach(self, pipe: Pipe) -> None:
         """Use this pipe, which calls `data_received` and `connection_lost`."""
         self._pipe = pipe
