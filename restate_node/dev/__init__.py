@@ -4,7 +4,7 @@
                         ├─ process_group ─▶ keeper ─▶ the service      services, serving
                         ├─ error_stream: hides what a check logs
                         ├─ saves: each one restarts the service
-                        └─ admin_client: registers, retries            call_feed, curl_lines
+                        └─ admin_client: registers, retries      call_feed, tracebacks, curl_lines
 
 The node is an ordinary one, and this package uses only its admin API.
 

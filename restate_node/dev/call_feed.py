@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
@@ -15,6 +14,7 @@ from typing import Final
 
 from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
 from restate_node.dev.console import say
+from restate_node.dev.tracebacks import NewTracebacks
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.failure_texts import failure_text, headline
 from restate_node.types.texts.timestamps import moment_text
@@ -24,7 +24,6 @@ ROWS_MAX: Final = 200
 """Of each table in one poll. In a burst, only the newest are printed."""
 LATE_MS_MAX: Final = 5000
 """A row becomes visible after the time that it carries, and partitions differ in that delay."""
-TRACEBACKS_MAX: Final = 1000
 
 _ENDED: Final = """
     select id, target, completion_failure, cast(completed_at as bigint) as at_ms,
@@ -36,7 +35,6 @@ _EVENTS: Final = """
     from sys_journal_events where appended_at >= '{since}'
     order by appended_at desc limit {limit}"""
 _TARGETS: Final = "select id, target from sys_invocation_status where id in ({ids})"
-_SDK_FRAME: Final = re.compile(r'^  File ".*/site-packages/restate/.*\n(?:    .*\n)*', re.MULTILINE)
 
 
 class NewRows:
@@ -68,7 +66,7 @@ class CallFeed:
         self._ended = NewRows(admin, _ENDED, since_ms)
         self._events = NewRows(admin, _EVENTS, since_ms)
         self._unprinted: list[Json] = []
-        self._tracebacks: set[tuple[str, ...]] = set()
+        self._tracebacks = NewTracebacks()
 
     async def follow(self) -> None:
         """Print until cancelled."""
@@ -104,23 +102,12 @@ class CallFeed:
                 pass  # Each restart of the service interrupts its attempts.
             case {"error_code": int()}:
                 yield _line(row, "retries", _cause(event))
-                yield from self._new_traceback(event)
+                yield from self._tracebacks.lines(event.get("error_stacktrace", ""))
             case {"last_failure": _}:
                 yield _line(row, "paused", _cause(event["last_failure"]))
-                yield from self._new_traceback(event["last_failure"])
+                yield from self._tracebacks.lines(event["last_failure"].get("error_stacktrace", ""))
             case _:
                 pass
-
-    def _new_traceback(self, failure: Json) -> list[str]:
-        """Two tracebacks are the same if their frames are, whatever their messages say."""
-        lines = _SDK_FRAME.sub("", failure.get("error_stacktrace", "")).expandtabs(4).splitlines()
-        frames = tuple(line for line in lines if line.startswith(" ")) or tuple(lines)
-        if frames in self._tracebacks:
-            return []
-        if len(self._tracebacks) == TRACEBACKS_MAX:
-            self._tracebacks.clear()
-        self._tracebacks.add(frames)
-        return [f"    {line}" for line in lines]
 
 
 def _line(row: Json, outcome: str, detail: str) -> str:

@@ -16,7 +16,9 @@ import sys
 import traceback
 from contextlib import suppress
 
-from restate_node.runtime import python_sdk
+from restate_node.dev.console import say
+from restate_node.dev.tracebacks import NewTracebacks
+from restate_node.runtime import python_sdk, sdk_hooks
 from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
@@ -71,6 +73,10 @@ def main(target: str, descriptor: str) -> None:
     listening.set_inheritable(False)
     for name in python_sdk.LOGGERS:  # `call_feed` prints each kind of failure once.
         logging.getLogger(name).addFilter(lambda record: not record.exc_info)
+    tracebacks = NewTracebacks()
+    sdk_hooks.on_last_attempt.append(
+        lambda error: say(*tracebacks.lines("".join(traceback.format_exception(error))))
+    )
     application = load(target)
     if (warning := python_sdk.prepare()) is not None:
         print(warning, file=sys.stderr)

@@ -33,6 +33,8 @@ from restate_node.types.execution.step_codes import UNSERIALIZABLE_RESULT
 
 MODULE: Final = "restate.server_context"
 logger = logging.getLogger("restate_node.steps")
+on_last_attempt: Final[list[Callable[[Exception], None]]] = []
+"""These get the error of a step that has no attempt left. The SDK sends only its message."""
 
 NUMBERS: Final = "a retried step may leave its text in a stream"
 STEPS: Final = "a running step may be started again"
@@ -236,15 +238,17 @@ async def _run_step(
     work = partial(_work, step, action, serde, is_async)
     host, position = attempt.host, step.position
     must_repeat = False
+    failure: Exception | None = None
 
     async def outcome() -> bytes:
-        nonlocal must_repeat
+        nonlocal must_repeat, failure
         try:
             if host is None or position is None:
                 return await work()
             return await host.run_step(StepCall(position, step.name, work, is_async))
         except Exception as error:
             if not isinstance(error, _sdk.TerminalError):
+                failure = error
                 must_repeat = not attempt.has_failed_step  # Otherwise the next attempt reports it.
             raise
 
@@ -253,6 +257,10 @@ async def _run_step(
     except Exception:  # The state machine raises when a failure ends the attempt.
         attempt.has_failed_step |= must_repeat
         raise
+    else:
+        if failure is not None:
+            for report in on_last_attempt:
+                report(failure)
     finally:
         if must_repeat and host is not None and position is not None:
             host.forget_step(position)

@@ -41,6 +41,15 @@ PAY = """
 async def pay(ctx: restate.ObjectContext) -> int:
     return 6 // 0
 """
+STEPS = """
+@cart.handler()
+async def retried(ctx: restate.ObjectContext) -> None:
+    await ctx.run_typed("divide", lambda: 7 // 0)
+
+@cart.handler()
+async def final(ctx: restate.ObjectContext) -> None:
+    await ctx.run_typed("divide", lambda: 8 // 0, restate.RunOptions(max_attempts=1))
+"""
 ORDER = """
 order = restate.Workflow("Order")
 
@@ -122,6 +131,19 @@ def test_an_hour_of_work(tmp_path: Path) -> None:
         second = run((*DEV, "--fresh", "shop:app"), tmp_path)
         assert second.code == 1 and "another `restate-node dev` uses" in second.err
         assert dev.end(signal.SIGINT) == 0
+
+
+@pytest.mark.slow
+def test_failed_steps_show_their_lines(tmp_path: Path) -> None:
+    """Goal: once, and only the user's frames. How: `def` steps with and without a retry."""
+    save(tmp_path / "shop.py", SHOP + STEPS)
+    with running((*DEV, "shop"), tmp_path) as dev:
+        ingress = ready(dev)
+        for handler, outcome in (("retried", "retries"), ("final", "failed")):
+            for key in "ab":
+                call(f"{ingress}/Cart/{handler}-{key}/{handler}/send")
+                dev.expect(f"{outcome} +Cart/{handler}-{key}")
+        assert [dev.printed.count(text) for text in ("7 // 0", "8 // 0", "File ")] == [1, 1, 2]
 
 
 @pytest.mark.slow

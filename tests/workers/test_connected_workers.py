@@ -393,3 +393,26 @@ def test_the_request_timeout_bounds_only_outages() -> None:
             assert await asyncio.wait_for(worker.run(call()), 2.1) is NotSentError
 
     run(story)
+
+
+def test_a_paused_call_shows_the_line_of_its_step() -> None:
+    """Goal: also behind a long cause, as HTTP libraries have. The web UI shows the same event."""
+    policy = restate.InvocationRetryPolicy(max_attempts=1, on_max_attempts="pause")
+    mail = restate.Service("Mail", invocation_retry_policy=policy)
+
+    def render() -> None:
+        raise KeyError("surname") from OSError("long " * 2000)
+
+    @mail.handler()
+    async def post(ctx: restate.Context) -> None:
+        await ctx.run_typed("render", render)
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster()
+        worker = await world.connect(restate.app([mail]))
+        await worker.run(worker.node.client.service_send(post, None))
+        await worker.run(worker.node.idle())
+        (paused,) = await worker.run(worker.node.invocations(status="paused"))
+        assert 'raise KeyError("surname")' in paused.failure
+
+    run(story)
