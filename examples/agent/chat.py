@@ -45,9 +45,10 @@ async def show(part: str, chunk: object) -> None:
 async def refund(euros: int) -> str:
     """Pay money back, if a person approves."""
     ctx = restate_context()
-    await ctx.run_typed("ask", show, part="approval", chunk={"question": f"Refund {euros} euros?"})
-    is_approved = await ctx.promise("approval", type_hint=bool).value()
-    await ctx.run_typed("decided", show, part="approval", chunk={"approved": is_approved})
+    approval = f"approval-{ctx.uuid()}"  # It belongs to this call, with these arguments.
+    await ctx.run_typed("ask", show, part=approval, chunk={"question": f"Refund {euros} euros?"})
+    is_approved = await ctx.promise(approval, type_hint=bool).value()
+    await ctx.run_typed("decided", show, part=approval, chunk={"approved": is_approved})
     return "is on its way" if is_approved else "was declined"
 
 
@@ -72,8 +73,8 @@ async def run(ctx: restate.WorkflowContext, question: str) -> str:
 
 
 @chat.handler()
-async def decide(ctx: restate.WorkflowSharedContext, is_approved: bool) -> None:
-    await ctx.promise("approval", type_hint=bool).resolve(is_approved)
+async def decide(ctx: restate.WorkflowSharedContext, decision: dict) -> None:
+    await ctx.promise(decision["approval"], type_hint=bool).resolve(decision["approved"])
 
 
 app = restate.app([chat])
@@ -99,9 +100,10 @@ async def ask(key: str, question: Annotated[str, Body()]) -> str:
     return (await api.state.node.client.workflow_send(run, key, question)).invocation_id
 
 
-@api.put("/chats/{key}/approval", status_code=204)
-async def approve(key: str, is_approved: Annotated[bool, Body()]) -> None:
-    await api.state.node.client.workflow_send(decide, key, is_approved)
+@api.put("/chats/{key}/{approval}", status_code=204)
+async def approve(key: str, approval: str, is_approved: Annotated[bool, Body()]) -> None:
+    decision = {"approval": approval, "approved": is_approved}
+    await api.state.node.client.workflow_send(decide, key, decision)
 
 
 @api.get("/streams/{invocation}")

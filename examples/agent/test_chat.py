@@ -12,6 +12,6 @@ async def test_a_declined_refund(restate):
         if event.kind == "chunk":
             parts.setdefault(event.part, []).append(event.data)
         if event.data == {"question": "Refund 40 euros?"}:
-            await restate.send("Chat/a/decide", False)
-    assert list(parts) == ["answer-1", "approval", "answer-2"]
+            await restate.send("Chat/a/decide", {"approval": event.part, "approved": False})
+    assert list(parts)[::2] == ["answer-1", "answer-2"]
     assert "".join(parts["answer-2"]) == event.data["output"] == "Your refund was declined. "
