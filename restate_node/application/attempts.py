@@ -93,7 +93,7 @@ class Attempts:
         self._calls: dict[asyncio.Timeout, Execution] = {}
         """The open ones of `node.client`, by what can end their wait."""
         self._changes = Waiters()
-        self.longest_steps_s: dict[str, float] = {}
+        self._longest_steps_s: dict[str, float] = {}
         self.is_ending = handlers.offer.is_leaving
         self._end_s = 0.0
 
@@ -128,7 +128,7 @@ class Attempts:
             execution.is_leased = LEASE_HEADER in headers
             execution.stream_address = headers.get(STREAM_HEADER, "")
             stream.ends_by_itself = not execution.is_leased
-            self._follow(execution)
+            self._report(execution)
         attempt = Attempt(stream, execution, self)
         context = self._tasks.new_context()
         context.run(CURRENT.set, attempt)
@@ -144,12 +144,16 @@ class Attempts:
         if job.thread is None and self._backpressure is not None:
             self._backpressure.check_soon(handler)
 
+    def note_step(self, handler: str, took_s: float) -> None:
+        """See `AttemptOwner`."""
+        self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
+
     def has_time_for(self, handler: str) -> bool:
         """See `AttemptOwner`. A step may be longer than any so far, so it gets at least half of the
         stop timeout.
         """
         needed_s = max(
-            self.longest_steps_s.get(handler, 0), self._handlers.offer.stop_timeout_s / 2
+            self._longest_steps_s.get(handler, 0), self._handlers.offer.stop_timeout_s / 2
         )
         return self._now_s() + needed_s < self._end_s
 
@@ -266,7 +270,7 @@ class Attempts:
             del execution.handlers[task]
             if stream.ends_by_itself or not stream.is_finished:
                 stream.abort(LEFT if self.is_ending else "")
-            self._follow(execution)
+            (self._follow if self._limit else self._free_slot)(execution)
 
     async def _take_slot(self, attempt: Attempt) -> bool:
         """Wait for a slot, and for earlier threads that no step could join, as those of a session.
@@ -292,9 +296,15 @@ class Attempts:
         return execution.link is not None and self.slots_for(execution.link) != self._limit
 
     def _follow(self, execution: Execution) -> None:
+        self._free_slot(execution)
+        self._report(execution)
+
+    def _free_slot(self, execution: Execution) -> None:
         if not (execution.handlers or execution.is_working):
             self._in_slots.pop(execution, None)
         self._changes.wake()
+
+    def _report(self, execution: Execution) -> None:
         if self._backpressure is None:
             self._on_slots()
         else:

@@ -19,6 +19,7 @@ from typing import Any
 
 from restate_node.application.node_log import logger
 from restate_node.application.steps.attempt import CURRENT, Attempt
+from restate_node.runtime.sdk_hooks import OWN_TASKS
 
 
 class HandlerExit(RuntimeError):
@@ -76,8 +77,7 @@ class LoopHooks:
         return attempt.run_in_thread(executor, partial(_call_guarded, func, *arguments))
 
     def _new_guarded_task(self, loop: Any, coroutine: Any, **named: Any) -> Any:
-        attempt = CURRENT.get()
-        if attempt is not None:
+        if getattr(coroutine, "__qualname__", "") not in OWN_TASKS and (attempt := CURRENT.get()):
             coroutine = _Guarded(coroutine, attempt)
         if self._new_task is None:
             return asyncio.Task(coroutine, loop=loop, **named)

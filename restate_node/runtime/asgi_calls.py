@@ -8,9 +8,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterable
+from functools import lru_cache
+from itertools import chain, starmap
+from typing import Final
 from urllib.parse import unquote
 
 from restate_node.runtime.asgi import Message, Scope
+
+HEADERS_CACHED_MAX: Final = 64
 
 
 def why_no_application(given: object) -> str | None:
@@ -33,6 +38,7 @@ def why_no_application(given: object) -> str | None:
 def request_scope(method: str, target: str, headers: Iterable[tuple[str, str]]) -> Scope:
     """The scope of a request whose two directions are open at the same time, as with HTTP/2."""
     path, _, query = target.partition("?")
+    encoded = map(str.encode, chain.from_iterable(headers))
     return {
         "type": "http",
         "asgi": {"version": "3.0", "spec_version": "2.3"},
@@ -43,7 +49,7 @@ def request_scope(method: str, target: str, headers: Iterable[tuple[str, str]]) 
         "raw_path": path.encode(),
         "query_string": query.encode(),
         "root_path": "",
-        "headers": [(name.encode(), value.encode()) for name, value in headers],
+        "headers": list(zip(encoded, encoded, strict=True)),
         "client": None,
         "server": None,
         "extensions": {},
@@ -52,5 +58,10 @@ def request_scope(method: str, target: str, headers: Iterable[tuple[str, str]]) 
 
 def response_headers(start: Message) -> list[tuple[str, str]]:
     """The headers of `http.response.start`, with names in lower case."""
-    fields = start.get("headers", ())
-    return [(str(name, "latin-1").lower(), str(value, "latin-1")) for name, value in fields]
+    return list(starmap(_decoded, start.get("headers", ())))
+
+
+@lru_cache(maxsize=HEADERS_CACHED_MAX)
+def _decoded(name: bytes, value: bytes) -> tuple[str, str]:
+    """Most responses have the same headers."""
+    return str(name, "latin-1").lower(), str(value, "latin-1")

@@ -51,7 +51,7 @@ _NEEDS: Final = {
         "invoke_handler": "ctx",
         "RetryableError.__init__": "status_code",
         "ServerTeardownEvent.is_set": "",
-        _CONTEXT + "__init__": "invocation random_seed request_finished_event",
+        _CONTEXT + "__init__": "invocation random_seed request_finished_event run_coros_to_execute",
         _CONTEXT + "enter": "invoke_handler SdkInternalBaseException DisconnectedException",
         _CONTEXT + "sleep": "delta",
         _CONTEXT + "do_raw_call": "service handler input_param send_delay",
@@ -68,8 +68,15 @@ _NEEDS: Final = {
 """What happens without a group of hooks; its functions, and names that they must use. Each group
 needs those before it.
 """
-START_TURNS: Final = 3
-"""Turns of the loop in which a task that the handler has just created reaches its first wait."""
+START_TURNS: Final = 4
+START_S_MAX: Final = 0.05
+"""Within these, a task that the handler has just created reaches its first wait."""
+OWN_TASKS: Final = (
+    "ServerInvocationContext._create_fetch_result_coroutine.<locals>.fetch_result",
+    "ReceiveChannel.__init__.<locals>.loop",
+)
+"""The SDK's most frequent tasks that run no handler and no step."""
+_UNNUMBERED: Final[tuple[Any, str]] = None, ""
 _SERIALIZED: Final = SimpleNamespace(serialize=bytes)
 
 Function: TypeAlias = Callable[..., Any]
@@ -88,12 +95,13 @@ class RunningStep:
     """A step, for the code within it."""
 
     is_over = False
+    failure: Exception | None = None
 
     def __init__(self, context: Any, handle: int, attempt: HookedAttempt) -> None:
         self.context = context
         self.handle = handle
         self.attempt = attempt
-        self.position, self.name = attempt.steps.get(handle, (None, ""))
+        self.position, self.name = attempt.steps.get(handle, _UNNUMBERED)
 
 
 class HookedAttempt:
@@ -106,6 +114,7 @@ class HookedAttempt:
     poller: _SdkPoller | None = None
     """Only once its handler waits for several things."""
     is_polling = False
+    polling_since_s = 0.0
     has_failed_step = False
     """The failure of a step has ended it."""
     abandoned: tuple[int, ...] = ()
@@ -113,13 +122,15 @@ class HookedAttempt:
 
     def __init__(self, *, has_positions: bool) -> None:
         self.has_positions = has_positions
-        self.loop = asyncio._get_running_loop()  # pyright: ignore[reportPrivateUsage]
-        self.steps: dict[int, tuple[int | None, str]] = {}
-        """Position and name, by handle."""
+        self.loop: Any = asyncio._get_running_loop()  # pyright: ignore[reportPrivateUsage]
+        self.steps: dict[int, tuple[Any, str]] = {}
+        """Position or None, and name, by handle."""
 
 
 ATTEMPT: Final = ContextVar[HookedAttempt | None]("attempt", default=None)
 STEP: Final = ContextVar[RunningStep | None]("step", default=None)
+_UNSEEN: Final = HookedAttempt(has_positions=False)
+"""Stands for the attempts that have begun before `number_steps`."""
 _sdk: Any = None
 _plain: Final = SimpleNamespace()
 """The functions of the SDK that hooks have replaced."""
@@ -138,8 +149,8 @@ def should_stop() -> bool:
 
 def attempt_of(context: object) -> HookedAttempt | None:
     """None for a session, and for an attempt that has begun before `number_steps`."""
-    has_steps = hasattr(context, "create_run_coroutine")
-    return getattr(getattr(context, "vm", None), "hooked", None) if has_steps else None
+    attempt = getattr(getattr(context, "vm", None), "hooked", _UNSEEN)
+    return attempt if attempt is not _UNSEEN and hasattr(context, "create_run_coroutine") else None
 
 
 @cache
@@ -150,6 +161,7 @@ def number_steps() -> list[str]:
     fits = [all(_fits(*need) for need in group.items()) for group in _NEEDS.values()]
     lost = list(_NEEDS)[[*fits, False].index(False) :]
     if NUMBERS not in lost:
+        _sdk.VMWrapper.hooked = _UNSEEN
         _replace(_sdk.VMWrapper, __init__=_begin_attempt, sys_run=_add_step)
         _replace(_sdk.ServerInvocationContext, create_run_coroutine=_follow_step)
     return lost
@@ -202,29 +214,24 @@ def _begin_attempt(machine: Any, *arguments: Any, **named: Any) -> None:
     ATTEMPT.set(machine.hooked)  # The handler runs in this task.
 
 
-def _add_step(machine: Any, name: str, *arguments: Any, **named: Any) -> Any:
-    step = _plain.sys_run(machine, name, *arguments, **named)
-    if (attempt := getattr(machine, "hooked", None)) is not None:
-        position = len(attempt.steps) if attempt.has_positions else None
-        attempt.steps[getattr(step, "handle", step)] = position, name
-        if getattr(step, "replayed", False) and attempt.host is not None:
+def _add_step(machine: Any, name: str, *more: Any) -> Any:
+    step, attempt = _plain.sys_run(machine, name, *more), machine.hooked
+    position = len(attempt.steps) if attempt.has_positions else None
+    if type(step) is int:  # Before SDK 1.0, it is only the handle.
+        attempt.steps[step] = position, name
+    else:
+        attempt.steps[step.handle] = position, name
+        if step.replayed and attempt.host:
             attempt.host.forget_step(position)
     return step
 
 
 async def _follow_step(context: Any, handle: int, *arguments: Any, **named: Any) -> None:
-    STEP.set(step := RunningStep(context, handle, _attempt(context)))  # It has a task of its own.
+    STEP.set(step := RunningStep(context, handle, context.vm.hooked))  # It has a task of its own.
     try:
         await _plain.create_run_coroutine(context, handle, *arguments, **named)
     finally:
         step.is_over = True
-
-
-def _attempt(context: Any) -> HookedAttempt:
-    try:
-        return context.vm.hooked
-    except AttributeError:
-        return HookedAttempt(has_positions=False)
 
 
 # ---------------------------------------------------------------- steps
@@ -233,37 +240,34 @@ def _attempt(context: Any) -> HookedAttempt:
 async def _run_step(
     context: Any, handle: int, action: Function, serde: Any, *options: Any, **named: Any
 ) -> None:
-    step = RunningStep(context, handle, attempt := _attempt(context))
-    is_async = inspect.iscoroutinefunction(action)
-    work = partial(_work, step, action, serde, is_async)
-    host, position = attempt.host, step.position
-    must_repeat = False
-    failure: Exception | None = None
-
-    async def outcome() -> bytes:
-        nonlocal must_repeat, failure
-        try:
-            if host is None or position is None:
-                return await work()
-            return await host.run_step(StepCall(position, step.name, work, is_async))
-        except Exception as error:
-            if not isinstance(error, _sdk.TerminalError):
-                failure = error
-                must_repeat = not attempt.has_failed_step  # Otherwise the next attempt reports it.
-            raise
-
+    step = RunningStep(context, handle, context.vm.hooked)
+    outcome = partial(_outcome, step, action, serde)
     try:
         await _plain.create_run_coroutine(context, handle, outcome, _SERIALIZED, *options, **named)
     except Exception:  # The state machine raises when a failure ends the attempt.
-        attempt.has_failed_step |= must_repeat
+        step.attempt.has_failed_step = True
         raise
-    else:
-        if failure is not None:
-            for report in on_last_attempt:
-                report(failure)
-    finally:
-        if must_repeat and host is not None and position is not None:
-            host.forget_step(position)
+    if step.failure is not None:
+        for report in on_last_attempt:
+            report(step.failure)
+
+
+async def _outcome(step: RunningStep, action: Function, serde: Any) -> bytes:
+    is_async = inspect.iscoroutinefunction(action)
+    work = partial(_work, step, action, serde, is_async)
+    host = step.attempt.host
+    try:
+        if host is None:
+            return await work()
+        return await host.run_step(StepCall(step.position, step.name, work, is_async))
+    except _sdk.TerminalError:
+        raise
+    except Exception as error:
+        step.failure = error
+        # An attempt reports one failure. A second one waits for the next attempt.
+        if host is not None and not step.attempt.has_failed_step:
+            host.forget_step(step.position)
+        raise
 
 
 async def _work(step: RunningStep, action: Function, serde: Any, is_async: bool) -> bytes:
@@ -338,7 +342,7 @@ def _has_attempt_finished(event: object) -> bool:
 
 
 async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
-    attempt = _attempt(ctx)
+    attempt: HookedAttempt = ctx.vm.hooked
     attempt.task = asyncio.current_task()
     attempt.context = ctx
     if attempt.has_positions and (host := STEP_HOST.get()) is not None:
@@ -359,11 +363,12 @@ async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
 
 
 async def _wait(context: Any, target: Any) -> None:
-    attempt = _attempt(context)
+    attempt: HookedAttempt = context.vm.hooked
     try:
-        for _ in range(START_TURNS if attempt.poller is None else 0):
-            await asyncio.sleep(0)
-        if attempt.poller is None and (_is_single(target) or ORDER in number_steps()):
+        # The result of a new step comes only after all new tasks have begun.
+        is_new_step = getattr(target, "handle", None) in context.run_coros_to_execute
+        is_new_step = is_new_step and not context.vm.is_replaying()
+        if (is_new_step or await _waits_alone(attempt, target)) and attempt.poller is None:
             try:
                 return await _poll(context, attempt, target)
             except WaitsChanged:
@@ -375,8 +380,17 @@ async def _wait(context: Any, target: Any) -> None:
         raise
 
 
+async def _waits_alone(attempt: HookedAttempt, target: Any) -> bool:
+    if ORDER in number_steps():
+        return True
+    for _ in range(START_TURNS if attempt.poller is None else 0):
+        await asyncio.sleep(0)
+    return len(_handles(target)) == 1
+
+
 async def _poll(context: Any, attempt: HookedAttempt, target: Any) -> None:
     try:
+        attempt.polling_since_s = attempt.loop.time()
         attempt.is_polling = True
         try:
             await _plain.create_poll_or_cancel_coroutine(context, target)
@@ -393,9 +407,9 @@ async def _poll(context: Any, attempt: HookedAttempt, target: Any) -> None:
 
 
 async def _take(context: Any, handle: int) -> Any:
-    attempt = _attempt(context)
-    if attempt.host is not None and (step := attempt.steps.get(handle)) and step[0] is not None:
-        attempt.host.forget_step(step[0])
+    attempt: HookedAttempt = context.vm.hooked
+    if attempt.host and handle in attempt.steps:
+        attempt.host.forget_step(attempt.steps[handle][0])
     try:
         return await _plain.must_take_notification(context, handle)
     except _sdk.SdkInternalBaseException:
@@ -447,7 +461,10 @@ def _await_future(future: Any) -> Any:
 
 
 def _has_other_waits(attempt: HookedAttempt) -> bool:
-    return attempt.poller is None or bool(attempt.poller.waits)
+    """A task that only begins may meet the handler's first poll, which is harmless."""
+    if attempt.poller is None or not attempt.poller.has_polled:
+        return attempt.loop.time() - attempt.polling_since_s > START_S_MAX
+    return bool(attempt.poller.waits)
 
 
 @cache
@@ -467,6 +484,7 @@ class _SdkPoller:
     def __init__(self, context: Any, attempt: HookedAttempt) -> None:
         self._context = context
         self._attempt = attempt
+        self.has_polled = False
         self._is_interrupted = False
         self._plain_progress = context.vm.do_progress
         context.vm.do_progress = self._progress
@@ -476,6 +494,7 @@ class _SdkPoller:
         if self._attempt.is_polling:  # The poll from before the second coroutine ends first.
             await asyncio.sleep(0.001)
             raise WaitsChanged
+        self.has_polled = True
         self._is_interrupted = False
         if not hasattr(_sdk, "SingleUnresolvedFuture"):
             first = [handle for target in targets for handle in target]
@@ -501,10 +520,6 @@ class _SdkPoller:
         if self._is_interrupted:
             raise WaitsChanged
         return self._plain_progress(target)
-
-
-def _is_single(target: Any) -> bool:
-    return hasattr(target, "handle") or (not hasattr(target, "children") and len(target) == 1)
 
 
 def _handles(target: Any) -> list[int]:

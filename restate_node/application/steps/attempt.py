@@ -24,8 +24,8 @@ class AttemptOwner(Protocol):
     """What an attempt needs of its process."""
 
     is_ending: bool
-    longest_steps_s: dict[str, float]
-    """By handler."""
+
+    def note_step(self, handler: str, took_s: float) -> None: ...
 
     def has_time_for(self, handler: str) -> bool:
         """Whether a further step would end before the process does."""
@@ -80,31 +80,36 @@ class Attempt:
                 execution.drop_steps()
 
     async def run_step(self, call: StepCall) -> bytes:
-        execution = self.execution
-        while True:
-            self._check_open()
-            if (step := execution.steps.get(call.position)) is None:
-                step = await self._run_new(call)
+        execution, stream = self.execution, self.stream
+        while not stream.is_over:
+            if call.position in execution.steps:
+                await self._join(step := execution.steps[call.position], call)
+            elif self._owner.is_ending and not self._owner.has_time_for(execution.handler):
+                await self._hand_back_soon()
+                continue
             else:
-                await self._join(step, call)
-            if step.output is not None and not self.stream.is_over:
+                began_s = self._now_s()
+                self._started[step := execution.start(call, self._cancellations)] = None
+                await step.ended()
+                del self._started[step]
+                if (took_s := self._now_s() - began_s) > STOP_POLL_S:
+                    self._owner.note_step(execution.handler, took_s)
+            if step.output is not None and not stream.is_over:
                 await step.output.flush(execution.stream_address)
-            self._check_open()
-            if step.name != call.name:  # The handler has taken another path this time.
-                execution.forget(step)
-            elif step.result is not None:
+            if stream.is_over or step.name != call.name:
+                continue
+            if step.result is not None:
                 return step.result
-            elif step.is_unwanted:
+            if step.is_unwanted:
                 raise python_sdk.terminal_error("cancelled", 409)
-            elif step.error is not None:
+            if step.error is not None:
                 raise step.error
+        raise asyncio.CancelledError
 
     def forget_step(self, position: int) -> None:
-        step = self.execution.steps.get(position)
-        if step is not None and not self.stream.is_over:
-            del self.execution.steps[position]
-            if step.is_running:  # Another worker has run it after the end of this one's lease.
-                step.stop()
+        step = None if self.stream.is_over else self.execution.steps.pop(position, None)
+        if step and step.is_running:  # Another worker has run it after the end of this lease.
+            step.stop()
 
     def cancel_step(self, position: int) -> None:
         if (step := self.execution.steps.get(position)) is not None and not self.stream.is_over:
@@ -132,33 +137,20 @@ class Attempt:
 
     # ------------------------------------------------------------ inside
 
-    def _check_open(self) -> None:
-        if self.stream.is_over:
-            raise asyncio.CancelledError
-
-    async def _run_new(self, call: StepCall) -> StepTask:
-        owner, execution = self._owner, self.execution
-        while owner.is_ending and not owner.has_time_for(execution.handler):
-            was_working = execution.is_working
-            if execution.steps or was_working:
-                await asyncio.sleep(STOP_POLL_S)  # The last result leaves meanwhile.
-                self._check_open()
-            if not was_working:
-                execution.hand_back()
-                self._check_open()
-        began_s = self._now_s()
-        step = execution.start(call, self._cancellations)
-        self._started[step] = None
-        await step.changes.wait()
-        del self._started[step]
-        if (took_s := self._now_s() - began_s) > owner.longest_steps_s.get(execution.handler, 0):
-            owner.longest_steps_s[execution.handler] = took_s
-        return step
+    async def _hand_back_soon(self) -> None:
+        """Hand the attempt back, unless other steps still run."""
+        was_working = self.execution.is_working
+        if self.execution.steps or was_working:
+            await asyncio.sleep(STOP_POLL_S)  # The last result leaves meanwhile.
+        if not (was_working or self.stream.is_over):
+            self.execution.hand_back()
 
     async def _join(self, step: StepTask, call: StepCall) -> None:
-        if step.name != call.name:
+        if step.name != call.name:  # The handler has taken another path this time.
             step.stop()
+            await step.ended()
             step.output = None
+            self.execution.forget(step)
         elif step.output is not None:
             await step.output.flush(self.execution.stream_address)
         await step.ended()

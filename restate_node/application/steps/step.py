@@ -7,14 +7,13 @@ running ─┬─▶ has a result, or an error
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Final
 
 from restate_node.application.steps.output import StepOutput
 from restate_node.application.steps.threads import Job
 from restate_node.runtime.step_host import StepCall
-from restate_node.runtime.waiters import Waiters
 
 
 class StepTask:
@@ -27,19 +26,17 @@ class StepTask:
     """Its invocation is cancelled, or has ended."""
     output: StepOutput | None = None
     _is_cancelled = False
+    _waiters: tuple[asyncio.Future[None], ...] = ()
 
     def __init__(
         self, call: StepCall, cancellations: int, on_end: Callable[[StepTask], None]
     ) -> None:
         """`cancellations`: how many its handler has seen before. Only later ones concern it."""
-        self.position = call.position
-        self.name = call.name
-        self.is_async = call.is_async
+        self.position, self.name, work, self.is_async = call
         self.cancellations = cancellations
         self.jobs: dict[Job, None] = {}
-        self.changes = Waiters()
         self._on_end = on_end
-        self._task = asyncio.create_task(self._run(call))
+        self._task = asyncio.create_task(self._run(work))
         self._task.add_done_callback(self._task_ended)
 
     @property
@@ -66,19 +63,24 @@ class StepTask:
         self.is_unwanted = True
         self.cancel()
 
-    async def ended(self) -> None:
-        while self.is_running:
-            await self.changes.wait()
+    def ended(self) -> asyncio.Future[None]:
+        """Wait for its end. Cancellation-safe."""
+        waiter = self._task.get_loop().create_future()
+        if self.is_running:
+            self._waiters += (waiter,)
+        else:
+            waiter.set_result(None)
+        return waiter
 
     def job_ended(self, job: Job) -> None:
         del self.jobs[job]
         if self._is_cancelled and self._task.done():
             self._task_ended(self._task)
 
-    async def _run(self, call: StepCall) -> None:
+    async def _run(self, work: Callable[[], Awaitable[bytes]]) -> None:
         CURRENT_STEP.set(self)
         try:
-            self.result = await call.work()
+            self.result = await work()
         except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:
@@ -87,7 +89,9 @@ class StepTask:
     def _task_ended(self, _: object) -> None:
         if self.is_running and not (self._is_cancelled and self.jobs):
             self.is_running = False
-            self.changes.wake()
+            for waiter in self._waiters:
+                if not waiter.done():
+                    waiter.set_result(None)
             self._on_end(self)
 
 

@@ -144,15 +144,15 @@ class LinkConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         data, position, self._silences = self._incomplete + data, 0, 0
-        size_bytes = len(data)
+        size_bytes, payload_bytes_max = len(data), self.payload_bytes_max
         try:
             while (start := position + HEAD_BYTES) <= size_bytes:
                 kind, number, length = _read_head(data, position)
-                if kind >= KINDS_MAX or length > self.payload_bytes_max:
+                if kind >= KINDS_MAX or length > payload_bytes_max:
                     raise ValueError("the other side speaks another protocol")
-                if (end := start + length) > size_bytes:
+                if (position := start + length) > size_bytes:
+                    position = start - HEAD_BYTES
                     break
-                position = end
                 if stream := (self.asked if number < 0 else self.served).get(-number):
                     stream.take(kind, data[start:position])
                 else:

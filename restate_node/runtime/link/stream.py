@@ -56,6 +56,24 @@ class BodyTooLarge(Exception):
 class LinkStream:
     """One side of a stream. All waits are cancellation-safe."""
 
+    is_over = False
+    is_aborted = False
+    """This side has ended the stream early."""
+    reason = ""
+    """Why the stream has ended early, if that is known."""
+    is_answered = False
+    """The other side has sent its head, or a note."""
+    ends_by_itself = True
+    """If False, the stream stays after the end of both bodies, until a side aborts it."""
+    on_note: Callable[[str], None] | None = None
+    on_end: Callable[[], None] | None = None
+    unsent_bytes = 0
+    is_finished = False
+    _credit_bytes = WINDOW_BYTES
+    _has_sent_all = False
+    _room_bytes = WINDOW_BYTES
+    _has_all = False
+
     def __init__(
         self, write: Callable[[int, bytes], None], forget: Callable[[], None], is_asked: bool
     ) -> None:
@@ -65,25 +83,8 @@ class LinkStream:
         self._changes = Waiters()
         self.head: list[Any] = []
         """That of the other side. Empty until it has arrived."""
-        self.is_over = False
-        self.is_aborted = False
-        """This side has ended the stream early."""
-        self.reason = ""
-        """Why the stream has ended early, if that is known."""
-        self.is_answered = False
-        """The other side has sent its head, or a note."""
-        self.ends_by_itself = True
-        """If False, the stream stays after the end of both bodies, until a side aborts it."""
-        self.on_note: Callable[[str], None] | None = None
-        self.on_end: Callable[[], None] | None = None
-        self.unsent_bytes = 0
-        self.is_finished = False
-        self._credit_bytes = WINDOW_BYTES
-        self._has_sent_all = False
-        self._room_bytes = WINDOW_BYTES
-        self._has_all = False
         self._unread: list[bytes] = []
-        self._unsent = deque[memoryview]()
+        self._unsent: deque[memoryview] = deque()
 
     # ------------------------------------------------------------ sending
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
+from operator import attrgetter
+from typing import Final
 
 from restate_node.protocol.partition.rows.overlay import Overlay
 from restate_node.protocol.partition.rows.tables import (
@@ -17,6 +19,8 @@ from restate_node.protocol.partition.rows.tables import (
     write_large_values,
 )
 from restate_node.types.ids import PartitionId
+
+_KEY_AND_VALUE: Final = attrgetter("key", "value")
 
 
 class Transaction(Overlay):
@@ -37,8 +41,7 @@ class Transaction(Overlay):
 
     def put(self, mutations: Iterable[Mutation]) -> None:
         """Change rows; visible to reads at once."""
-        for mutation in mutations:
-            self.changes[mutation.key] = mutation.value
+        self.changes.update(map(_KEY_AND_VALUE, mutations))
 
     def count_large_values(self, partition: PartitionId, count: int) -> None:
         """Set their number."""

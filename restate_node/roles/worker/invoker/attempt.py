@@ -227,7 +227,7 @@ class Attempt:
             self.server = response.header("x-restate-server")
             if not destination.is_conversation(response):
                 return await self._refusal(response, exchange)
-            if self.worker is not None and response.header(JOINS_THREAD_HEADER):
+            if self._run.last_failure and response.header(JOINS_THREAD_HEADER):
                 self._run.joins_thread(destination)
             return await self._listen(session, exchange)
         except ServiceError as error:
@@ -372,7 +372,7 @@ class Attempt:
             await self._context.log.room()
         if self._fan_out is not None and isinstance(batch := events[0], said.EntriesProposed):
             events[0] = await self._fan_out.in_portions(batch, lambda part: self._take([part]))
-        if self.worker is not None and type(events[-1]) is said.AttemptSuspended:
+        if self._deadlines.is_asked and self.worker and type(events[-1]) is said.AttemptSuspended:
             self._take(events[:-1])
             await self._run.all_stored()  # Only then may the worker forget its results.
             return self._take(events[-1:])

@@ -30,7 +30,7 @@ from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.attempts import SessionBegin
+from restate_node.types.execution.attempts import AttemptFailure, SessionBegin
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.schema import HandlerDefaults, Schema
@@ -106,6 +106,7 @@ class Run(Protocol):
     invocation: RawInvocationId
     number: int
     memory: Share
+    last_failure: AttemptFailure | None
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """Begin the exchange. Raises ServiceUnreachable."""

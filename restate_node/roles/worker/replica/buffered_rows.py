@@ -18,8 +18,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from itertools import filterfalse, islice
-from typing import Final
+from itertools import compress, filterfalse, islice
+from operator import is_not
+from typing import Any, Final
 
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
 from restate_node.protocol.partition.rows.overlay import Overlay
@@ -34,6 +35,8 @@ UNWRITTEN_BYTES_MAX: Final = 256 * 1024
 RECENT_ROWS_MAX: Final = 768
 RECENT_ROW_BYTES_MAX: Final = 1024
 SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
+
+_IS_ROW: Final = partial(is_not, None)
 
 
 class BufferedRows:
@@ -114,7 +117,8 @@ class BufferedRows:
         for start, end in cleared:
             batch.delete_range(FAMILY, start, end)
         keys = sorted(changes)  # RocksDB inserts neighbours faster
-        rows = {key: row for key in keys if (row := changes[key]) is not None}
+        values: list[Any] = list(map(changes.get, keys))
+        rows = dict(compress(zip(keys, values, strict=True), map(_IS_ROW, values)))
         batch.put_all(FAMILY, rows)
         for key in filter(self._may_be_stored, filterfalse(rows.__contains__, keys)):
             batch.delete(FAMILY, key)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from operator import methodcaller
 from typing import Final
 
 from restate_node.protocol.partition.invocation_index import Change, InvocationIndex
@@ -195,9 +196,7 @@ class PartitionStore:
             self.write()
         beside: dict[bytes, bytes | None] = {}
         cached: list[tuple[bytes, bytes | None]] = []
-        for key in (changes := transaction.changes):
-            if not key.startswith(_WATCHED):
-                continue
+        for key in filter(methodcaller("startswith", _WATCHED), changes := transaction.changes):
             row = changes[key]
             if key.startswith(_CACHED):
                 cached.append((key, row))

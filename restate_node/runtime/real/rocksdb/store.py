@@ -153,9 +153,8 @@ class RocksBatch:
 
     def put_all(self, family: str, rows: Mapping[bytes, bytes]) -> None:
         home = self._families[family]
-        put, prefix, column = self.raw.put, home.prefix, home.column
-        for key, value in rows.items():
-            put(prefix + key, value, column)
+        keys = map(home.prefix.__add__, rows)
+        list(map(self.raw.put, keys, rows.values(), repeat(home.column)))  # The loop runs in C.
         self._changes[family] += zip(rows, repeat(True))
 
     def delete(self, family: str, key: bytes) -> None:
