@@ -18,7 +18,7 @@ from random import Random
 from typing import Final
 
 from restate_node.roles.worker.leader import log_trimmer
-from restate_node.roles.worker.replica import buffered_rows, replay
+from restate_node.roles.worker.replica import buffered_rows, replay, store_cleanup
 from restate_node.roles.worker.snapshots import exports
 from restate_node.roles.worker.snapshots import taking as snapshots
 from restate_node.runtime.simulated.substitution import Substitution, replaced
@@ -78,6 +78,7 @@ class Pace:
             replaced(snapshots, "REFRESH_INTERVAL_S", self.repository_poll),
             replaced(exports, "IDLE_S_MAX", COPY_IDLE_SECONDS),
             replaced(log_trimmer, "PROPOSE_INTERVAL_S", self.durability),
+            replaced(store_cleanup, "INTERVAL_S", self.flush / 4),
             replaced(log_trimmer, "ROUNDS_PER_TRIM", 1),
         ]
 

@@ -46,6 +46,30 @@ def test_single_node_founds_a_cluster_and_leads_all_of_it() -> None:
     run(scenario)
 
 
+def test_the_store_of_a_moved_partition_is_deleted() -> None:
+    """Goal: a new node frees disk space. How: one of two partitions moves, and its former node
+    restarts before it has deleted the store.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        def stores() -> int:
+            return sum(map(world.nodes["node-1"].ports.disk.exists, ("db/0", "db/1")))
+
+        world.start("node-1")
+        await world.ready("node-1")
+        await until(lambda: world.leads("node-1") == 2)
+        world.start("node-2")
+        await world.ready("node-2")
+        await until(lambda: world.leads("node-2") == 1)
+        world.kill("node-1")
+        world.start("node-1")
+        await world.ready("node-1")
+        assert stores() == 2
+        await until(lambda: stores() == world.leads("node-1") == 1, within_s=60)
+
+    run(scenario)
+
+
 def _worker_state(world: NodeWorld) -> WorkerState:
     member = world.nodes["node-1"].cache.nodes.value.node(PlainNodeId(1))
     assert member is not None

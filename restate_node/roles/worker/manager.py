@@ -14,7 +14,7 @@ first order. Orders may come twice, late, or from two controllers; the newest ve
 metadata counts, and of equal versions the latest.
 
 A processor that is no longer wanted is stopped, and only when it has closed its store may another
-one of the same partition start. Its database stays: the partition may come back.
+one of the same partition start. Its store stays until `replica.store_cleanup` deletes it.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ from restate_node.roles.worker.queries.introspection import (
 )
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor
+from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
 from restate_node.roles.worker.snapshots.offers import Offers
 from restate_node.roles.worker.snapshots.taking import remove_leftovers
 from restate_node.runtime.ports import StoreDamaged
@@ -115,6 +116,7 @@ class PartitionManager:
         self._started_at = context.clock.monotonic()
         self._orders: dict[PartitionId, ProcessorOrder] = {}
         self._running: dict[PartitionId, Running] = {}
+        self._cleanup = StoreCleanup(context, self._running)
         self._reading = asyncio.Lock()
         self._backup: BackupGuard | None = None
         self._trimmer: LogTrimmer | None = None
@@ -146,6 +148,8 @@ class PartitionManager:
         if self._context.neighbours is not None:
             self._trimmer = LogTrimmer(self._context, self._context.neighbours, self._led, backup)
             tasks.spawn(TaskKind.WORKER, "log trimmer", self._trimmer.run())
+            cleanup = self._cleanup.run(self._context.neighbours)
+            tasks.spawn(TaskKind.WORKER, "store cleanup", cleanup)
 
     # ------------------------------------------------------------ for others on this node
 
@@ -318,6 +322,7 @@ class PartitionManager:
             self._start(partition, order)
 
     def _start(self, partition: Partition, order: ProcessorOrder) -> None:
+        self._cleanup.keep(partition.id)
         processor = PartitionProcessor(partition, self._context)
         self._instruct(processor, order)
         name = f"processor of partition {partition.id}"

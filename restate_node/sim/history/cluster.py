@@ -129,6 +129,16 @@ class DisksSeen(Event, frozen=True):
         return "operator", "disks", f"batches of each log {held}"
 
 
+class StoreDeleted(Event, frozen=True):
+    """A process deletes its store of a partition that has moved away."""
+
+    node: str
+    partition: int
+
+    def line(self) -> Line:
+        return self.node, "store", f"of partition {self.partition} deleted"
+
+
 class QuietBegan(Event, frozen=True):
     """From now on nothing happens from outside: no faults, no operators, no writers."""
 

@@ -67,6 +67,7 @@ TELLING: Final = {
     "pause-sends-no-event": "P15",
     "restart-loses-promises": "P16",
     "restart-loses-state": "P16",
+    "last-copy-deleted": "P18",
     "no-detour": "V5",
     "tokens-pile-up": "F2",
     "last-come-first-served": "F3",

@@ -13,6 +13,7 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.roles.log_server import log_store
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.worker.leader import log_trimmer
+from restate_node.roles.worker.replica import store_cleanup
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, Replay
 from restate_node.roles.worker.snapshots import transfer as snapshot_transfer
@@ -32,6 +33,12 @@ def trim_past_durable_point(
     """A log is trimmed up to what the furthest replica has, whatever the mode demands (L6)."""
     known = [lsn for lsn in (archived, *replicas) if lsn]
     return max(known) if known and mode is not DurabilityMode.NONE else None
+
+
+@mutant(store_cleanup, "is_redundant")
+def last_copy_deleted(*_: object) -> bool:
+    """The store of a moved partition is deleted before the new replicas have flushed (P18)."""
+    return True
 
 
 @mutant(snapshot_transfer, "_difference")

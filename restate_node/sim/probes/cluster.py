@@ -31,8 +31,10 @@ from restate_node.protocol.raft.ready import Ready
 from restate_node.roles.worker.replica import replay
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.substitution import Original, Substitution, around
+from restate_node.sim.history.cluster import StoreDeleted
 from restate_node.sim.history.events import (
     CommandApplied,
     EpochBegan,
@@ -94,6 +96,7 @@ class Probes:
             around(PartitionStore, "commit", self._commit),
             around(PartitionStore, "flush", self._flush),
             around(Bootstrap, "opened", self._opened),
+            around(StoreCleanup, "delete", self._delete),
             around(Bifrost, "trim", self._trim),
         ]
 
@@ -165,6 +168,10 @@ class Probes:
         self._recorder.add(StoreFlushed(now, process, store.partition, store.applied))
         dump_state(self._recorder, process, store)
         inner(bootstrap, store)
+
+    async def _delete(self, inner: Original, cleanup: StoreCleanup, partition: PartitionId) -> None:
+        self._recorder.add(StoreDeleted(*self._here(), partition))
+        await inner(cleanup, partition)
 
     async def _trim(self, inner: Original, bifrost: Bifrost, log: LogId, trim_point: Lsn) -> Lsn:
         self._recorder.add(Trimming(*self._here(), log, trim_point))

@@ -16,6 +16,7 @@ from restate_node.sim.history.cluster import (
     ReplicasOrdered,
     SnapshotTrimOrdered,
     StatusSaid,
+    StoreDeleted,
     StrainBegan,
     StrainEnded,
     TrimOrdered,
@@ -47,6 +48,10 @@ def rule(mode: str, replicas: int = 2) -> Event:
 
 def kept(*lsns: int, at: float = 2.0) -> Event:
     return SnapshotsKept(at, 0, lsns)
+
+
+def deleted(node: str) -> Event:
+    return StoreDeleted(2.0, node, 0)
 
 
 def flushed(lsn: int, node: str = "n1#1") -> Event:
@@ -139,6 +144,7 @@ def written(*times: float) -> list[Event]:
 WELL = StatusSaid(20.0, healthy=True)
 
 GOOD: dict[str, list[list[Event]]] = {
+    "P18": [[flushed(9), flushed(9, "n2#1"), deleted("n1#2")]],
     "M6": [[NodeReady(1.0, "n1#1", 7), NodeReady(2.0, "n2#1", 7), NodeReady(9.0, "n1#2", 7)]],
     "L6": [
         [rule("balanced"), flushed(9), kept(8), trim(8)],
@@ -241,6 +247,10 @@ GOOD: dict[str, list[list[Event]]] = {
 }
 
 BAD: dict[str, list[list[Event]]] = {
+    "P18": [
+        [flushed(9), flushed(8, "n2#1"), deleted("n1#2")],
+        [flushed(9), flushed(9, "n2#1"), deleted("n1#1"), deleted("n2#1")],
+    ],
     "M6": [[NodeReady(1.0, "n1#1", 7), NodeReady(2.0, "n2#1", 8)]],
     "L6": [
         [rule("balanced"), flushed(9), kept(8), trim(9)],

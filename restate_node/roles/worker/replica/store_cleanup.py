@@ -1,0 +1,119 @@
+"""Deletes the stores of partitions that have moved to other nodes.
+
+    one round     no processor, and the metadata store says it has moved ─▶ read its applied LSN
+    later rounds  ask the replicas ─▶ all are healthy and have flushed that LSN ─▶ delete
+
+A store is first renamed into a directory that each start empties, so a crash leaves no half of it.
+One that cannot be read stays, because nothing shows that the replicas have all its rows.
+
+Drives `protocol.moved_stores`; `run` is one task per worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Container
+from typing import Final
+
+import structlog
+
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.protocol.moved_stores import has_moved_away, is_redundant
+from restate_node.protocol.partition.rows.tables import CorruptTable
+from restate_node.roles.worker.context import Neighbours, WorkerContext
+from restate_node.roles.worker.replica.bootstrap import DAMAGED
+from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
+from restate_node.roles.worker.snapshots.taking import DOWNLOADS
+from restate_node.runtime.ports import StoreDamaged, StoreError
+from restate_node.types.data_format import NewerFormat
+from restate_node.types.ids import PartitionId, PlainNodeId
+from restate_node.types.log.offsets import Lsn
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.processors import ProcessorStatus
+from restate_node.wire.metadata_keys import epoch_metadata_key
+from restate_node.wire.partitions import decode_epoch_metadata
+from restate_node.wire.storage_codec import CodecError
+
+logger = structlog.get_logger(__name__)
+
+INTERVAL_S: Final = 5.0
+
+
+class StoreCleanup:
+    """The unused stores of one worker. `running` are the partitions that have a processor now."""
+
+    def __init__(self, context: WorkerContext, running: Container[PartitionId]) -> None:
+        self._context = context
+        self._running = running
+        self._applied: dict[PartitionId, Lsn | None] = {}
+        """Of the stores that no processor has used since they were read. None: unreadable."""
+
+    def keep(self, partition: PartitionId) -> None:
+        """Call it when a processor starts: it revokes a deletion that is being decided."""
+        self._applied.pop(partition, None)
+
+    async def run(self, neighbours: Neighbours) -> None:
+        """Delete stores until cancelled."""
+        context = self._context
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            for partition in context.services.partition_table.value.partitions:
+                try:
+                    await self._check(partition, neighbours)
+                except (MetadataError, CodecError, RpcFailure, StoreError) as error:
+                    logger.debug("unused store kept", partition=partition, reason=str(error))
+
+    async def _check(self, partition: PartitionId, neighbours: Neighbours) -> None:
+        context = self._context
+        if partition in self._running or not context.disk.exists(store_path(partition)):
+            return
+        stored = await context.metadata.get(epoch_metadata_key(partition))
+        epoch = None if stored is None else decode_epoch_metadata(stored.data)
+        if epoch is None or not has_moved_away(epoch, context.me.id):
+            return
+        if partition not in self._applied:
+            await self._read_applied(partition)
+            return
+        replicas = {
+            node: await _status(neighbours, node, partition) for node in sorted(epoch.replicas)
+        }
+        applied = self._applied.get(partition)
+        if applied is not None and is_redundant(applied, replicas):
+            await self.delete(partition)
+
+    async def _read_applied(self, partition: PartitionId) -> None:
+        async with self._context.opening:
+            if partition in self._running:
+                return
+            try:
+                store = await PartitionStore.open(self._context.disk, partition)
+            except (StoreDamaged, CorruptTable, NewerFormat) as error:
+                self._applied[partition] = None
+                logger.warning(
+                    "unused store unreadable",
+                    directory=store_path(partition),
+                    reason=str(error),
+                    advice="delete it when `restatectl doctor` finds the partition healthy",
+                )
+                return
+            if partition not in self._running:
+                self._applied[partition] = store.applied
+            await store.close()
+
+    async def delete(self, partition: PartitionId) -> None:
+        """The store is gone before any other task runs. Raises StoreError."""
+        disk = self._context.disk
+        aside = f"{DOWNLOADS}/{partition}-moved"
+        disk.remove_tree(aside)
+        disk.rename(store_path(partition), aside)
+        del self._applied[partition]
+        await disk.discard(aside)
+        await disk.discard(f"{DAMAGED}/{partition}")
+        logger.info("store of a moved partition deleted", partition=partition)
+
+
+async def _status(
+    neighbours: Neighbours, node: PlainNodeId, partition: PartitionId
+) -> ProcessorStatus | None:
+    state = await neighbours.ask(node)
+    return next((status for status in state.processors if status.partition == partition), None)
