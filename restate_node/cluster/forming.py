@@ -31,6 +31,7 @@ from restate_node.protocol.forming import (
     Poll,
     Wait,
     WrongCluster,
+    contact_of,
     decide,
 )
 from restate_node.runtime.ports import Clock
@@ -46,6 +47,7 @@ ROUND_S_MAX: Final = 5.0
 BACKOFF: Final = Backoff(first_s=0.1, longest_s=1.0, factor=1.5)
 ORDER_S_MAX: Final = ABSENT_AFTER_S + 2
 """Longer than the wait for a silent rival, shorter than the timeout of the tools."""
+MEET_TIMEOUT_S: Final = 2.0
 SERVERS_MAX: Final = 16
 KNOWN_MAX: Final = 128
 
@@ -54,7 +56,7 @@ class Starter(msgspec.Struct, frozen=True):
     """The node that looks for its cluster."""
 
     name: str
-    address: str
+    address: Callable[[], str]
     configured: tuple[str, ...]
     goal: Standing
     """CANDIDATE with auto-provision, otherwise LOOKING."""
@@ -91,12 +93,15 @@ class Forming:
         """While set, only the restore may found a cluster here."""
         self.is_founding = False
         """Set for good when this node has decided to found the cluster."""
+        self.contact: str | None = None
+        """Where another process of the cluster has answered in the last round."""
         self._starter = starter
         self._round = AddressRound(starter.configured, fabric, clock)
+        self._fabric = fabric
         self._cache = cache
         self._clock = clock
         self._rng = rng
-        self._process = rng.getrandbits(63) | 1
+        self.process = rng.getrandbits(63) | 1
         self._standing = Standing.LOOKING
         self._changes = 0
         self._known: dict[str, KnownProcess] = {}
@@ -121,6 +126,7 @@ class Forming:
             now = self._clock.monotonic()
             if now - started > ROUND_S_MAX:
                 continue
+            self.contact = contact_of(me, asked)
             known = tuple(self._known.values())
             step = decide(Poll(me, self._goal(), asked, known, self._looking_since, started, now))
             if isinstance(step, Wait) and (objection := self.present_objection()) is not None:
@@ -134,6 +140,15 @@ class Forming:
                 self.is_founding = True
             if not isinstance(step, Claim):
                 return step
+
+    async def why_not_at(self, address: str, process: int) -> str | None:
+        """Connect to the address. Returns None if that process answers, and else the problem."""
+        question = Meet(self._introduction())
+        try:
+            met = await self._fabric.call(address, question, Met, timeout_s=MEET_TIMEOUT_S)
+        except RpcFailure as failure:
+            return failure.message
+        return None if met.me.process == process else f"node '{met.me.name}' answers there"
 
     async def pause(self) -> None:
         """Wait between two rounds. News about other nodes end the pause early."""
@@ -189,7 +204,7 @@ class Forming:
             self._stand(Standing.JOINED)
             servers = self._servers()
         return Introduction(
-            self._process, starter.name, starter.address, self._standing, servers, self._changes
+            self.process, starter.name, starter.address(), self._standing, servers, self._changes
         )
 
     def _stand(self, standing: Standing) -> None:
@@ -219,7 +234,7 @@ class Forming:
 
     def _remember(self, who: Introduction, *, in_person: bool = True) -> None:
         was_me = who.name == self._starter.name and not in_person
-        if who.process == self._process or was_me:
+        if who.process == self.process or was_me:
             return
         former = self._known.pop(who.name, None)
         if former and former.who.process == who.process and former.who.change > who.change:

@@ -26,7 +26,7 @@ from restate_node.fabric.pool import LanePool
 from restate_node.fabric.relay import Relays
 from restate_node.fabric.router import Router
 from restate_node.protocol.secret_proofs import Accepting
-from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport
+from restate_node.runtime.ports import FrameConnection, FrameReceiver, Route, Transport
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
@@ -117,6 +117,10 @@ class Fabric:
     async def resolve(self, address: str) -> tuple[str, ...]:
         """All addresses that a name resolves to now. Raises Unreachable for an unknown name."""
         return await self._transport.resolve(address)
+
+    async def route(self, address: str) -> Route | None:
+        """How this machine reaches an address. Raises Unreachable for an unknown name."""
+        return await self._transport.route(address)
 
     def notify(self, target: Target, message: msgspec.Struct) -> None:
         """Send a one-way message at most once, to any generation of the node."""

@@ -235,7 +235,7 @@ class LanePool:
             return await self._open(destination, lane, link.through)
         except RpcFailure as failure:
             seeks = self.seeks_detours and failure.code is RpcCode.UNREACHABLE
-            if seeks and (peers := self._connected_peers()):
+            if seeks and lane is not Swimlane.PROBE and (peers := self._connected_peers()):
                 link.through = self._rng.choice(peers)
                 with suppress(RpcFailure):  # The direct link's failure says more.
                     return await self._open(destination, lane, link.through)

@@ -32,6 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     from restate_node.node.config.errors import CommandLineError
     from restate_node.node.config.loading import ConfigError, load_config
     from restate_node.node.config.sources import read_text
+    from restate_node.node.stored_name import stored_name
     from restate_node.runtime.real.sockets.front_address import free_port, loopback_host
     from restate_node.runtime.terminal import print_any_text, save_documents_as_utf8
 
@@ -39,7 +40,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     read_once = cache(read_text)
     try:
         loaded = load_config(
-            argv, os.environ, read_once, free_port=free_port, loopback=loopback_host()
+            argv,
+            os.environ,
+            read_once,
+            free_port=free_port,
+            loopback=loopback_host(),
+            stored_name=stored_name,
         )
     except ConfigError as error:
         _fail(str(error))
@@ -47,8 +53,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if loaded.output is not None:
         save_documents_as_utf8()
         return _print(loaded.output, loaded.warnings)
-    if "node-name" not in loaded.given and (reason := _why_no_default_name(loaded)):
-        return _fail(reason)
     code = _run(loaded, argv, read_once(loaded.path) if loaded.path else "", ends_with_terminal)
     try:
         sys.stdout.flush()
@@ -62,21 +66,6 @@ def why_no_node() -> str | None:
     if sys.platform == "win32":
         return "a node does not run on Windows: use WSL or the container image"
     return Extra.NODE.why_missing("a node")
-
-
-def _why_no_default_name(loaded: LoadedConfig) -> str | None:
-    """Beside an embedded node, the name of the host would begin a second, empty cluster."""
-    from restate_node.types.workers.embedding import NODE_NAME, START_LOCK
-
-    base, name = loaded.options.base_dir, str(loaded.options.node_name)
-    if os.path.exists(os.path.join(base, name)):
-        return None
-    if not os.path.exists(os.path.join(base, NODE_NAME, START_LOCK)):
-        return None
-    return (
-        f"{base} has the data of an embedded node: open it with --node-name {NODE_NAME}, "
-        "or use another base-dir"
-    )
 
 
 def _print(output: str, warnings: Sequence[str]) -> int:
@@ -108,7 +97,14 @@ def _run(loaded: LoadedConfig, argv: Sequence[str], text: str, ends_with_termina
     path = loaded.path or ""  # A pipe can be read only once.
     file = ConfigFile(path, text, argv, dict(os.environ)) if os.path.isfile(path) else None
     try:
-        return run(run_process(loaded.options, file, ends_with_terminal=ends_with_terminal))
+        return run(
+            run_process(
+                loaded.options,
+                file,
+                ends_with_terminal=ends_with_terminal,
+                inferred=loaded.inferred,
+            )
+        )
     except StartError as error:
         if loaded.options.log_format is LogFormat.JSON:
             logger.error(str(error))

@@ -14,9 +14,12 @@ from restate_node.cluster.metadata_sync import MetadataSync
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.fabric.fabric import Fabric
 from restate_node.node import boot
+from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred
 from restate_node.node.disk_watch import DiskWatch
 from restate_node.node.marker import read_marker
+from restate_node.node.own_address import OwnAddress
 from restate_node.node.ports import Ports
+from restate_node.node.reachability import Reachability
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.protocol.cluster_format import FormatNow
 from restate_node.protocol.log.record_limit import RecordLimit
@@ -38,13 +41,21 @@ from restate_node.workers.pool import WorkerPool
 class BareNode:
     """The parts that exist from the first moment of a process to its last."""
 
-    def __init__(self, options: NodeOptions, ports: Ports, directory: str) -> None:
+    def __init__(
+        self,
+        options: NodeOptions,
+        ports: Ports,
+        directory: str,
+        inferred: Inferred = NOTHING_INFERRED,
+    ) -> None:
         """Lock the data directory, and check that it belongs to this node. Raises StoreError,
         MarkerError. `directory` is its name in error messages.
         """
         self.options = options
         """Those of the start. `live` has the options that may change."""
         self.live = LiveSettings(options, ports.clock, ports.meters)
+        self.inferred = inferred
+        self.address = OwnAddress(options, inferred.automatic_addresses)
         self.ports = ports
         self.tasks = TaskCenter()
         self.ready = Watch(False)
@@ -92,6 +103,9 @@ class BareNode:
         """How this node reaches all services: those of connected workers, and those of the port."""
         self.metadata_server = self._build_metadata_server()
         self.forming = self._build_forming()
+        self.reachability = Reachability(
+            options, self.address, self.fabric, self.cache, self.client, self.forming
+        )
         self.leaving = AsyncExitStack()
         """Tells other nodes to take over. Runs before the tasks stop, the newest part first."""
         self.closing = AsyncExitStack()
@@ -132,7 +146,7 @@ class BareNode:
             return None
         return MetadataServer(
             str(self.options.node_name),
-            str(self.options.advertised_address),
+            self.address.fabric,
             self.ports.disk,
             self.fabric,
             self.cache,
@@ -146,10 +160,10 @@ class BareNode:
         )
 
     def _build_forming(self) -> Forming:
-        name, address = str(self.options.node_name), str(self.options.advertised_address)
+        name = self.options.node_name
         configured = self.options.metadata_client.addresses
         goal = boot.goal(self.options)
-        starter = Starter(name, address, configured, goal, self.belongs_to_cluster)
+        starter = Starter(name, self.address.fabric, configured, goal, self.belongs_to_cluster)
         return Forming(starter, self.fabric, self.cache, self.ports.clock, self.ports.stream())
 
     def _plan_stop(self) -> None:

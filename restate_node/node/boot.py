@@ -1,6 +1,6 @@
 """Makes a started process a node of a cluster: it finds or provisions the cluster, then joins it.
 
-    look ──Join───▶ enter the nodes configuration ──▶ node N1:2
+    look ──Join───▶ be reached ──▶ enter the nodes configuration ──▶ node N1:2
       ▲ │ └Found──▶ provision, on this node's own metadata server ─┐
       │ └─Wait                                                     │
       └────┴───────────────────────────────────────────────────────┘
@@ -28,6 +28,7 @@ from restate_node.cluster.metadata_errors import (
     PreconditionNotMet,
 )
 from restate_node.node.marker import binary_version
+from restate_node.node.reachability import Reachability
 from restate_node.protocol.forming import Found, Join, Wait, WrongCluster
 from restate_node.protocol.joining import (
     Joined,
@@ -72,6 +73,10 @@ class BootError(Exception):
     """This node cannot join like this. The message is one line that says what to change."""
 
 
+class _NotReached(Exception):
+    """This node and the cluster do not reach each other yet. The message says what to change."""
+
+
 @dataclass(frozen=True, slots=True)
 class BootContext:
     """The parts of the node that are needed to join."""
@@ -83,6 +88,7 @@ class BootContext:
     rng: Random
     forming: Forming
     server: MetadataServer | None
+    reachability: Reachability
 
 
 def default_configuration(options: NodeOptions) -> ClusterConfiguration:
@@ -109,7 +115,7 @@ async def provision(
     assert context.server is not None, "only a metadata server founds a cluster"
     fingerprint = context.rng.getrandbits(63) | 1 if origin is None else origin.fingerprint
     configuration = first_configuration(
-        candidate(context.options),
+        _candidate(context),
         context.options.cluster_name,
         fingerprint,
         FEATURES,
@@ -181,6 +187,7 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
     forming, logged, silent_until_s = context.forming, "", 0.0
     now_s = asyncio.get_running_loop().time
     while True:
+        await context.reachability.choose_address(context.cache.nodes.value)
         match await forming.poll():
             case Found():
                 order = forming.order
@@ -193,11 +200,12 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
             case Join(servers):
                 forming.settle(has_founded=False)
                 context.client.learn(servers)
+                await context.reachability.announce(servers)
                 try:
                     return await _join_once(context)
                 except AllRefused as error:
                     raise BootError(str(error)) from None
-                except MetadataUnavailable as error:
+                except (MetadataUnavailable, _NotReached) as error:
                     reason = str(error)
             case Wait(reason):
                 pass
@@ -223,10 +231,14 @@ def candidate(options: NodeOptions) -> JoiningProcess:
     )
 
 
+def _candidate(context: BootContext) -> JoiningProcess:
+    return candidate(context.reachability.own.applied_to(context.options))
+
+
 async def _join_once(context: BootContext) -> GenerationalNodeId:
     joined: Joined | None = None
 
-    def edit(blob: bytes | None) -> bytes:
+    async def edit(blob: bytes | None) -> bytes:
         nonlocal joined
         if blob is None:
             raise NotProvisioned("the cluster is not provisioned yet", maybe_executed=False)
@@ -235,13 +247,18 @@ async def _join_once(context: BootContext) -> GenerationalNodeId:
         except CodecError as error:
             raise BootError(str(error)) from None
         context.cache.check_cluster(configuration)
-        decision = join(configuration, candidate(context.options), hlc(context.clock.unix_ms()))
+        obstacle = None
+        if joined is None:  # After a concurrent write, the first check still holds.
+            obstacle = await context.reachability.obstacle(configuration)
+        decision = join(configuration, _candidate(context), hlc(context.clock.unix_ms()))
         if isinstance(decision, JoinRefused):
             raise BootError(decision.reason)
+        if obstacle is not None:
+            raise _NotReached(obstacle)
         joined = decision
         return encode_nodes_configuration(decision.configuration)
 
-    blob = await context.client.update(KEY_OF[MetadataKind.NODES_CONFIGURATION], edit)
+    blob = await context.client.update_async(KEY_OF[MetadataKind.NODES_CONFIGURATION], edit)
     assert joined is not None and blob is not None
     _check_still_mine(decode_nodes_configuration(blob), joined.me)
     context.cache.joined_as(joined.me)

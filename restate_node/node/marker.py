@@ -23,9 +23,8 @@ from restate_node.types.texts.decoding import UNDECODABLE
 MARKER_FILE: Final = ".cluster-marker"
 STORE_OF_RESTATE: Final = "db/CURRENT"
 """Restate's server keeps all partitions in one database, we keep each in its own below `db`."""
-OWN_STORES: Final = tuple(
-    f"{store}/rocksdict-config.json" for store in ("log-store", "replicated-metadata-server")
-)
+OWN_LOG_STORE: Final = "log-store/rocksdict-config.json"
+OWN_STORES: Final = (OWN_LOG_STORE, "replicated-metadata-server/rocksdict-config.json")
 """Only our stores have these files. If an operator starts Restate's server on our data, it replaces
 the marker and then stops. The data is still ours.
 """

@@ -13,6 +13,7 @@ from functools import cached_property
 import structlog
 
 from restate_node.node.composed_node import ComposedNode
+from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred
 from restate_node.node.diagnosing.doctor import Doctor
 from restate_node.node.ports import Ports
 from restate_node.node.restoring import Restorer
@@ -30,8 +31,14 @@ class Node(ComposedNode):
     metrics_page: PageHandler | None = None
     """Only a real process has one."""
 
-    def __init__(self, options: NodeOptions, ports: Ports, directory: str) -> None:
-        super().__init__(options, ports, directory)
+    def __init__(
+        self,
+        options: NodeOptions,
+        ports: Ports,
+        directory: str,
+        inferred: Inferred = NOTHING_INFERRED,
+    ) -> None:
+        super().__init__(options, ports, directory, inferred)
         self.doctor = Doctor(self, lambda: self.running)
 
     async def run(self) -> ShutdownCause:

@@ -30,6 +30,7 @@ from restate_node.cluster.metadata_sync import Superseded
 from restate_node.installation import Extra
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
+from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred
 from restate_node.node.diagnosing.details import read_details
 from restate_node.node.job_child import start_job_process
 from restate_node.node.log_setup import print_failure
@@ -139,7 +140,11 @@ class Hosting:
 
 
 async def run_process(
-    options: NodeOptions, file: ConfigFile | None = None, *, ends_with_terminal: bool = False
+    options: NodeOptions,
+    file: ConfigFile | None = None,
+    *,
+    ends_with_terminal: bool = False,
+    inferred: Inferred = NOTHING_INFERRED,
 ) -> int:
     """Run a node until it stops, and return the exit code. Raises StartError if it cannot start."""
     members = plan_host(options)
@@ -154,7 +159,7 @@ async def run_process(
         settings, security = first_settings(options), PortSecurity(options)
         data_plane = open_data_plane(options, security)
         further = member_processes(options, data_plane, members)
-        node = build_node(options, data_plane, members.first_bytes)
+        node = build_node(options, data_plane, members.first_bytes, inferred)
     except CANNOT_BUILD as error:
         raise StartError(str(error)) from None
     if further is not None:
@@ -190,7 +195,12 @@ async def host_node(node: Node, hosting: Hosting) -> ShutdownCause:
     return cause
 
 
-def build_node(options: NodeOptions, data_plane: DataPlane, memory_bytes: int) -> Node:
+def build_node(
+    options: NodeOptions,
+    data_plane: DataPlane,
+    memory_bytes: int,
+    inferred: Inferred = NOTHING_INFERRED,
+) -> Node:
     """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
     shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
@@ -225,7 +235,7 @@ def build_node(options: NodeOptions, data_plane: DataPlane, memory_bytes: int) -
         cores=usable_cores(),
         loop_processor_s=time.thread_time,
     )
-    node = Node(options, ports, str(directory))
+    node = Node(options, ports, str(directory), inferred)
     if services is not None:
         node.live.follow(services.follow)
         services.borrow_from(node.memory)
@@ -414,9 +424,13 @@ async def _announce(
 ) -> None:
     if "admin" in addresses and not Extra.SQL.is_installed:
         logger.info(HOW_TO_INSTALL_SQL)
-    ports = {"fabric": node.options, "admin": node.options.admin, "ingress": node.options.ingress}
+    ports = {
+        "fabric": node.address.fabric,
+        "admin": node.address.admin,
+        "ingress": node.address.ingress,
+    }
     shown = {
-        name: str(ports[name].advertised_address if name in ports else address)
+        name: ports[name]() if name in ports else str(address)
         for name, address in addresses.items()
     }
     logger.info(

@@ -28,6 +28,7 @@ from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.node import failing_disk, start_roles
 from restate_node.node.bare_node import BareNode
 from restate_node.node.boot import BootContext, complete, default_configuration, enter_cluster
+from restate_node.node.clone_check import refuse_clone
 from restate_node.node.disk_monitor import DiskMonitor
 from restate_node.node.marker import MarkerOfNode
 from restate_node.node.restoring import Restorer
@@ -50,6 +51,8 @@ from restate_node.types.nodes import NodesConfiguration
 async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
     """Join the cluster and start the roles of the node. Raises BootError."""
     node.tasks.spawn(TaskKind.BACKGROUND, "disk space", node.disk_watch.run())
+    if node.inferred.is_name_stored:
+        await refuse_clone(node)
     node.fabric.seek_detours()
     if node.metadata_server is not None:
         await node.metadata_server.start()
@@ -76,7 +79,14 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
     )
     _watch_disk(node, me, running)
     server, workers = opened and opened.server, node.workers.local
-    own = OwnRows(me, lambda: node.live.options, log.bifrost, server, workers, node.cache.schema)
+    own = OwnRows(
+        me,
+        lambda: node.address.applied_to(node.live.options),
+        log.bifrost,
+        server,
+        workers,
+        node.cache.schema,
+    )
     node.fabric.router.on(ReadNodeRows, own.answer)
     membership.ready()
     return running
@@ -93,6 +103,7 @@ async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
         ports.stream(),
         node.forming,
         node.metadata_server,
+        node.reachability,
     )
     is_new = not node.belongs_to_cluster()
     polling = restorer.begin()
@@ -110,6 +121,8 @@ async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
     if not is_new and not is_restored and not node.cache.partition_table.value.version:
         await complete(context, default_configuration(options))
     node.tasks.spawn(TaskKind.METADATA_SYNC, "metadata sync", node.sync.run())
+    if node.address.automatic:
+        node.tasks.spawn(TaskKind.METADATA_SYNC, "own address", node.reachability.follow_cluster())
     await restorer.complete()
     return me
 

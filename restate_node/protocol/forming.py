@@ -141,6 +141,15 @@ def decide(poll: Poll) -> Verdict:
     return Found() if rival is None else Wait(rival, poll.goal)
 
 
+def contact_of(me: Introduction, asked: Sequence[AskedAddress]) -> str | None:
+    """An address at which another process has answered that belongs to a cluster."""
+    for each in asked:
+        who = each.answer
+        if who is not None and who.standing is Standing.JOINED and who.process != me.process:
+            return each.address
+    return None
+
+
 def _rival(poll: Poll) -> str | None:
     """Describe another node that founds the cluster, or may be about to."""
     for known in poll.known:

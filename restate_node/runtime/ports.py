@@ -103,6 +103,16 @@ class FrameLimits:
     """The first frame of each side is the handshake; its sender is not authenticated yet."""
 
 
+@dataclass(frozen=True, slots=True)
+class Route:
+    """How this machine reaches an address."""
+
+    source: str
+    """The IP address from which it connects."""
+    is_local: bool
+    """The destination is this machine."""
+
+
 class Transport(Protocol):
     """Connections to other nodes and from them."""
 
@@ -110,6 +120,10 @@ class Transport(Protocol):
         """The current addresses of a name, in any order, each usable for `connect`. A numeric
         address resolves to itself. Raises Unreachable for an unknown name.
         """
+        ...
+
+    async def route(self, address: str) -> Route | None:
+        """None if no network leads there, or only loopback. Raises Unreachable like `resolve`."""
         ...
 
     async def connect(
@@ -278,6 +292,9 @@ class FileEntry:
     name: str
     size_bytes: int
 
+
+LOCK_FILE = ".lock"
+"""The file that `Disk.lock` holds."""
 
 FILE_PIECE_BYTES_MAX = 2 * 1024 * 1024
 """Largest piece that `Disk.read_pieces` yields."""

@@ -89,6 +89,7 @@ class Feature(Enum):
     STREAMS = Format.FIFTH, "streams of invocations (`protocol.partition.rows.stream_table`)"
     SHORT_RETENTION = Format.FIFTH, "outcomes are hidden after a short retention (`lifecycle`)"
     STEP_LEASES = Format.SIXTH, "leases of workers on invocations (`workers.leases`)"
+    ADDRESS_CHECKS = Format.SIXTH, "nodes connect to a joining node (`protocol.addresses`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

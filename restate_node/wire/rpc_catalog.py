@@ -101,6 +101,7 @@ METHODS: tuple[Method, ...] = (
     _row(16, store.MetadataServerStatusRequest, store.MetadataServerStatus, Swimlane.GENERAL),
     _row(17, store.GroupRecovered, None, Swimlane.GENERAL),
     _row(18, forming.Meet, forming.Met, Swimlane.GENERAL),
+    _row(19, forming.CheckAddress, forming.AddressChecked, Swimlane.PROBE),
     _row(30, gossip.Gossip, None, Swimlane.GOSSIP),
     _row(31, gossip.AskGossip, gossip.Gossip, Swimlane.GOSSIP),
     _row(32, node_rows.ReadNodeRows, node_rows.NodeRows, Swimlane.GENERAL),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
-from restate_node.node.config.resolution import resolve
+from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred, resolve
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.runtime.simulated.disk import SimDisk
@@ -32,12 +32,12 @@ class NodeWorld(SimWorld):
         self.errors: dict[str, Exception] = {}
         self._lives: dict[str, Incarnation] = {}
 
-    def start(self, name: str, **changes: Any) -> None:
+    def start(self, name: str, inferred: Inferred = NOTHING_INFERRED, **changes: Any) -> None:
         """Start a process of that node. Its outcome is recorded in `causes` or `errors`."""
         life = self._lives[name] = self.loop.boot(name)
         self.causes.pop(name, None)
         self.errors.pop(name, None)
-        self.loop.spawn(life, self._live(name, life, _options(name, changes)), name)
+        self.loop.spawn(life, self._live(name, life, _options(name, changes), inferred), name)
 
     def kill(self, name: str) -> None:
         self.nodes.pop(name)
@@ -59,8 +59,10 @@ class NodeWorld(SimWorld):
         modes = [status.detailed_mode for status in worker.statuses()]
         return modes.count(DetailedRunMode.LEADER)
 
-    async def _live(self, name: str, life: Incarnation, options: NodeOptions) -> None:
-        address = str(options.advertised_address)
+    async def _live(
+        self, name: str, life: Incarnation, options: NodeOptions, inferred: Inferred
+    ) -> None:
+        address = f"http://{name}:5122/"
         ports = Ports(
             SimClock(self.loop),
             self.network.transport(life, address),
@@ -69,7 +71,7 @@ class NodeWorld(SimWorld):
             services=self.services.mount(life),
         )
         try:
-            node = self.nodes[name] = Node(options, ports, name)
+            node = self.nodes[name] = Node(options, ports, name, inferred)
             self.causes[name] = await node.run()
         except Exception as error:
             self.errors[name] = error

@@ -108,7 +108,7 @@ def node_ctl(
         StandingClock(),
         100.0,
         lambda: statuses(member),
-        Addresses([BOUND], [ADVERTISED]),
+        Addresses([BOUND], lambda: [ADVERTISED]),
         (founder or Founder()).provision,
         databases,
     )

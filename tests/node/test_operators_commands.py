@@ -48,8 +48,8 @@ async def start(world: NodeWorld, *numbers: int, copies: int = 1, **options: Any
     names = [f"node-{number}" for number in numbers]
     replication = ReplicationProperty.of_nodes(copies)
     options = {"worker": NEVER_TRIMS, "default_num_partitions": 1, **options}
-    for name in names:
-        world.start(name, default_replication=replication, **options)
+    for number, name in zip(numbers, names, strict=True):
+        world.start(name, force_node_id=number, default_replication=replication, **options)
     await world.ready(*names)
     await until(lambda: all(votes(world, name) for name in names))
     await asyncio.sleep(2)  # all nodes know each other

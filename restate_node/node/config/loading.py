@@ -10,7 +10,7 @@ replication is worse than one that does not start. An unknown key is only report
 may have been written for another release. What becomes of the keys that only Restate has is in
 `restate_keys.py`.
 
-Invariant: no effects but `read_file` and `free_port`; what has to be printed (`--help`,
+Invariant: no effects but through its arguments; what has to be printed (`--help`,
 `--version`, `--dump-config`) is handed back in `output`. Driven by the process's entry point.
 """
 
@@ -28,6 +28,9 @@ from restate_node.node.config.errors import CommandLineError, ConfigError
 from restate_node.node.config.flags import Flags, parse_flags
 from restate_node.node.config.keys import known_keys, known_tables, leaves, secret_keys, suggestion
 from restate_node.node.config.resolution import (
+    NOTHING_INFERRED,
+    Inferred,
+    automatic_addresses,
     choose_ports,
     follow_limits,
     resolve,
@@ -72,6 +75,7 @@ class LoadedConfig:
     """The configuration file."""
     given: frozenset[str] = frozenset()
     """The keys that the file, a variable or a flag has set."""
+    inferred: Inferred = NOTHING_INFERRED
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +108,7 @@ def load_config(
     hostname: str | None = None,
     free_port: Callable[[], int] = lambda: 0,
     loopback: str = "127.0.0.1",
+    stored_name: Callable[[NodeOptions], str | None] = lambda _: None,
 ) -> LoadedConfig:
     """The configuration of this process (`argv` without the program's name), or ConfigError."""
     flags = parse_flags(argv)
@@ -125,12 +130,28 @@ def load_config(
     )
     warnings = (*_unknown(sources), *_missed(sources), *_lowered(asked, options, given))
     warnings += tuple(_without_ipv6(complete))
+    try:
+        stored = None if options.node_name else stored_name(complete)
+    except ConfigError as error:
+        if not flags.dump:
+            raise
+        stored = None
+        warnings += (str(error),)
+    if stored is not None:
+        warnings += (
+            f"this host is named '{complete.node_name}', and base-dir has the data of node "
+            f"'{stored}': using that node-name",
+        )
+        complete = replace(complete, node_name=stored)
     if WITHOUT_EFFECT in given:
         warnings += ("processes has no effect: remove it, and set members to use further cores",)
     shown = complete if flags.shows_secrets else without_secrets(complete)
     output = toml_text(shown, _DUMP_HEADER) if flags.dump else None
     notices = tuple(_unused(sources))
-    return LoadedConfig(complete, warnings, notices, output, sources.path, frozenset(given))
+    inferred = Inferred(automatic_addresses(options), is_name_stored=stored is not None)
+    return LoadedConfig(
+        complete, warnings, notices, output, sources.path, frozenset(given), inferred
+    )
 
 
 # ---------------------------------------------------------------- reading

@@ -4,8 +4,9 @@
                         (admin and ingress inherit the node's bind-ip)
     tls-mode            of admin and ingress: given, else the mode in [tls]
     advertised-address  given, else http[s]://<advertised-host | bind ip | loopback>:<port>/,
-                        with https if the port prefers TLS
-    node-name           given, else the host's name
+                        with https if the port prefers TLS. Admin and ingress take the host of
+                        the node's address, if they listen wherever the node does
+    node-name           given, else the host's name, or that of `node.stored_name`
     metadata-client     given, else this node itself
     limits of messages  given, else networking.message-size-limit, which none of them exceeds
     retry policies      their type decides the other keys
@@ -17,9 +18,10 @@ resolving twice changes nothing. Pure: the host's name and loopback address are 
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import combinations
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
 
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.values import join_address, split_address
@@ -38,6 +40,31 @@ _JOINERS = {0x200C: None, 0x200D: None}
 """Parts of emoji and of words in some scripts, which Python does not call printable."""
 _ANY_ADDRESS = ("0.0.0.0", "::", "")
 Listener = TypeVar("Listener", NodeOptions, AdminOptions, IngressOptions)
+
+
+@dataclass(frozen=True, slots=True)
+class Inferred:
+    """What resolved options no longer show: where the node, not an operator, chose a value."""
+
+    automatic_addresses: frozenset[str] = frozenset()
+    """The ports that advertise loopback only until another machine joins (`node.own_address`)."""
+    is_name_stored: bool = False
+    """The name is that of the data, and the host has another."""
+
+
+NOTHING_INFERRED: Final = Inferred()
+
+
+def automatic_addresses(options: NodeOptions) -> frozenset[str]:
+    """The ports whose advertised address these unresolved options leave open."""
+    listeners = {"fabric": options, "admin": options.admin, "ingress": options.ingress}
+    ports = frozenset(
+        port
+        for port, listener in listeners.items()
+        if not (listener.advertised_address or listener.advertised_host)
+        and _bound(listener, options)[0] in _ANY_ADDRESS
+    )
+    return ports if "fabric" in ports else frozenset()
 
 
 def resolve(options: NodeOptions, hostname: str, loopback: str = "127.0.0.1") -> NodeOptions:
@@ -139,12 +166,26 @@ def choose_ports(
     )
 
 
-def _bind(listener: Listener, node: NodeOptions, tls_mode: TlsMode, loopback: str) -> Listener:
+def _bound(
+    listener: NodeOptions | AdminOptions | IngressOptions, node: NodeOptions
+) -> tuple[str, int]:
     ip = listener.bind_ip or node.bind_ip
     address = listener.bind_address or join_address(ip, listener.bind_port)
     host, port = split_address(address, type(listener)().bind_port)
-    host, _ = split_address(join_address(host, port), port)  # one spelling for each address
-    name = listener.advertised_host or node.advertised_host
+    return split_address(join_address(host, port), port)  # one spelling for each address
+
+
+def _inherited_host(node: NodeOptions, bind_ip: str) -> str | None:
+    """The host in the node's advertised address, if a port at `bind_ip` can be reached there."""
+    host = urlsplit(node.advertised_address or "").hostname
+    if bind_ip == "0.0.0.0" and ":" in (host or ""):
+        return None
+    return host if bind_ip in (*_ANY_ADDRESS, node.bind_ip) else None
+
+
+def _bind(listener: Listener, node: NodeOptions, tls_mode: TlsMode, loopback: str) -> Listener:
+    host, port = _bound(listener, node)
+    name = listener.advertised_host or node.advertised_host or _inherited_host(node, host)
     reachable = {"0.0.0.0": "127.0.0.1", "::": loopback, "": loopback}.get(host, host)
     advertised = listener.advertised_address or _url(tls_mode, name or reachable, port)
     return replace(

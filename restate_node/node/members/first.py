@@ -71,7 +71,9 @@ def supervise(first: BareNode, processes: RealProcesses, plan: MemberPlan) -> Me
         options = first.live.options
         port = free_port() if options.use_random_ports else port_of(options, number)
         own = on_port(as_member(options, number), port)
-        processes.settings = MemberSettings(own, plan.further_bytes)
+        processes.settings = MemberSettings(
+            own, plan.further_bytes, automatic_addresses=first.address.automatic
+        )
         return processes.start(number - 1)
 
     return MemberSupervisor(first, plan, start_member)

@@ -15,6 +15,7 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node import __version__
+from restate_node.node.config.resolution import Inferred
 from restate_node.node.log_setup import configure_log
 from restate_node.node.members.setup import MemberSettings
 from restate_node.node.node import Node
@@ -80,7 +81,7 @@ async def _serve(inherited: Inheritance, settings: MemberSettings) -> int:
     prepare_process(memory_bytes)
     security = PortSecurity(options)
     data_plane = open_data_plane(options, security)
-    node = build_node(options, data_plane, memory_bytes)
+    node = build_node(options, data_plane, memory_bytes, Inferred(settings.automatic_addresses))
     member, tasks, meters = _FurtherMember(node), node.tasks, node.ports.meters
     watchdog = watch_process(tasks, meters, node.live, security, memory_bytes, member.serving)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.request_shutdown, "SIGTERM")
@@ -126,7 +127,7 @@ class _FurtherMember:
             self._ingress = node.tasks.spawn(TaskKind.INGRESS, "ingress", self._server.run())
             await self._server.started.wait()
         self.serving.set()
-        logger.info("member serves", pid=os.getpid(), fabric=node.options.advertised_address)
+        logger.info("member serves", pid=os.getpid(), fabric=node.address.fabric())
         await import_late_parts(node)
 
     @property

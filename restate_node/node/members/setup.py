@@ -31,6 +31,7 @@ class MemberSettings:
     options: NodeOptions
     memory_bytes: int
     release: str = __version__
+    automatic_addresses: frozenset[str] = frozenset()
 
 
 def as_member(first: NodeOptions, number: int) -> NodeOptions:

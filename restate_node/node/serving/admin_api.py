@@ -50,7 +50,6 @@ OPERATOR_CHARACTERS_MAX = 128
 
 def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
     """The admin API of a node that is ready, by default behind the gate of the admin port."""
-    ingress = node.options.ingress.advertised_address
     registry, admin = _registry(node), node.parts.admin
     listed = InvocationList(node.parts.calls, node.cache.partition_table, node.cluster_format)
     return AdminApplication(
@@ -58,7 +57,7 @@ def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
             about=About(
                 RESTATE_VERSION,
                 __version__,
-                str(ingress) if ingress else None,
+                node.address.ingress,
                 node.ports.signer.public_key,
             ),
             defaults=node.live.handler_defaults,

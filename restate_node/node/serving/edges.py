@@ -36,7 +36,7 @@ def node_ctl(node: Node, bound: Sequence[NamedAddress]) -> NodeCtl:
         node.ports.clock,
         node.started_at,
         lambda: statuses_of(node),
-        Addresses(bound, _advertised(node)),
+        Addresses(bound, lambda: _advertised(node)),
         node.provision,
         lambda: _open_stores(node.ports.disk),
     )
@@ -48,13 +48,13 @@ def _open_stores(disk: Disk) -> Mapping[str, RocksStore]:
 
 
 def _advertised(node: Node) -> list[NamedAddress]:
-    address = str(node.options.advertised_address)
+    address = node.address.fabric()
     addresses = [NamedAddress("message-fabric-server", address, AddressKind.HTTP)]
     if node.has_role(Role.ADMIN):
-        admin = str(node.options.admin.advertised_address)
+        admin = node.address.admin()
         addresses.insert(0, NamedAddress("admin-api-server", admin, AddressKind.HTTP))
     if node.has_role(Role.HTTP_INGRESS):
-        ingress = str(node.options.ingress.advertised_address)
+        ingress = node.address.ingress()
         addresses.insert(0, NamedAddress("http-ingress-server", ingress, AddressKind.HTTP))
     return addresses
 

@@ -137,7 +137,7 @@ class Addresses(msgspec.Struct, frozen=True):
     """The addresses of the node's servers."""
 
     bound: Sequence[NamedAddress]
-    advertised: Sequence[NamedAddress]
+    advertised: Callable[[], Sequence[NamedAddress]]
 
 
 Provision = Callable[[ClusterConfiguration], Awaitable[bool]]
@@ -207,7 +207,7 @@ class NodeCtl:
             schema_version=versions.schema,
             partition_table_version=versions.partition_table,
             bound_addresses=[_address_message(a) for a in self._addresses.bound],
-            advertised_addresses=[_address_message(a) for a in self._addresses.advertised],
+            advertised_addresses=[_address_message(a) for a in self._addresses.advertised()],
         )
 
     def health_json(self) -> bytes:
@@ -230,7 +230,7 @@ class NodeCtl:
                 "schema_version": versions.schema,
                 "partition_table_version": versions.partition_table,
                 "bound_addresses": [_address_json(a) for a in self._addresses.bound],
-                "advertised_addresses": [_address_json(a) for a in self._addresses.advertised],
+                "advertised_addresses": [_address_json(a) for a in self._addresses.advertised()],
                 "disk_is_full": statuses.disk_is_full,
             }
         )

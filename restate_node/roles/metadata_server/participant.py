@@ -25,7 +25,7 @@ The node goes on as a client of the other voters, until an operator lets it rejo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Mapping
 from functools import lru_cache
 from random import Random
 from typing import Final
@@ -116,7 +116,7 @@ class Participant:
     def __init__(
         self,
         node_name: str,
-        address: str,
+        address: Callable[[], str],
         disk: Disk,
         fabric: Fabric,
         cache: MetadataCache,
@@ -312,7 +312,7 @@ class Participant:
     def hint(self, node: PlainNodeId) -> LeaderHint:
         """The node with its address."""
         me = None if self.replica is None else self.replica.me
-        return LeaderHint(node, self.address if node == me else self.cache.address_of(node))
+        return LeaderHint(node, self.address() if node == me else self.cache.address_of(node))
 
     async def become_standby(self, me: PlainNodeId) -> Replica:
         """The node has joined a cluster: become a standby that can be added. Raises StoreError."""

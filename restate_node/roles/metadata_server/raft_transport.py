@@ -18,7 +18,8 @@ An older copy of a storage has the right id, but has lost votes, too. So each me
 generation that the receiver's storage must have seen, and a storage that has not receives nothing.
 
 A new voter may get a message of a leader that is in no nodes configuration that it knows. So the
-envelope contains the address for the reply.
+envelope contains the address for the reply. It also serves a voter that has started at a new
+address: the group may need its vote to store that address.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ import structlog
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
+from restate_node.protocol.addresses import is_loopback_address
 from restate_node.runtime.ports import FrameLimits
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.ids import PlainNodeId
@@ -87,7 +89,7 @@ class RaftTransport:
         self,
         me: PlainNodeId,
         storage: int,
-        address: str,
+        address: Callable[[], str],
         fabric: Fabric,
         cache: MetadataCache,
         tasks: TaskCenter,
@@ -113,6 +115,8 @@ class RaftTransport:
         self._generations = generations
         self._storages: dict[PlainNodeId, int] = {}
         self._addresses: dict[PlainNodeId, str] = {}
+        self._replaced: dict[PlainNodeId, str | None] = {}
+        """The registered address of each sender whose last message has named another one."""
         self._assemblies: dict[PlainNodeId, _Assembly] = {}
         self._under_way: set[PlainNodeId] = set()
         self._streams = 0
@@ -146,7 +150,7 @@ class RaftTransport:
         generation = max(
             self._cache.stores_generation_of(receiver), self._generations.get(receiver, 0)
         )
-        return RaftRoute(self._me, self._storage, storage, self._address, group, generation)
+        return RaftRoute(self._me, self._storage, storage, self._address(), group, generation)
 
     def _storage_of(self, node: PlainNodeId) -> int | None:
         """The node's newest known storage. The id of a storage is the time of its creation."""
@@ -154,7 +158,7 @@ class RaftTransport:
         return max((storage for storage in known if storage is not None), default=None)
 
     def _target(self, receiver: PlainNodeId) -> PlainNodeId | str | None:
-        if self._cache.address_of(receiver) is not None:
+        if self._cache.address_of(receiver) not in (None, self._replaced.get(receiver)):
             return receiver
         return self._addresses.get(receiver)
 
@@ -240,7 +244,16 @@ class RaftTransport:
             return False
         self._storages[sender] = route.sender_storage
         self._addresses[sender] = route.sender_address
+        self._replaced[sender] = None if peer.node is not None else self._outdated_address(route)
         return True
+
+    def _outdated_address(self, route: RaftRoute) -> str | None:
+        """The registered address of a starting sender, if it names another. Loopback does not
+        count: it may not have chosen its address yet.
+        """
+        registered = self._cache.address_of(route.sender)
+        named = route.sender_address
+        return None if named == registered or is_loopback_address(named) else registered
 
     def _is_of_our_group(self, route: RaftRoute) -> bool:
         """Whether both belong to the same recovery of the group. If not, the node with the older

@@ -28,6 +28,7 @@ from weakref import WeakValueDictionary
 
 from restate_node.runtime.ports import (
     FILE_PIECE_BYTES_MAX,
+    LOCK_FILE,
     DiskSpace,
     FileEntry,
     Piece,
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
 
 
-LOCK_FILE = ".lock"
 _sync_content = getattr(os, "fdatasync", os.fsync)  # only Linux can leave out the file's times
 
 

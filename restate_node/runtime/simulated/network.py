@@ -35,6 +35,7 @@ from restate_node.runtime.ports import (
     FrameLimits,
     FrameReceiver,
     NoListener,
+    Route,
     Swimlane,
     Unreachable,
 )
@@ -270,6 +271,10 @@ class SimTransport:
         if not addresses:
             raise Unreachable(f"{address}: the name is not known")
         return addresses
+
+    async def route(self, address: str) -> Route | None:
+        hosts = {authority(one).rpartition(":")[0] for one in await self.resolve(address)}
+        return Route(self.me.host, is_local=hosts == {self.me.host})
 
     async def connect(
         self, address: str, lane: Swimlane, receiver: FrameReceiver

@@ -58,3 +58,17 @@ class Met(msgspec.Struct, frozen=True, array_like=True):
 
     me: Introduction
     others: tuple[Introduction, ...] = ()
+
+
+class CheckAddress(msgspec.Struct, frozen=True, array_like=True):
+    """Asks a node to connect to the sender at the address that it wants to advertise."""
+
+    process: int
+    name: str
+    address: str
+
+
+class AddressChecked(msgspec.Struct, frozen=True, array_like=True):
+    """The answer. `problem` is None if that process has answered there."""
+
+    problem: str | None = None

@@ -72,7 +72,8 @@ class NodeOptions:
     cluster_secret: Annotated[str | None, text(SECRET)] = field(default=None, repr=False)
     require_cluster_secret: Annotated[bool, flag(SECRET_REQUIRED)] = True
     node_name: Annotated[
-        str, text("Permanent name of this node, unique in the cluster. Unset: the host's name.")
+        str,
+        text("Permanent name of this node, unique in the cluster. Unset: from its data or host."),
     ] = ""
     location: Annotated[
         NodeLocation, of_kind(Kind.LOCATION, "The location of the node: region or region.zone.")
@@ -109,7 +110,7 @@ class NodeOptions:
     ] = False
     advertised_host: Annotated[
         str | None,
-        text("Host in advertised addresses. Unset: bind-ip, or 127.0.0.1 if that means any."),
+        text("Host in advertised addresses. Unset: bind-ip, or one that the other nodes reach."),
     ] = None
     advertised_address: Annotated[
         str | None,

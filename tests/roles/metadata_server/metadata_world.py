@@ -168,7 +168,7 @@ class World(SimWorld):
             disk = SimDisk(self.medium(host), incarnation)
             server = MetadataServer(
                 host,
-                address(host),
+                lambda: address(host),
                 disk,
                 fabric,
                 cache,

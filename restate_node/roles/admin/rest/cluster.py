@@ -36,7 +36,7 @@ class About:
 
     version: str
     node_version: str
-    ingress_endpoint: str | None
+    ingress_endpoint: Callable[[], str]
     signing_key: str | None = None
 
 
@@ -98,7 +98,7 @@ class ClusterPages:
             version=self._about.version,
             min_admin_api_version=ADMIN_API_VERSION_MIN,
             max_admin_api_version=ADMIN_API_VERSION_MAX,
-            ingress_endpoint=self._about.ingress_endpoint,
+            ingress_endpoint=self._about.ingress_endpoint(),
             features=dict.fromkeys(FEATURES, True),
             restate_node_version=self._about.node_version,
         )

@@ -6,6 +6,7 @@ PATCH /services/{service}                              POST /services/{service}/
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Annotated, Any, Protocol
 
 import msgspec
@@ -88,7 +89,7 @@ class ServiceHandlers:
         registry: SchemaRegistry,
         patcher: Patches,
         defaults: Watch[HandlerDefaults],
-        ingress_endpoint: str | None,
+        ingress_endpoint: Callable[[], str],
     ) -> None:
         self._registry = registry
         self._patcher = patcher
@@ -144,7 +145,7 @@ class ServiceHandlers:
     async def get_service_openapi(self, request: Request) -> Response:
         """Get the OpenAPI document for clients of a service."""
         _, service = self._find(request)
-        return json_response(200, openapi_of(service, self._ingress_endpoint))
+        return json_response(200, openapi_of(service, self._ingress_endpoint()))
 
     @serves(
         "POST /services/{service}/state", {202: None}, body=ModifyState, role=AccessRole.OPERATE

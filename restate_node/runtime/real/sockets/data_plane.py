@@ -42,11 +42,13 @@ from restate_node.runtime.ports import (
     FrameLimits,
     FrameReceiver,
     NoListener,
+    Route,
     Swimlane,
     Unreachable,
 )
 from restate_node.runtime.real.resolver import connect_to_host, getaddrinfo
 from restate_node.runtime.real.sockets.keep_alive import keep_alive, limit_unacknowledged
+from restate_node.runtime.real.sockets.routes import best_route
 from restate_node.runtime.real.sockets.tls import TlsCalls
 from restate_node.runtime.waiters import Waiters
 
@@ -363,14 +365,23 @@ class DataPlane:
 
     async def resolve(self, address: str) -> tuple[str, ...]:
         """See `Transport.resolve`."""
+        hosts = await self._look_up(address)
+        return addresses_of(address, hosts) if hosts else (address,)
+
+    async def route(self, address: str) -> Route | None:
+        """See `Transport.route`."""
+        return best_route(await self._look_up(address), DEFAULT_PORT)
+
+    async def _look_up(self, address: str) -> list[str]:
+        """The IP addresses of the host; none for a unix socket. Raises Unreachable."""
         try:
             endpoint = parse_address(address)
             if endpoint.path:
-                return (address,)
+                return []
             found = await getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
             raise Unreachable(f"cannot resolve {address}: {error}") from error
-        return addresses_of(address, [str(socket_address[0]) for *_, socket_address in found])
+        return [str(socket_address[0]) for *_, socket_address in found]
 
     async def connect(
         self, address: str, lane: Swimlane, receiver: FrameReceiver

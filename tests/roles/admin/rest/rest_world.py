@@ -217,7 +217,7 @@ class Bench:
         no_partitions = cast(PartitionCalls, None)
         self.application = AdminApplication(
             AdminSources(
-                about=About("1.7.12", "1.2.3", "http://ingress:8080/"),
+                about=About("1.7.12", "1.2.3", lambda: "http://ingress:8080/"),
                 defaults=Watch(HandlerDefaults()),
                 gate=Gate("admin", StoppedClock(), Meters(), is_for_page=True),
                 nodes=self.cache.nodes,

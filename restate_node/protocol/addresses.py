@@ -1,0 +1,69 @@
+"""Decides which address a node advertises by default, and what proves that an address works.
+
+An *automatic* address is one that no option determines. It is the loopback address while the
+cluster is on one machine, so that a change of the network does no harm. Otherwise it is the source
+address of the route to the other nodes.
+
+A node enters the nodes configuration only after a node of another host has reached it. Votes, logs
+and partitions go only to nodes in that configuration, so an unreachable node gets none.
+
+Driven by `node.own_address` and `node.reachability`.
+"""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+import msgspec
+
+from restate_node.types.cluster.hosts import host_of
+from restate_node.types.data_format import Feature, format_of
+from restate_node.types.nodes import Node, NodesConfiguration
+from restate_node.types.options.validation import is_loopback
+
+
+class AddressCheck(msgspec.Struct, frozen=True):
+    """The nodes that are asked to connect to a joining node. One success is enough."""
+
+    verifiers: tuple[str, ...] = ()
+    needs_answer: bool = False
+    """Only a new host waits if none answers. Others must start while the other hosts are down."""
+
+
+def is_loopback_address(address: str) -> bool:
+    return is_loopback(urlsplit(address).hostname or "")
+
+
+def on_loopback(configuration: NodesConfiguration) -> list[Node]:
+    """The nodes that no other machine can reach."""
+    return [node for node in configuration.all_nodes() if is_loopback_address(node.address)]
+
+
+def of_other_hosts(configuration: NodesConfiguration, name: str) -> list[Node]:
+    """All nodes but the members of the named node's host."""
+    return [node for node in configuration.all_nodes() if node.host != host_of(name)]
+
+
+def route_targets(configuration: NodesConfiguration, name: str) -> list[str]:
+    """The addresses whose routes give a node its automatic address. Without any, it is loopback.
+
+    A further member follows the first, and the first ignores it. Otherwise they would keep each
+    other on the address of a network that the machine has left.
+    """
+    if name == host_of(name):
+        nodes = of_other_hosts(configuration, name)
+    else:
+        nodes = [node for node in configuration.all_nodes() if node.name == host_of(name)]
+    return [node.address for node in nodes if not is_loopback_address(node.address)]
+
+
+def address_check(configuration: NodesConfiguration, name: str, address: str) -> AddressCheck:
+    """What a node needs before it registers this address. Earlier releases cannot verify one."""
+    known = configuration.by_name(name)
+    if known is not None and known.address == address:
+        return AddressCheck()
+    others = of_other_hosts(configuration, name)
+    since = Feature.ADDRESS_CHECKS.since
+    able = tuple(node.address for node in others if format_of(node.binary_version) >= since)
+    is_new_host = configuration.by_name(host_of(name)) is None
+    return AddressCheck(able, needs_answer=is_new_host and len(able) == len(others))

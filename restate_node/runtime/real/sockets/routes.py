@@ -1,0 +1,23 @@
+"""Asks the kernel for its route to a host. No packet is sent."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import ip_address
+
+from restate_node.runtime.ports import Route
+
+
+def best_route(hosts: Iterable[str], port: int) -> Route | None:
+    """The route to one of these IP addresses: to another machine if possible, then by IPv4."""
+    routes: list[Route] = []
+    for host in hosts:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, port))
+            source: str = probe.getsockname()[0]
+            if not ip_address(source).is_loopback:
+                routes.append(Route(source, is_local=source == probe.getpeername()[0]))
+    return min(routes, key=lambda route: (route.is_local, ":" in route.source), default=None)

@@ -1,0 +1,109 @@
+"""Nodes join only at addresses that work, and find such addresses by themselves."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from structlog.testing import capture_logs
+
+from restate_node.node.config.loading import load_config
+from restate_node.node.config.resolution import Inferred
+from restate_node.types.nodes import MetadataServerState
+from tests.node.node_world import NodeWorld, run
+from tests.waiting import until
+
+ALL = "admin fabric ingress"
+AUTOMATIC = Inferred(frozenset(ALL.split()))
+LOOPBACK = "http://127.0.0.1:5122/"
+NAMED = 'advertised-address = "http://n1:5122"\n'
+
+
+@pytest.mark.parametrize(
+    ("text", "ingress", "admin", "automatic"),
+    [
+        ("", "127.0.0.1", "127.0.0.1", ALL),
+        ('admin.bind-ip = "127.0.0.1"', "127.0.0.1", "127.0.0.1", "fabric ingress"),
+        ('ingress.advertised-host = "front"', "front", "127.0.0.1", "admin fabric"),
+        ('bind-ip = "10.0.0.1"', "10.0.0.1", "10.0.0.1", ""),
+        ('advertised-host = "n1"', "n1", "n1", ""),
+        (f'advertised-address = "{LOOPBACK}"', "127.0.0.1", "127.0.0.1", ""),
+        ('advertised-address = "http://[fd00::1]:5122"', "[fd00::1]", "[fd00::1]", ""),
+        (NAMED, "n1", "n1", ""),
+        (NAMED + 'admin.bind-ip = "127.0.0.1"', "n1", "127.0.0.1", ""),
+        (NAMED + 'advertised-host = "front"', "front", "front", ""),
+    ],
+)
+def test_client_ports_follow_the_node(text: str, ingress: str, admin: str, automatic: str) -> None:
+    """Goal: one option names the host for all ports, and a given one stays. How: a table."""
+    loaded = load_config(["--config", "file"], {}, lambda _: text)
+    assert loaded.options.ingress.advertised_address == f"http://{ingress}:8080/"
+    assert loaded.options.admin.advertised_address == f"http://{admin}:9070/"
+    assert loaded.inferred.automatic_addresses == set(automatic.split())
+
+
+def _voters(world: NodeWorld) -> list[str]:
+    nodes = world.nodes["node-1"].cache.nodes.value.all_nodes()
+    return [n.address for n in nodes if n.metadata_server_state is MetadataServerState.MEMBER]
+
+
+def test_a_second_machine_ends_the_use_of_loopback() -> None:
+    """Goal: growing needs no advertised address and no restart. How: both nodes have none."""
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1", AUTOMATIC, advertised_address=None)
+        await world.ready("node-1")
+        assert _voters(world) == [LOOPBACK]
+        world.start("node-2", AUTOMATIC, advertised_address=None)
+        await until(lambda: _voters(world) == ["http://node-1:5122/", "http://node-2:5122/"])
+        await world.ready("node-2")
+        await until(lambda: world.leads("node-2") == 1)
+        assert world.nodes["node-1"].address.ingress() == "http://node-1:8080/"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("name", "address"),
+    [
+        ("node-2", "http://nowhere:5122/"),
+        ("node-2", LOOPBACK),
+        ("node-1", LOOPBACK),
+    ],
+)
+def test_a_wrong_address_keeps_the_new_node_out(name: str, address: str) -> None:
+    """Goal: the cluster is unharmed, and both sides say why. How: one side has such an address."""
+
+    async def scenario(world: NodeWorld) -> None:
+        for host in ("node-1", "node-2"):
+            world.start(host, **({"advertised_address": address} if host == name else {}))
+            await world.ready("node-1")
+        await asyncio.sleep(8)
+        assert world.nodes["node-1"].cache.nodes.value.by_name("node-2") is None
+        assert world.leads("node-1") == 2
+
+    with capture_logs() as lines:
+        run(scenario)
+    said = {line["event"] for line in lines if address in str(line) and "advertised-h" in str(line)}
+    assert said == {"node unreachable at its advertised address", "waiting for the cluster"}
+
+
+def test_a_stored_name_serves_only_a_single_host() -> None:
+    """Goal: a clone neither votes nor joins. How: restarts before and after a second host."""
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1")
+        await world.ready("node-1")
+        world.kill("node-1")
+        world.start("node-1", Inferred(is_name_stored=True))
+        await world.ready("node-1")
+        world.start("node-2")
+        await until(lambda: len(_voters(world)) == 2)
+        world.kill("node-1")
+        world.start("node-1", Inferred(is_name_stored=True))
+        await until(lambda: "node-1" in world.causes)
+        assert 'set node-name = "node-1"' in str(world.causes["node-1"].error)
+        server = world.nodes["node-1"].metadata_server
+        assert server is not None and server.replica is None
+
+    run(scenario)
