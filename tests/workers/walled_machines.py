@@ -32,7 +32,7 @@ class Machine:
         self.name, self.address = name, f"{NETWORK}.{number}"
         self.log = directory / f"{name}.log"
         self._holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"])
-        self._inside = ("nsenter", "--net", "--target", str(pid := self._holder.pid))
+        self.inside = ("nsenter", "--net", "--target", str(pid := self._holder.pid))
         own = os.readlink("/proc/self/ns/net")
         eventually(lambda: os.readlink(f"/proc/{pid}/ns/net") != own, 60, f"{name} exists")
         _ip(f"link add name {name} type veth peer name eth0 netns {pid}")
@@ -42,7 +42,7 @@ class Machine:
     def start(self, command: Sequence[str], variables: Mapping[str, str]) -> None:
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                [*self._inside, str(PROGRAMS / command[0]), *command[1:]],
+                [*self.inside, str(PROGRAMS / command[0]), *command[1:]],
                 cwd=self.log.parent,
                 env={**os.environ, **variables},
                 stdout=log,
@@ -64,6 +64,11 @@ class Machine:
             line.split()[3] == LISTENING for one in tables for line in one.read_text().splitlines()
         )
 
+    def renumber(self, number: int) -> None:
+        """It loses its address, and gets another."""
+        self.address = f"{NETWORK}.{number}"
+        self._ip("address flush dev eth0", f"address add {self.address}/24 dev eth0")
+
     def unplug(self) -> None:
         """Its packets vanish, and neither side gets an error."""
         _ip(f"link set {self.name} nomaster")
@@ -81,4 +86,4 @@ class Machine:
             one._ip(f"neighbor delete {peer.address} dev eth0")
 
     def _ip(self, *commands: str) -> None:
-        _ip(*commands, prefix=self._inside)
+        _ip(*commands, prefix=self.inside)
