@@ -87,6 +87,7 @@ RENAMED: Final = {
     "sim.linearizability": "Outcome=StateAfter",
     "sim.workloads.call_planner": "Wishes=CallPlanner",
     "types.diagnosis.facts": "Progress=ReplicaPosition",
+    "types.execution.incidents": "KEEPER=RECONCILER",
     "types.messages.forming": "Standing.MEMBER=JOINED",
     "types.messages.metadata": (
         "MembershipReply=ChangeReply MembershipVerdict=ChangeVerdict "

@@ -376,7 +376,10 @@ class KeptLink:
             handler_slots=FIRST_LIMIT if self._reported_slots is None else None,
             is_leaving=not self._is_serving,
         )
-        self._since = accepted(await ask(link, "POST", SERVE, (), encoded(offer))).get("since")
+        answer = accepted(await ask(link, "POST", SERVE, (), encoded(offer)))
+        self._since = answer.get("since")
+        if answer.get("notice") and self._offer_count == 1:
+            logger.info("%s", answer["notice"])
         self._reported_limits = {}
         self._report_slots(link)
 

@@ -11,6 +11,8 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation.retry import BUSY, wait_asked_for_ms
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.runtime.service_addresses import without_credentials
@@ -68,6 +70,7 @@ class Destination:
         self.address = address_of(deployment)
         self.is_bidirectional = deployment.mode is ProtocolMode.BIDIRECTIONAL
         self.has_workers = deployment.uri.startswith((CONNECTED, APPLICATION_URI))
+        self.may_overflow = pins and deployment.is_connected
         self.has_state = handler.kind.is_keyed
         self.content_type = f"{CONTENT_TYPE}{protocol_version}"
         """The content type of the request, and of a response that accepts it."""
@@ -98,6 +101,10 @@ class Destination:
             own += ((KEY_HEADER, quote(key, safe="")),)
         headers = self._first_headers + own + trace + self._last_headers
         return RequestHead("POST", self._path, headers, key, dispatch)
+
+    def adopt(self, head: RequestHead) -> RequestHead:
+        """A request for the same handler of another version, in this one's protocol version."""
+        return replace(head, headers=self._first_headers + head.headers[len(self._first_headers) :])
 
     def is_conversation(self, head: ResponseHead) -> bool:
         """Whether the response begins a conversation in the requested version."""

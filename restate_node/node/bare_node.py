@@ -99,7 +99,7 @@ class BareNode:
             options.metadata_fetch_from_peer_timeout_ms / 1000,
             self.client.get_version,
         )
-        self.workers = WorkerPool(ports.services, self.cache.schema, self.tasks)
+        self.workers = WorkerPool(ports.services, self.cache.schema, self.tasks, self._may_overflow)
         """How this node reaches all services: those of connected workers, and those of the port."""
         self.metadata_server = self._build_metadata_server()
         self.forming = self._build_forming()
@@ -111,6 +111,9 @@ class BareNode:
         self.closing = AsyncExitStack()
         """Closes stores and ports. Runs after the tasks have stopped, the newest part first."""
         self._plan_stop()
+
+    def _may_overflow(self) -> bool:
+        return self.live.options.workers.overflow
 
     def has_role(self, role: Role) -> bool:
         return role in self.options.roles

@@ -1,4 +1,4 @@
-"""A node with the parts that its start adds: all that the keeper of releases, checks and schedules
+"""A node with the parts that its start adds: all that the release reconciler, checks and schedules
 need. `node.node` starts and stops it.
 """
 

@@ -57,13 +57,13 @@ class Node(ComposedNode):
     async def _boot(self) -> None:
         self.running = await boot(self, self.restorer)
         if self.running.admin is not None:
-            self.workers.at_first_worker(self._keep_releases)
+            self.workers.at_first_worker(self._reconcile_releases)
         self.ready.set(True)
 
-    def _keep_releases(self) -> None:
-        from restate_node.node.releases import start_keeper  # Most clusters never need it.
+    def _reconcile_releases(self) -> None:
+        from restate_node.node.releases import start_reconciler  # Most clusters never need it.
 
-        start_keeper(self)
+        start_reconciler(self)
 
     async def _stop(self, cause: ShutdownCause) -> None:
         """Let open requests end while all roles still work. Then tell the other nodes to take over,

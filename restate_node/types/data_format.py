@@ -90,6 +90,9 @@ class Feature(Enum):
     SHORT_RETENTION = Format.FIFTH, "outcomes are hidden after a short retention (`lifecycle`)"
     STEP_LEASES = Format.SIXTH, "leases of workers on invocations (`workers.leases`)"
     ADDRESS_CHECKS = Format.SIXTH, "nodes connect to a joining node (`protocol.addresses`)"
+    VERSION_PINS = Format.SIXTH, "an application stays on one version (`protocol.workers.releases`)"
+    ANNOUNCED_MISFITS = Format.SIXTH, "pauses of changed code reach hooks (`wal.StrandAs`)"
+    DETACHED_RUNS = Format.SIXTH, "a schedule stops waiting for a run (`schedules.Detach`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

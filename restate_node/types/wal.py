@@ -398,6 +398,13 @@ class Strand(Whole, frozen=True, tag="strand"):
     hook: Hook | None
 
 
+class StrandAs(Strand, frozen=True, tag="strand-as"):
+    """The same for code that has changed within its deployment. It needs no pin."""
+
+    since = Feature.ANNOUNCED_MISFITS.since
+    by: str
+
+
 class Restart(OperateAs, frozen=True, tag="restart"):
     """A restart that the former invocation notes. With `key` a workflow continues under that key,
     which determines its id. `new_invocation` then only identifies the request.
@@ -546,6 +553,7 @@ Command: TypeAlias = (
     | Restart
     | OperateInBatch
     | Strand
+    | StrandAs
     | JoinCall
     | CarryOver
     | ContinueWorkflow

@@ -22,7 +22,7 @@ from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.execution.invocations import ANSWER_KEPT_MS, Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
 from restate_node.types.execution.kept_parts import KeptText
-from restate_node.types.execution.schedules import Update
+from restate_node.types.execution.schedules import Detach, Update
 from restate_node.types.messages.invocations import Control
 from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
@@ -121,6 +121,8 @@ def _lowest_format(command: Command) -> Format:
                 return Feature.SCOPES.since
     elif type(command) is ChangeSchedule and type(command.change) is Update:
         return Feature.SCHEDULE_UPDATES.since
+    elif type(command) is ChangeSchedule and type(command.change) is Detach:
+        return Feature.DETACHED_RUNS.since
     elif type(command) is CarryOver and type(command.part) is KeptText:
         return Feature.STREAMS.since
     elif type(command) is ChangeRules:

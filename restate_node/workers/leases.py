@@ -183,7 +183,9 @@ class Leases:
         for process, holder in list(self._absent.items()):
             if table.holders[process].connection > holder.connection:
                 self._forget(process)
-        self._presence.announce(self._local.groups, (*connected, *self._absent.values()))
+        self._presence.announce(
+            self._local.groups, (*connected, *self._absent.values()), self._local.departures
+        )
         self.table.set(table)
         if len(self._stored) <= PROMPT_HOLDERS_MAX:
             self._store()

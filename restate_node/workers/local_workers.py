@@ -7,10 +7,10 @@ Drives `protocol.workers.slots`.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from restate_node.protocol.workers.slots import SlotQueue
 from restate_node.runtime.services import (
@@ -20,10 +20,12 @@ from restate_node.runtime.services import (
     RequestHead,
     ServiceUnreachable,
 )
-from restate_node.types.messages.workers import WorkerGroup
+from restate_node.types.messages.workers import Departure, WorkerGroup, WorkerState
 from restate_node.workers.claims import ClaimState, OnChange, Wanted
 from restate_node.workers.link_exchange import ProcessId, invocation_of
 from restate_node.workers.worker import GiveWay, SlottedExchange, Worker
+
+DEPARTURES_MAX: Final = 32
 
 
 class LocalClaim:
@@ -56,19 +58,26 @@ class LocalWorkers:
     """The `SlotHolder` for this node."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
-        """`on_change` runs after each change of `groups`."""
+        """`on_change` runs after each change of `groups` or `departures`."""
         self._on_change = on_change
         self._queues: dict[str, _Queue] = {}
         self._slotless: dict[LocalClaim, None] = {}
         """Claims that need no slot, and have arrived between one worker and the next."""
         self._counts = Counter[tuple[str, frozenset[str]]]()
         self.groups: tuple[WorkerGroup, ...] = ()
+        self._departed = deque[Departure](maxlen=DEPARTURES_MAX)
+        self._draining: dict[Worker, Departure] = {}
         self.holders: dict[str, Worker] = {}
         """The workers that can hold leases, by process. Also those that have left the pool."""
         self._epochs: dict[int, int] = {}
 
     def __iter__(self) -> Iterator[Worker]:
         return (worker for queue in self._queues.values() for worker in queue.workers)
+
+    @property
+    def departures(self) -> tuple[Departure, ...]:
+        """See `WorkersHere`."""
+        return (*self._departed, *dict.fromkeys(self._draining.values()))
 
     def add(self, worker: Worker) -> None:
         """Give the worker attempts. Idempotent."""
@@ -84,6 +93,7 @@ class LocalWorkers:
         if worker.is_in_pool:
             worker.is_in_pool = False
             self._queues[worker.uri].workers.remove(worker)
+            self._note_departure(worker)
             self._count(worker, -1)
             self._forget_if_empty(worker.uri)
 
@@ -197,7 +207,17 @@ class LocalWorkers:
         assert claim.worker is not None
         del claim.worker.exchanges[exchange]
         claim.worker.ends.wake()
+        if not claim.worker.exchanges and self._draining.pop(claim.worker, None):
+            self._on_change()
         self.cancel(claim)
+
+    def _note_departure(self, worker: Worker) -> None:
+        departure = Departure(worker.uri, worker.services, worker.departure)
+        if departure in self._departed:
+            self._departed.remove(departure)
+        self._departed.append(departure)
+        if worker.departure is WorkerState.LEFT and worker.exchanges:
+            self._draining[worker] = Departure(worker.uri, worker.services, WorkerState.DRAINING)
 
     def _count(self, worker: Worker, change: int) -> None:
         self._counts[worker.uri, worker.services] += change

@@ -35,9 +35,11 @@ from restate_node.workers.leases import Leases
 from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.relay import RelayedRequest, RemoteWorkers
-from restate_node.workers.waiting_line import WaitingLine
+from restate_node.workers.version_states import VersionStates
+from restate_node.workers.waiting_line import Redirect, WaitingLine
 
 INVOKE: Final = "/invoke/"
+OVERFLOW_TICK_S: Final = 0.1
 RELAY_PAUSE_S: Final = 0.25
 """After a relay has ended, before the next one to the same node."""
 NO_WORKER: Final = "no worker is connected: start one"
@@ -57,7 +59,11 @@ class WorkerPool:
     """The `ServiceTransport` of a node: workers for their deployments, `others` for the rest."""
 
     def __init__(
-        self, others: ServiceTransport | None, schema: Watch[Schema], tasks: TaskCenter
+        self,
+        others: ServiceTransport | None,
+        schema: Watch[Schema],
+        tasks: TaskCenter,
+        may_overflow: Callable[[], bool] = bool,
     ) -> None:
         self._others = others
         self._schema = schema
@@ -66,6 +72,8 @@ class WorkerPool:
         """The beginnings of the addresses that workers serve. An embedded node adds its own."""
         self.local = LocalWorkers(self._refresh)
         self.leases: Leases | None = None
+        self.versions = VersionStates(schema, may_overflow)
+        self._overflow_timer: asyncio.TimerHandle | None = None
         self._presence: Presence | None = None
         self._pipes: FabricPipes | None = None
         self._relays: dict[GenerationalNodeId, RemoteWorkers] = {}
@@ -97,10 +105,12 @@ class WorkerPool:
         """Whether requests to this address go to workers."""
         return uri.startswith(self.schemes)
 
-    def open(self, address: EndpointAddress, head: RequestHead) -> Awaitable[Exchange]:
-        """See the port."""
+    def open(
+        self, address: EndpointAddress, head: RequestHead, redirect: Redirect | None = None
+    ) -> Awaitable[Exchange]:
+        """See the port. With `redirect`, the request may overflow to the previous version."""
         if address.uri.startswith(self.schemes):
-            return self._open(address, head)
+            return self._open(address, head, redirect)
         assert self._others is not None, "only nodes that can call services do"
         return self._others.open(address, head)
 
@@ -168,7 +178,9 @@ class WorkerPool:
             self._at_first_worker = None
             action()
 
-    def _open(self, address: EndpointAddress, head: RequestHead) -> Awaitable[Exchange]:
+    def _open(
+        self, address: EndpointAddress, head: RequestHead, redirect: Redirect | None
+    ) -> Awaitable[Exchange]:
         if self._is_closed:
             raise ServiceUnreachable(address, FailureCause.CLOSED, "this node is stopping")
         wanted = _wanted_by(address, head)
@@ -182,7 +194,25 @@ class WorkerPool:
         if self._following is None:
             following = self._follow_schema(self._schema.value)
             self._following = self._tasks.spawn(TaskKind.WORKER, "waiting attempts", following)
-        return line.open(address, head)
+        if redirect is not None and self._overflow_timer is None:
+            self._check_overflow_later()
+        return line.open(address, head, None if wanted.holder else redirect)
+
+    def _check_overflow_later(self) -> None:
+        def check() -> None:
+            self._overflow_timer = None
+            self._overflow()
+            if any(line.may_overflow for line in self._lines.values()):
+                self._check_overflow_later()
+
+        self._overflow_timer = asyncio.get_running_loop().call_later(OVERFLOW_TICK_S, check)
+
+    def _overflow(self) -> None:
+        for wanted, line in [one for one in self._lines.items() if one[1].may_overflow]:
+            service, _, handler = wanted.path.removeprefix(INVOKE).partition("/")
+            uri = self.versions.overflow(wanted.uri, service, handler)
+            previous = None if uri is None else wanted._replace(uri=uri)
+            line.overflow_to(previous, self._holders(previous) if previous else {})
 
     def _holders(self, wanted: Wanted) -> dict[SlotHolder, int]:
         """The nodes that have workers for it, with their number."""
@@ -238,6 +268,7 @@ class WorkerPool:
             self.leases.refresh()
         self._notice_first_worker()
         if self._presence is not None and self._pipes is not None:
+            self.versions.observe(self._presence)
             self._pipes.close(is_kept=self._presence.alive.value.__contains__)
         self._lines = {wanted: line for wanted, line in self._lines.items() if line}
         used = {wanted.uri for wanted in self._lines}
@@ -259,6 +290,7 @@ class WorkerPool:
                 has_moved = latest != _latest(before, service) and (latest and latest[0]) != uri
                 if needs_slot and (has_moved or uri not in uris):
                     line.dismiss(FailureCause.LEFT, "new calls go to another deployment")
+            self._overflow()
             before = now
 
 

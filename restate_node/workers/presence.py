@@ -19,7 +19,13 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
-from restate_node.types.messages.workers import LeaseHolder, Noted, WorkerGroup, WorkersHere
+from restate_node.types.messages.workers import (
+    Departure,
+    LeaseHolder,
+    Noted,
+    WorkerGroup,
+    WorkersHere,
+)
 
 RETRY_S: Final = 0.5
 
@@ -64,10 +70,12 @@ class Presence:
     def own(self) -> WorkersHere:
         return self._own.value
 
-    def announce(self, groups: Groups, holders: tuple[LeaseHolder, ...]) -> None:
+    def announce(
+        self, groups: Groups, holders: tuple[LeaseHolder, ...], departures: tuple[Departure, ...]
+    ) -> None:
         """This node now has these workers."""
-        if (groups, holders) != (self.own.groups, self.own.holders):
-            self._own.set(WorkersHere(groups, holders, self.own.version + 1))
+        if WorkersHere(groups, holders, self.own.version, departures) != self.own:
+            self._own.set(WorkersHere(groups, holders, self.own.version + 1, departures))
             self._start()
 
     def hear(self, node: GenerationalNodeId, report: WorkersHere) -> None:

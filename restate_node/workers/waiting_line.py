@@ -3,6 +3,9 @@
 Invariant: while a request waits, each node that has a worker for it either has a claim, or is not
 needed yet because other claims are still unanswered.
 
+A request that overflows also waits in a second line, for the previous version. It takes the first
+slot that either line gets.
+
 Drives `protocol.workers.spreading`.
 """
 
@@ -10,11 +13,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
+from restate_node.protocol.workers.rollout import OVERFLOW_S
 from restate_node.protocol.workers.spreading import next_source
 from restate_node.runtime.services import (
     EndpointAddress,
@@ -24,6 +28,9 @@ from restate_node.runtime.services import (
 )
 from restate_node.workers.claims import Claim, ClaimState, SlotHolder, Wanted
 from restate_node.workers.worker import SlottedExchange
+
+Redirect: TypeAlias = Callable[[str], tuple[EndpointAddress, RequestHead] | None]
+"""Changes a request into one for the version at this address, if that is still registered."""
 
 
 @dataclass(eq=False, slots=True)
@@ -60,6 +67,7 @@ class _Waiter(NamedTuple):
     address: EndpointAddress
     head: RequestHead
     since_s: float
+    redirect: Redirect | None
 
 
 class WaitingLine:
@@ -73,6 +81,9 @@ class WaitingLine:
         self._loop = asyncio.get_running_loop()
         self._sources: dict[SlotHolder, _Source] = {}
         self._waiters = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
+        self._overflow: WaitingLine | None = None
+        self._unshared = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
+        """The requests that may overflow, and are not in that line yet."""
 
     def __len__(self) -> int:
         return len(self._waiters)
@@ -87,6 +98,25 @@ class WaitingLine:
         now_s = self._loop.time()
         return now_s - next((waiter.since_s for waiter in self._waiters.values()), now_s)
 
+    @property
+    def may_overflow(self) -> bool:
+        return bool(self._unshared or self._overflow)
+
+    def overflow_to(self, wanted: Wanted | None, holders: Mapping[SlotHolder, int]) -> None:
+        """Let the requests that have waited long enough use these workers, too. None ends that."""
+        if self._overflow is not None and self._overflow._wanted != wanted:
+            self._overflow.use({})
+            self._unshared = self._overflow._waiters | self._unshared
+            self._overflow = None
+        if wanted is None:
+            return
+        if self._overflow is None:
+            self._overflow = WaitingLine(wanted, self._local, Counter())
+        due_s = self._loop.time() - OVERFLOW_S
+        while self._unshared and next(iter(self._unshared.values())).since_s <= due_s:
+            self._overflow._waiters.update([self._unshared.popitem(last=False)])
+        self._overflow.use(holders)
+
     def use(self, holders: Mapping[SlotHolder, int]) -> None:
         """From now on, these nodes have so many workers."""
         for holder in [holder for holder in self._sources if holder not in holders]:
@@ -96,21 +126,32 @@ class WaitingLine:
             self._sources.setdefault(holder, new).workers = count
         self._claim_enough()
 
-    async def open(self, address: EndpointAddress, head: RequestHead) -> SlottedExchange:
+    async def open(
+        self, address: EndpointAddress, head: RequestHead, redirect: Redirect | None = None
+    ) -> SlottedExchange:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         opened: asyncio.Future[SlottedExchange] = self._loop.create_future()
-        self._waiters[opened] = _Waiter(address, head, self._loop.time())
+        self._waiters[opened] = _Waiter(address, head, self._loop.time(), redirect)
         if head.dispatch is not None and head.dispatch.has_waited:
             self._waiters.move_to_end(opened, last=False)
         self._claim_enough()
+        if redirect is not None and not opened.done():
+            self._unshared[opened] = self._waiters[opened]
         try:
             return await opened
         except asyncio.CancelledError:
-            if self._waiters.pop(opened, None) is not None:
-                self._claim_enough()
-            elif not opened.cancelled() and opened.exception() is None:
+            if not opened.cancelled() and opened.exception() is None:
                 opened.result().abort()
             raise
+        finally:
+            self._forget(opened)
+
+    def _forget(self, opened: asyncio.Future[SlottedExchange]) -> None:
+        self._unshared.pop(opened, None)
+        if self._waiters.pop(opened, None) is not None:
+            self._claim_enough()
+        if self._overflow is not None:
+            self._overflow._forget(opened)
 
     def dismiss(self, cause: FailureCause, detail: str) -> None:
         """End the wait of all requests with an error."""
@@ -149,8 +190,16 @@ class WaitingLine:
             claim.cancel()
             return
         opened, waiter = first
+        request = waiter.address, waiter.head
+        if waiter.redirect is not None and waiter.address.uri != self._wanted.uri:
+            request = waiter.redirect(self._wanted.uri)
         try:
-            exchange = claim.open(waiter.address, waiter.head)
+            if request is None:
+                claim.cancel()
+                raise ServiceUnreachable(
+                    waiter.address, FailureCause.LEFT, "the version has changed"
+                )
+            exchange = claim.open(*request)
         except ServiceUnreachable as error:
             opened.set_exception(error)
             return
@@ -161,7 +210,7 @@ class WaitingLine:
     def _pop_waiter(self) -> tuple[asyncio.Future[SlottedExchange], _Waiter] | None:
         while self._waiters:
             opened, waiter = self._waiters.popitem(last=False)
-            if not opened.cancelled():
+            if not opened.done():
                 return opened, waiter
         return None
 

@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol
 
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.runtime.waiters import Waiters
+from restate_node.types.messages.workers import WorkerState
 from restate_node.types.workers.link import TIMED_OUT
 from restate_node.workers.link_exchange import LinkedProcess, LinkExchange, ProcessId
 
@@ -134,6 +135,8 @@ class Worker:
     """Its connection, if that is the link of a process with a step runner."""
     give_way: GiveWay = GiveWay.NOW
     """What its attempts are asked for once it has left the pool."""
+    departure: WorkerState = WorkerState.CRASHED
+    """Why it has left the pool. Whoever knows better sets this before the removal."""
     _by_handler: Counter[str] = field(default_factory=Counter[str])
     _has_isolated: bool = False
 

@@ -54,6 +54,8 @@ ROLES = {
     "POST /query": "read",
     "GET /deployments": "read",
     "GET /workers": "read",
+    "POST /workers/pin": "operate",
+    "POST /workers/unpin": "operate",
     "POST /workers/use": "operate",
     "POST /deployments": "admin",
     "PATCH /deployments/{deployment}": "admin",

@@ -14,6 +14,7 @@ import restate_node
 from tests.embedding.embedded_nodes import END_S_MAX
 from tests.process.node_processes import ctl
 from tests.waiting import until
+from tests.workers.test_rollouts import reports
 
 pytestmark = pytest.mark.process
 
@@ -112,3 +113,20 @@ async def test_a_check_that_its_process_leaves_is_repeated(
     async with restate_node.embedded(code.app, directory) as node:
         await asyncio.wait_for(node.idle(), END_S_MAX)
     assert "Order/run: paused 1 " in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_release_unblocks_a_schedule(directory: Path) -> None:
+    """Goal: as with workers. How: the second version fixes the step of its paused run."""
+    events: list[str] = []
+    for version in ("buggy", "fixed"):
+        with_version = restate_node.embedded(
+            reports(version, "write", events), directory, version=version
+        )
+        async with with_version as node:
+            await node.schedule("nightly", "Reports/nightly", every="1s")
+            if version == "buggy":
+                await until(lambda: node.invocations(status="paused"), END_S_MAX)
+            else:
+                await until(lambda: len(events) > 1, END_S_MAX)
+                assert not await node.invocations(status="paused")

@@ -32,6 +32,8 @@ def test_a_seed_holds_and_decides_everything() -> None:
         ("new-leader-ignores-leases", "K6"),
         ("dropped-link-ends-lease", "K6"),
         ("unstored-result-is-dropped", "K6"),
+        ("calls-never-overflow", "K7"),
+        ("departure-is-outage", "K7"),
     ],
 )
 def test_the_planted_bug_is_found(mutant: str, code: str) -> None:

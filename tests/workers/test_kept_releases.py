@@ -1,4 +1,4 @@
-"""The keeper of releases with the real SDK, in virtual time."""
+"""The reconciler of releases with the real SDK, in virtual time."""
 
 from __future__ import annotations
 
@@ -178,18 +178,18 @@ def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
         await old.stop() if end == "stop" else old.kill()
         for name in ("woken", "waits and wakes"):
             await shop.approve(name)
-        await asyncio.sleep(20)
-        finished = {"short step": "v1"} if end == "stop" else {}
-        assert shop.shipped == finished and shop.versions == {"v1", "v2"}
+        await asyncio.sleep(1 if end == "stop" else 20)
+        assert len(shop.shipped) == (3 if end == "stop" else 0) and shop.versions == {"v1", "v2"}
         await until(lambda: shop.versions == {"v2"} or shop.incidents, 30)
         assert not shop.incidents
         for name in ("suspended", "waits"):
             await shop.approve(name)
         await until(lambda: len(shop.shipped) == 6, 30)
-        assert shop.shipped == dict.fromkeys(shop.shipped, "v2") | finished
+        finished = [name for name, version in shop.shipped.items() if version == "v1"]
+        assert finished == ["short step"] * (end == "stop")
 
     run(story)
-    assert sum(one["moved"] for one in audited(log, "move_invocations")) == 6
+    assert sum(one["moved"] for one in audited(log, "move_invocations")) == 6 - (end == "stop")
     assert [one["target"] for one in audited(log, "remove_version")] == ["connect://shop/v1"]
 
 
@@ -232,8 +232,8 @@ def test_misfits_are_paused_once_and_go_on(rescue: str, log: list[Any]) -> None:
 
 
 @pytest.mark.slow
-def test_an_unanswered_replay_is_repeated_by_the_next_keeper() -> None:
-    """Goal: no answer pauses nothing, and the keeper needs no memory. How: the new worker
+def test_an_unanswered_replay_is_repeated_by_the_next_controller() -> None:
+    """Goal: no answer pauses nothing, and the reconciler needs no memory. How: the new worker
     refuses replays until the controller's node has died.
     """
 
@@ -261,26 +261,21 @@ def test_an_unanswered_replay_is_repeated_by_the_next_keeper() -> None:
 
 
 def test_going_back_and_forward(log: list[Any]) -> None:
-    """Goal: back only after 15 s or by command, and forward at once. How: the newer worker
-    restarts, stays away, returns, and is overruled.
+    """Goal: back and forward at once, or by command. How: the newer worker
+    stays away, returns, and is overruled.
     """
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
         await shop.release("v1")
         await (await shop.release("v2")).stop()
-        waiting = asyncio.ensure_future(shop.serving())
-        await asyncio.sleep(10)
-        new = await shop.release("v2")
-        assert await waiting == "v2"
-        await new.stop()
-        async with asyncio.timeout(17):
+        async with asyncio.timeout(1):
             assert await shop.serving() == "v1"
         for version, expected in (("v2", "has no worker"), ("v9", "is not registered")):
             with pytest.raises(restate.HttpError) as refused:
                 await shop.admin("POST /workers/use", {"application": "shop", "version": version})
             assert expected in refused.value.body
-        await until(lambda: shop.versions == {"v1"}, 30)
+        await until(lambda: shop.versions == {"v1"}, 35)
         await shop.release("v2")
         await asyncio.sleep(1)
         assert await shop.serving() == "v2"
@@ -296,9 +291,9 @@ def test_going_back_and_forward(log: list[Any]) -> None:
     assert sum(one["event"] == "release rolled back" for one in log) == 1
 
 
-@pytest.mark.parametrize(("is_started_again", "wait_s"), [(True, 3), (False, 15)])
-def test_an_overruled_release_returns(is_started_again: bool, wait_s: int, log: list[Any]) -> None:
-    """Goal: soon if it is released again, and never as a rollback. How: after `workers use`, the
+@pytest.mark.parametrize("is_started_again", [True, False])
+def test_an_overruled_release_returns(is_started_again: bool, log: list[Any]) -> None:
+    """Goal: at once, and never as a rollback. How: after `workers use`, the
     chosen version stops, and later returns.
     """
 
@@ -314,7 +309,7 @@ def test_an_overruled_release_returns(is_started_again: bool, wait_s: int, log: 
         await old.stop()
         stopped_s = world.loop.time()
         assert await shop.serving() == "v2"
-        assert wait_s - 0.1 <= world.loop.time() - stopped_s < wait_s + 2
+        assert world.loop.time() - stopped_s < 1
         await shop.release("v1")
         await asyncio.sleep(1)
         assert await shop.serving() == "v1"
@@ -363,7 +358,7 @@ def test_one_service_goes_back_and_forward(log: list[Any]) -> None:
             await world.connect(Steps().app(version, "Mail"), version=version)
             new = await shop.release(version)
         await new.stop()
-        async with asyncio.timeout(17):
+        async with asyncio.timeout(1):
             assert await shop.serving() == "v1"
         await asyncio.sleep(20)
         assert await shop.request("/Mail/work", ["", 0]) == "v2"
@@ -498,7 +493,8 @@ def test_the_first_worker_checks_what_an_embedded_node_has_left(step: str) -> No
             assert shop.shipped["order"] == "v1"
         else:
             standing = await shop.why(order)
-            assert (standing.status, standing.failure) == ("paused", "")
+            assert standing.status == "paused" and "does not fit" in standing.failure
+            assert [one["id"] for one in shop.incidents] == [order]
 
     run(story)
 

@@ -80,6 +80,7 @@ class WorkerWorld(NodeWorld):
         slots: int | None = None,
         token: str | None = None,
         request_timeout_s: float | None = None,
+        digest: str = "",
     ) -> WorkerProcess:
         """Start a process. Raises EmbeddingError."""
         self._process_count += 1
@@ -90,7 +91,7 @@ class WorkerWorld(NodeWorld):
         async def start() -> WorkerProcess:
             link = KeptLink(
                 dialer,
-                app and Handlers(app, Offer(version, slots, process=life.host)),
+                app and Handlers(app, Offer(version, slots, digest=digest, process=life.host)),
                 request_timeout_s,
             )
             ingress = LinkedIngress(link, self.loop.streams.stream(life.host).randbytes)

@@ -8,7 +8,7 @@ from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.runtime.terminal import visible
 from restate_node.types.execution.failure_texts import headline
-from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing, Wait
 
 WAITS_SHOWN_MAX: Final = 3
@@ -109,7 +109,7 @@ def _wait_text(wait: Wait, times: TimeStyle) -> str:
 def _advice(cause: Standing) -> list[str]:
     if cause.status in _ENDS or not (cause.failure or cause.status == "paused"):
         return []
-    if cause.status == "paused" and cause.operator == KEEPER:
+    if cause.status == "paused" and cause.operator == RECONCILER:
         return ["It continues by itself when its version has a worker, or a later version fits."]
     resume = f"restatectl invocations resume {cause.id}"
     if cause.newer_deployment:

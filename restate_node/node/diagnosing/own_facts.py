@@ -79,6 +79,7 @@ class OwnFacts:
             provider=self.provider(),
             trace_problem=self._trace_problem(),
             stalled_workers=self._stalled_workers(),
+            crash_loops=self._node.workers.versions.crash_loops(),
         )
         if running is None or me is None:
             return facts

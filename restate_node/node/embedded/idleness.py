@@ -26,7 +26,7 @@ async def until_idle(node: Node, code: RunningCode, is_wanted: Callable[[], bool
     """Return when all invocations are completed or paused, or when the caller has left."""
     before = None
     while is_wanted():
-        now = None if code.is_checking else _idle_at(node)
+        now = None if code.checks.is_checking else _idle_at(node)
         if now is not None and now == before:
             return
         before = now

@@ -25,7 +25,13 @@ from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.schema import Deployment, Schema
-from restate_node.types.workers.link import NOT_NOW, REFUSED, why_no_name, why_no_version
+from restate_node.types.workers.link import (
+    NOT_NOW,
+    REFUSED,
+    VERSION_CHARACTERS_MAX,
+    why_no_name,
+    why_no_version,
+)
 from restate_node.wire.storage_codec import CodecError
 from restate_node.workers.worker import Worker, WorkerConnection, WorkerOrigin
 
@@ -51,6 +57,7 @@ class Candidate:
     uri: str
     slots: int | None
     origin: WorkerOrigin
+    digest: str = ""
 
 
 class Admission:
@@ -122,14 +129,18 @@ class Admission:
     async def _register(self, candidate: Candidate, caller: Principal, found: Deployment) -> None:
         """A known version needs no metadata server, so its workers can return while none runs."""
         granted = caller.takeovers(candidate.application)
-        applicant = Applicant(candidate.application, candidate.version, granted)
+        applicant = Applicant(
+            candidate.application,
+            candidate.version,
+            granted,
+            candidate.digest[:VERSION_CHARACTERS_MAX],
+        )
         served = self._node.workers.served().get(candidate.uri, set())
 
         def decide(schema: Schema) -> Registered | RegistrationRefusal:
             return admit(schema, found, applicant, served=served)
 
-        known = self._registry.schema
-        if isinstance(outcome := decide(known), Registered) and outcome.schema is known:
+        if self._registry.has(decide):
             return
         address = candidate.credentials.address
         change = Change(caller.name, address, "workers", "register_worker", [candidate.uri])

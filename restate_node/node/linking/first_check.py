@@ -1,8 +1,8 @@
 """Checks open invocations against workers whose code has replaced that of their deployment.
 
-These continue an embedded application, or have changed a service under the same version. There is
-no old version to stay on. So misfits are paused, as the embedded node does it. The registry notes
-the services that still need this, so a check that breaks off is repeated.
+These run or continue an embedded application, or have changed a service under the same version.
+There is no old version to stay on, so misfits are paused. The registry notes the services that
+still need this, so a check that breaks off is repeated.
 
 Invariant: a worker gets no attempt of such a service before the check has ended.
 """
@@ -17,11 +17,13 @@ import structlog
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.linking.discovering import DirectTransport
 from restate_node.node.node import Node
-from restate_node.node.replays import pause_misfits
+from restate_node.node.replays import pause_misfits, replay_checks
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import checked, unchecked_services
+from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
-from restate_node.roles.admin.replay.checks import CheckRefused
+from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
+from restate_node.roles.admin.replay.checks import CheckRefused, refusing
 from restate_node.runtime.tasks import TaskKind
 from restate_node.wire.storage_codec import CodecError
 from restate_node.workers.worker import Worker
@@ -34,13 +36,22 @@ RETRY_S: Final = 2.0
 class FirstChecks:
     """The way into the pool for the workers of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, program: str = "restatectl") -> None:
+        """`program` is `restatectl` with the flags that reach this node."""
         self._node = node
+        self._program = program
         self._waiting: dict[Worker, asyncio.Task[None]] = {}
         self._one_at_a_time = asyncio.Lock()
 
+    @property
+    def is_checking(self) -> bool:
+        """Whether a check runs, which may pause or resume invocations."""
+        return bool(self._waiting)
+
     def add(self, worker: Worker) -> None:
-        """Add it to the pool, at once or after the check."""
+        """Add it to the pool, at once or after the check. Idempotent."""
+        if worker.is_in_pool or worker in self._waiting:
+            return
         if self._unchecked(worker):
             work = self._add_when_checked(worker)
             self._waiting[worker] = self._node.tasks.spawn(TaskKind.BACKGROUND, "check", work)
@@ -66,6 +77,9 @@ class FirstChecks:
                     "open invocations not checked yet", uri=worker.uri, reason=str(error)
                 )
                 await asyncio.sleep(RETRY_S)
+            except Exception:  # A fault of this node must not stop the application.
+                logger.exception("open invocations not checked", uri=worker.uri)
+                break
         del self._waiting[worker]
         self._node.workers.local.add(worker)
 
@@ -75,8 +89,11 @@ class FirstChecks:
         if known is None or not services:
             return
         direct, skip = DirectTransport(worker.connection), sorted(known.services.keys() - services)
-        for line in await pause_misfits(node, known.id, direct, skip=skip):
+        for line in await pause_misfits(node, known.id, direct, self._program, skip):
             logger.warning("the code has changed", result=line)
         rng = node.ports.stream()
+        controls = InvocationControl(node.parts.calls, rng, node.cluster_format)
+        with refusing():
+            await unblock_schedules(replay_checks(node, direct), controls, known, services)
         registry = SchemaRegistry(node.cache, node.client, node.workers, node.clock, rng)
         await registry.change(lambda schema: checked(schema, known, services))

@@ -150,10 +150,13 @@ class LinkGuest:
             since_ms=self._node.clock.unix_ms(),
         )
         name, uri = joining.application, uri_of(joining.application, version)
-        candidate = Candidate(process, credentials, name, version, uri, offer.slots, origin)
+        candidate = Candidate(
+            process, credentials, name, version, uri, offer.slots, origin, offer.digest
+        )
         worker = await self._port.admission.admit(candidate)
         self._port.employ(self, worker)
-        return worker, Accepted()
+        found = application_named(self._node.cache.schema.value, name)
+        return worker, Accepted(notice=found.why_no_new_calls(version) if found else "")
 
     def withdraw(self, worker: Worker) -> None:
         self._port.dismiss(worker)

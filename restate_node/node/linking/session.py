@@ -25,6 +25,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types.messages.workers import WorkerState
 from restate_node.types.workers import link as paths
 from restate_node.types.workers.link import (
     SERIES_BYTES,
@@ -114,15 +115,16 @@ class LinkSession:
         apis.request_count += 1
         self._tasks.spawn(TaskKind.REQUEST, "link request", self._route(stream), ended)
 
-    def withdraw(self) -> Worker | None:
+    def withdraw(self, why: WorkerState = WorkerState.RECONNECTING) -> Worker | None:
         """Give the process no further attempts. Returns its worker, which may still have some."""
         worker, self.worker = self.worker, None
         if worker is not None:
+            worker.departure = why
             self._employer.withdraw(worker)
         return worker
 
     def _closed(self) -> None:
-        self.withdraw()
+        self.withdraw(WorkerState.CRASHED)
         if self._holder is not None and (leases := self._apis.node.workers.leases) is not None:
             leases.disconnect(self._holder, self.lease_s)
 
@@ -191,7 +193,7 @@ class LinkSession:
         if not self._link.is_open:
             self._closed()
         elif offer.is_leaving:
-            self.withdraw()
+            self.withdraw(WorkerState.LEFT)
         respond(stream, 200, msgspec.json.encode(accepted))
 
     async def _set_slots(self, stream: LinkStream) -> None:
@@ -217,7 +219,7 @@ class LinkSession:
 
     async def _leave(self, stream: LinkStream) -> None:
         self._process.is_leaving = True
-        if (worker := self.withdraw()) is not None:
+        if (worker := self.withdraw(WorkerState.LEFT)) is not None:
             # An embedded application continues on its next code, so it only ends its steps.
             await worker.drain(
                 GiveWay.SOON if self._credentials and worker.process else GiveWay.NOW

@@ -25,6 +25,7 @@ from restate_node.runtime.real.services.tunnel import HAS_LEFT, Tunnel, tunnel_o
 from restate_node.runtime.services import FailureCause, ResponseHead, ServiceError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.execution.schema import CONNECTED
+from restate_node.types.messages.workers import WorkerState
 from restate_node.types.workers.link import NOT_NOW, SILENT_S_MAX
 from restate_node.types.workers.tunnel import (
     BAD_NAME,
@@ -114,6 +115,7 @@ class TunnelGuest:
     async def move(self) -> None:
         """See `Guest`."""
         if self.worker is not None:
+            self.worker.departure = WorkerState.RECONNECTING
             self._port.dismiss(self.worker)
             self.tunnel.ask_to_move()
             await self.worker.drain()
@@ -127,6 +129,7 @@ class TunnelGuest:
         if not tunnel.is_open:
             self._port.forget(self)
         if worker is not None and tunnel.is_leaving:
+            worker.departure = WorkerState.LEFT if tunnel.is_open else WorkerState.CRASHED
             self._port.dismiss(worker)
             worker.ask_all(GiveWay.NOW)
         elif worker is not None:

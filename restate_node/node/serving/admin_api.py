@@ -72,7 +72,10 @@ def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
             batches=BatchRoutes(_batches(node), _query_engine(node), listed, node.cluster_format),
             listed=listed,
             flow=FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock),
-            workers=admin and WorkerRoutes(ClusterRows(admin.sources), node.workers, registry),
+            workers=admin
+            and WorkerRoutes(
+                ClusterRows(admin.sources), node.workers, registry, node.cluster_format
+            ),
             page_rule=_page_rule(node.options),
             query=query_endpoint(_query_engine(node)),
             no_room=node.disk_watch.no_room,

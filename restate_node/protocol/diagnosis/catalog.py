@@ -195,6 +195,11 @@ class Code(Enum):
         "attempts use up no retries. If a release has dropped their handler, release it again, or "
         "delete its schedules and cancel its calls.",
     )
+    VERSION_CRASH_LOOPS = (
+        "A version has lost its last worker three times in a row, without a shutdown and within a "
+        "minute of its connection.",
+        "Read the log of its workers. Fix or undo the release, or pin a version that works.",
+    )
     WORKER_STALLED = (
         "A worker is connected, but takes no attempts. A handler blocks its loop, or the threads "
         "of ended attempts hold all its slots.",

@@ -111,6 +111,18 @@ def deployments(situation: Situation) -> Iterator[Finding]:
         )
 
 
+def crash_loops(situation: Situation) -> Iterator[Finding]:
+    found = sorted(one for facts in situation.present.values() for one in facts.crash_loops.items())
+    for address, crashes in list(dict(found).items())[:FINDINGS_MAX]:
+        yield Code.VERSION_CRASH_LOOPS.finding(
+            Severity.WARNING,
+            [address],
+            f"{address} is in a crash loop: its calls go to another version, or wait.",
+            [f"its last worker has crashed {crashes} times in a row"],
+            Remedy("Fix or undo the release. To see the versions, run", "restatectl workers"),
+        )
+
+
 def stalled_workers(situation: Situation) -> Iterator[Finding]:
     stalled = [one for answer in situation.present.values() for one in answer.stalled_workers]
     for address in sorted({one.address for one in stalled})[:FINDINGS_MAX]:
@@ -339,6 +351,7 @@ def hooks(situation: Situation) -> Iterator[Finding]:
 RULES: Final = (
     hold,
     deployments,
+    crash_loops,
     stalled_workers,
     workers,
     stranded,

@@ -2,11 +2,10 @@
 
 slots          which worker of a node gets an attempt, and which claim gets a free slot
 spreading      at which nodes a leader claims slots
-code_versions  which processes of an embedded application run the handlers
-releases       the versions of a connected application in the registry, and who owns a service
-attendance     which of them gets new calls as workers come and go, and which are abandoned
-draining       what happens to the invocations of an abandoned version
+versions       the state machine of an application's versions, and its policies
+releases       the versions in the registry, and who owns a service
+rollout        where the calls and open invocations of a connected application go
+draining       the passes that move or pause those invocations
 
-`workers` drives the first two, `node.embedded` the third, `node.linking` the fourth, and
-`roles.admin.releases` the last two.
+Each module names its driver.
 """

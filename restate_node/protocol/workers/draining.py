@@ -1,11 +1,11 @@
-"""Decides what happens to the invocations of a version's abandoned services, in passes.
+"""Decides what happens to the invocations of a version without workers, in passes.
 
     proven to fit                    it has moved; if a check had paused it, it continues
-    does not fit, or is not proven   it is stranded: paused, and announced
+    does not fit, or is not proven   it waits for its version, and later is paused and announced
     no answer                        the next pass tries again
 
-Invariant: a paused invocation with a verdict is replayed again only against other code, or while
-another paused one of its handler gets no answer.
+Invariant: an idle invocation with a verdict is replayed again only in another `Handover`, or while
+another idle one of its handler gets no answer.
 
 Driven by `roles.admin.releases.drain`.
 """
@@ -13,93 +13,82 @@ Driven by `roles.admin.releases.drain`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from enum import Enum, auto
-from typing import Final
+from typing import Final, NamedTuple
 
 from restate_node.types.backoff import Backoff
 from restate_node.types.execution.replay_documents import DeploymentUse
 from restate_node.types.execution.replays import Misfit, Skipped, Verdict
 from restate_node.types.execution.schema import Deployment
+from restate_node.types.messages.workers import WorkerState
 
-BACKOFF: Final = Backoff(2.0, 60.0)
+BACKOFF: Final = Backoff(0.25, 60.0)
 """Between passes that leave work."""
-REASON_CHARACTERS_MAX: Final = 1000
 
 
-class Fate(Enum):
-    """What the keeper does with an invocation."""
+class Handover(NamedTuple):
+    """Where the invocations of one service go, and why."""
 
-    MOVED = auto()
-    STRAND = auto()
-    LEAVE = auto()
-
-
-@dataclass(slots=True)
-class _Pass:
-    """Handlers, as `Order/run`, for which a pass has left work."""
-
-    undecided: set[str] = field(default_factory=set[str])
-    undecided_paused: set[str] = field(default_factory=set[str])
+    code: Deployment
+    cause: WorkerState
+    moves_idle: bool = True
+    pauses: bool = False
 
 
 class Draining:
-    """The passes of one version against one state of its successors."""
+    """The passes of one version. An invocation is *idle* unless it is ready to run."""
 
-    def __init__(self, successors: Mapping[str, Deployment]) -> None:
-        self.successors = successors
-        """Where the invocations of each abandoned service go."""
-        self.due_s = 0.0
-        self._last: _Pass | None = None
-        self._open = _Pass()
+    def __init__(self, handovers: Mapping[str, Handover]) -> None:
+        self.handovers = handovers
+        self._due_s = 0.0
         self._setbacks = 0
+        self._runnable: int | None = None
+        """How many the last pass has left. None before the first."""
+        self._settled = 0
+        self._postponed: set[tuple[str, bool]] = set()
+        self._repeated: set[tuple[str, bool]] = set()
+        """Handlers, as `Order/run`, with work that this pass and the last have left, and whether
+        that is idle.
+        """
 
-    def is_for(self, successors: Mapping[str, Deployment]) -> bool:
-        """Workers can add a service to a version, or change one, so its id does not say all."""
-        return _code_of(successors) == _code_of(self.successors)
+    def is_due(self, now_s: float) -> bool:
+        return now_s >= self._due_s
 
-    def needs_pass(self, unpaused: int) -> bool:
-        """Whether a pass would replay anything."""
-        return unpaused > 0 or self._last is None or bool(self._last.undecided_paused)
+    def needs_pass(self, runnable: int, now_s: float) -> bool:
+        """An invocation that has woken does not wait for the backoff."""
+        has_woken = self._runnable is None or runnable > self._runnable
+        return has_woken or (bool(self._repeated or runnable) and self.is_due(now_s))
 
-    def wants(self, handler: str, *, is_paused: bool) -> bool:
+    def wants(self, service: str, handler: str, *, is_idle: bool) -> bool:
         """Whether this pass replays an invocation."""
-        return not is_paused or self._last is None or handler in self._last.undecided_paused
+        is_open = self._runnable is None or (f"{service}/{handler}", True) in self._repeated
+        return not is_idle or (is_open and self.handovers[service].moves_idle)
 
-    def fate(self, handler: str, verdict: Verdict, *, is_paused: bool) -> Fate:
+    def must_pause(self, service: str, handler: str, verdict: Verdict, *, is_idle: bool) -> bool:
         """A worker that dies in a replay looks like explicit recovery, so that needs two passes."""
-        if verdict is None:
-            return Fate.MOVED
         if isinstance(verdict, Skipped):
-            is_final = self._last is not None and handler in self._last.undecided
+            is_final = (f"{service}/{handler}", is_idle) in self._repeated
         else:
-            is_final = not verdict.may_pass
+            is_final = verdict is None or not verdict.may_pass
         if not is_final:
-            self.postpone(handler, is_paused=is_paused)
-        return Fate.STRAND if is_final and not is_paused else Fate.LEAVE
+            self.postpone(service, handler, is_idle=is_idle)
+        must_pause = is_final and verdict is not None and self.handovers[service].pauses
+        self._settled += not is_idle and (verdict is None or must_pause)
+        return must_pause
 
-    def postpone(self, handler: str, *, is_paused: bool = False) -> None:
+    def postpone(self, service: str, handler: str, *, is_idle: bool) -> None:
         """Leave an invocation to a later pass."""
-        self._open.undecided.add(handler)
-        if is_paused:
-            self._open.undecided_paused.add(handler)
+        self._postponed.add((f"{service}/{handler}", is_idle))
 
-    def end_pass(self, now_s: float) -> None:
-        """All invocations that it wanted have their fate."""
-        self._last, self._open = self._open, _Pass()
-        if self._last.undecided:
-            self.back_off(now_s)
-        else:
-            self._setbacks = 0
-
-    def back_off(self, now_s: float) -> None:
-        """Wait longer than the last time."""
-        self.due_s = now_s + BACKOFF.exact_pause_s(self._setbacks)
-        self._setbacks += 1
-
-
-def _code_of(successors: Mapping[str, Deployment]) -> object:
-    return {name: (code.id, code.services.get(name)) for name, code in successors.items()}
+    def end_pass(self, runnable: int, now_s: float) -> None:
+        """`runnable` is the count from before the pass."""
+        self._repeated, self._postponed = self._postponed, set()
+        self._runnable = max(0, runnable - self._settled)
+        self._settled = 0
+        self._due_s = now_s + BACKOFF.exact_pause_s(self._setbacks)
+        is_lease_ending = bool(self._repeated) and any(
+            one.cause > WorkerState.DRAINING and not one.pauses for one in self.handovers.values()
+        )
+        self._setbacks += not is_lease_ending
 
 
 def is_drained(use: DeploymentUse) -> bool:
@@ -112,4 +101,4 @@ def why_stranded(old: Deployment, code: Deployment, verdict: Misfit | Skipped) -
     is_certain = isinstance(verdict, Misfit) and verdict.cause.is_certain
     result = "does not fit" if is_certain else "is not proven to fit"
     reason = verdict.reason if isinstance(verdict, Skipped) else str(verdict)
-    return f"{old.uri} has no worker, and {code.uri} {result}: {reason}"[:REASON_CHARACTERS_MAX]
+    return f"{old.uri} has no worker, and {code.uri} {result}: {reason}"

@@ -1,19 +1,19 @@
-"""Registers the versions of connected applications, and decides who may serve a service.
+"""Keeps the versions of applications in the registry, and decides who may serve a service.
 
     application shop ─┬ connect://shop/4f2a   revision 1
                       └ connect://shop/9c01   revision 2    current: new calls go here
 
-Each version is an ordinary deployment, whose metadata names application and version. The current
-one also lists all versions in the order of their first registration. So a worker of a version that
-was removed long ago is still known as old, and takes no new calls.
+Each version of a connected application is an ordinary deployment. The metadata of the current one
+has the `History`, so a version that was removed long ago is still known as old. An embedded
+application has one deployment, whose code each version replaces.
 
-Driven by `node.linking` and `roles.admin.releases`.
+Driven by `node.linking`, `node.embedded` and `roles.admin.releases`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
@@ -22,21 +22,34 @@ from urllib.parse import quote
 from restate_node.protocol import schema_registration
 from restate_node.protocol.schema_differences import differences
 from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.workers.versions import (
+    ANY,
+    LINK,
+    TUNNEL,
+    History,
+    Policy,
+    Program,
+    unreleased,
+)
 from restate_node.types.execution.schema import CONNECTED, Deployment, Schema, Service
 from restate_node.types.workers.embedding import APPLICATION_URI
 
 APPLICATION_KEY: Final = "restate-node.application"
 VERSION_KEY: Final = "restate-node.version"
 PROMOTION_KEY: Final = "restate-node.promotion"
-"""A number. The version with the highest is current."""
 ORDER_KEY: Final = "restate-node.versions"
-"""A list in JSON, oldest first."""
 OVERRULED_KEY: Final = "restate-node.overruled"
-"""Such a list of the later releases from which an operator has gone back."""
+PINNED_KEY: Final = "restate-node.pinned"
+"""These four have the `History`. Lists are JSON."""
+SOURCE_KEY: Final = "restate-node.source"
+"""The digest of the source tree, if all workers of the version have had the same."""
+PROGRAMS_KEY: Final = "restate-node.programs"
+"""A list with the services of each `Program`, between spaces."""
+UNRELEASED_KEY: Final = "restate-node.unreleased"
+"""The same, for the programs of an embedded application that have not run this version yet."""
 UNCHECKED_KEY: Final = "restate-node.unchecked"
 """The services, between spaces, whose open invocations began with other code."""
-REMEMBERED_MAX: Final = 100
-"""A version from before so many others counts as new, once it is removed."""
+PROGRAMS_MAX: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +60,7 @@ class Applicant:
     version: str
     granted: frozenset[str] = frozenset()
     """The services that its token names. It may take these from a deployment with an address."""
+    digest: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,25 +69,41 @@ class Application:
 
     name: str
     versions: Mapping[str, Deployment]
-    current: str
-    order: tuple[str, ...]
-    """Oldest first, with versions that were removed."""
+    history: History
     homes: Mapping[str, str]
     """The version that gets the new calls of each service, unless another deployment does."""
-    overruled: tuple[str, ...]
-    """Later releases that count as old, because an operator has gone back."""
 
     @property
-    def promotion(self) -> int:
-        return promotion_of(self.versions[self.current])
+    def current(self) -> str:
+        return self.history.current
+
+    @property
+    def policy(self) -> Policy:
+        return (
+            LINK if self.versions[self.current].uri == uri_of(self.name, self.current) else TUNNEL
+        )
 
     @property
     def services(self) -> list[str]:
         """Those of all versions."""
         return sorted({name for version in self.versions.values() for name in version.services})
 
-    def is_older(self, version: str, than: str) -> bool:
-        return self.order.index(version) < self.order.index(than)
+    def why_no_new_calls(self, version: str) -> str:
+        """For the log of a worker. Empty unless another version takes precedence."""
+        if self.history.is_pinned and version != self.current:
+            return f"this worker gets no new calls: {self.name} is pinned to {self.current}"
+        if self.history.is_older(version, self.current):
+            return f"this worker gets only the new calls that the newer {self.current} cannot take"
+        return ""
+
+    def retained(self, version: str) -> set[str]:
+        """Its services that the current version lacks, although no release has dropped them."""
+        current = self.versions[self.current]
+        programs = _programs(self.versions[version])
+        if self.history.is_older(version, self.current):
+            programs = unreleased(programs, _programs(current))
+        lacking = set[str]().union(*programs) - current.services.keys()
+        return {service for service in lacking if self.homes.get(service) == version}
 
 
 def uri_of(application: str, version: str) -> str:
@@ -89,7 +119,8 @@ def applications(schema: Schema) -> Iterator[Application]:
         if deployment.is_connected and APPLICATION_KEY in metadata and VERSION_KEY in metadata:
             found.setdefault(metadata[APPLICATION_KEY], {})[metadata[VERSION_KEY]] = deployment
     for name, versions in found.items():
-        current = max(versions.values(), key=promotion_of)
+        promotions = {version: _promotion(one) for version, one in versions.items()}
+        current = max(versions.values(), key=_promotion)
         listed = _listed(current, ORDER_KEY)
         unlisted = [version for version in versions if version not in listed]
         homes = {
@@ -98,8 +129,11 @@ def applications(schema: Schema) -> Iterator[Application]:
             for service in deployment.services
             if schema.latest_deployment(service) is deployment
         }
-        order, overruled = (*unlisted, *listed), _listed(current, OVERRULED_KEY)
-        yield Application(name, versions, current.metadata[VERSION_KEY], order, homes, overruled)
+        overruled = _listed(current, OVERRULED_KEY)
+        history = History(
+            (*unlisted, *listed), promotions, overruled, PINNED_KEY in current.metadata
+        )
+        yield Application(name, versions, history, homes)
 
 
 def application_named(schema: Schema, name: str) -> Application | None:
@@ -118,43 +152,65 @@ def admit(
         return refusal
     if known is not None:
         assert application is not None
-        return _updated(schema, application, known, found, served)
+        return _updated(schema, application, applicant, found, served)
     names = {APPLICATION_KEY: applicant.application, VERSION_KEY: applicant.version}
-    found = replace(found, metadata=names)
-    if application is not None and applicant.version in application.order:
-        return _stored(schema, found, found.services, is_current=False)
+    facts = {SOURCE_KEY: applicant.digest, PROGRAMS_KEY: _programs_text([Program(found.services)])}
+    found = _with(replace(found, metadata=names), facts)
     if application is None and (embedded := _embedded_with(schema, found)) is not None:
         # It keeps its id and its other services, so that its open invocations go on.
         found = replace(found, id=embedded.id, services={**embedded.services, **found.services})
         found = _with_unchecked(found, set(embedded.services))
-    order = (*(application.order if application else ()), applicant.version)
-    return _promoted(schema, application, found, order, ())
+    former = application.history if application else History()
+    history = former.seen(applicant.version, LINK)
+    if application is None or not (history is former or history.is_pinned):
+        return _promoted(schema, application, found, history.promoted(applicant.version))
+    current = _with(application.versions[application.current], _history_texts(history))
+    schema = replace(schema, deployments={**schema.deployments, current.id: current})
+    return _stored(schema, found, found.services, is_current=False)
 
 
-def promote(
-    schema: Schema,
-    application: Application,
-    version: str,
-    *,
-    as_newest: bool,
-    staying: Set[str] = frozenset(),
+def replace_code(
+    schema: Schema, found: Deployment, version: str
 ) -> Registered | RegistrationRefusal:
-    """Send new calls to a registered version, except those of the `staying` services. With
-    `as_newest`, it also moves to the end of the order, so that the other versions count as old.
-    """
-    order, overruled = application.order, application.overruled
-    if as_newest:
-        later = () if version in overruled else order[order.index(version) + 1 :]
-        overruled = tuple(one for one in order if one != version and one in (*overruled, *later))
-        order = (*(other for other in order if other != version), version)
-    if (version, order) == (application.current, application.order):
-        return Registered(schema, application.versions[version], is_new=False)
-    return _promoted(schema, application, application.versions[version], order, overruled, staying)
+    """Register one process of the version that an embedded application now runs."""
+    program = Program(found.services)
+    known = schema_registration.deployment_at(schema, found.uri) or replace(found, services={})
+    programs = _listed_programs(known, PROGRAMS_KEY)
+    old = _listed_programs(known, UNRELEASED_KEY)
+    unchecked = unchecked_services(known)
+    if known.metadata.get(VERSION_KEY) != version:
+        is_same_application = not program.isdisjoint(known.services)
+        old = (old + programs or _programs(known)) if is_same_application else []
+        programs = []
+        unchecked = {*known.services, *program} if known.services else unchecked
+    elif program in programs:
+        return Registered(schema, known, is_new=False)
+    else:
+        unchecked |= program.difference(*programs)
+    old = unreleased(old, [program])
+    kept = program.union(*programs, *old)
+    services = {name: one for name, one in known.services.items() if name in kept}
+    metadata = {
+        VERSION_KEY: version,
+        PROGRAMS_KEY: _programs_text([*programs, program]),
+        UNRELEASED_KEY: _programs_text(old),
+    }
+    found = replace(found, services={**services, **found.services}, metadata=metadata)
+    found = _with_unchecked(found, unchecked & kept)
+    if Program().union(*programs) >= program and kept.issuperset(known.services):
+        known = replace(known, metadata=found.metadata)  # An operator's options stay.
+        return Registered(schema_registration.with_deployment(schema, known), known, is_new=False)
+    return schema_registration.register(schema, found, force=True, breaking=True)
 
 
-def rehome(schema: Schema, version: Deployment, service: str) -> Registered | RegistrationRefusal:
-    """Send the new calls of one service to a registered version that has it."""
-    return _stored(schema, version, {service: version.services[service]}, is_current=True)
+def route(
+    schema: Schema, application: Application, service: str, version: str
+) -> Registered | RegistrationRefusal:
+    """Send the new calls of a service to a registered version. With `ANY`, make that current."""
+    known = application.versions[version]
+    if service == ANY:
+        return _promoted(schema, application, known, application.history.promoted(version))
+    return _stored(schema, known, {service: known.services[service]}, is_current=True)
 
 
 def use(
@@ -165,22 +221,41 @@ def use(
     """
     application = application_named(schema, name)
     if application is None or version not in application.versions:
-        text = f"{uri_of(name, version)} is not registered: start one of its workers first"
-        return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
-    attended = [one for one, known in application.versions.items() if served.get(known.uri)]
-    if attended and version not in attended:
+        return _not_registered(uri_of(name, version))
+    chosen = application.versions[version]
+    if application.history.is_pinned and version != application.current:
+        text = f"{name} is pinned to {application.current}: pin this version instead, or unpin it"
+        return RegistrationRefusal(RefusalKind.CONFLICT, text)
+    running = [one for one, known in application.versions.items() if served.get(known.uri)]
+    if running and version not in running:
         text = (
-            f"{application.versions[version].uri} has no worker, so new calls would return to "
-            f"{attended[-1]}: start one first"
+            f"{chosen.uri} has no worker, so new calls would return to {running[-1]}: "
+            "start one first"
         )
         return RegistrationRefusal(RefusalKind.CONFLICT, text)
     staying = {
         service
         for service, home in application.homes.items()
         if service in served.get(application.versions[home].uri, ())
-        and service not in served.get(application.versions[version].uri, ())
+        and service not in served.get(chosen.uri, ())
     }
-    return promote(schema, application, version, as_newest=True, staying=staying)
+    return _promoted(schema, application, chosen, application.history.preferred(version), staying)
+
+
+def pin(schema: Schema, name: str, version: str | None) -> Registered | RegistrationRefusal:
+    """Keep all new calls on this version. None ends that."""
+    application = application_named(schema, name)
+    if application is None or version not in (None, *application.versions):
+        return _not_registered(name if version is None else uri_of(name, version))
+    history = application.history.promoted(version or application.current)
+    history = replace(history, is_pinned=version is not None)
+    return _promoted(schema, application, application.versions[history.current], history)
+
+
+def has_same_source(old: Deployment, new: Deployment) -> bool:
+    """Whether two versions have identical source trees."""
+    digest = old.metadata.get(SOURCE_KEY)
+    return old.id != new.id and digest is not None and digest == new.metadata.get(SOURCE_KEY)
 
 
 def served_elsewhere(schema: Schema, version: Deployment) -> dict[str, str]:
@@ -222,41 +297,32 @@ def unchecked_services(deployment: Deployment) -> set[str]:
 def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> Registered:
     """Note that the open invocations of these services were checked."""
     known = schema.deployment(deployment.id)
-    if known is None or unchecked_services(known).isdisjoint(services):
+    is_replaced = known and known.metadata.get(VERSION_KEY) != deployment.metadata.get(VERSION_KEY)
+    if known is None or is_replaced or unchecked_services(known).isdisjoint(services):
         return Registered(schema, known or deployment, is_new=False)
     known = _with_unchecked(known, unchecked_services(known) - services)
     return Registered(schema_registration.with_deployment(schema, known), known, is_new=False)
 
 
-def _with_unchecked(deployment: Deployment, services: Set[str]) -> Deployment:
-    metadata = {**deployment.metadata, UNCHECKED_KEY: " ".join(sorted(services))}
-    return replace(deployment, metadata={key: text for key, text in metadata.items() if text})
+def _not_registered(what: str) -> RegistrationRefusal:
+    text = f"{what} is not registered: start one of its workers first"
+    return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
 
 
 def _promoted(
     schema: Schema,
     application: Application | None,
     deployment: Deployment,
-    order: Sequence[str],
-    overruled: Sequence[str],
+    history: History,
     staying: Set[str] = frozenset(),
 ) -> Registered | RegistrationRefusal:
-    metadata = {
-        **deployment.metadata,
-        PROMOTION_KEY: str(1 if application is None else application.promotion + 1),
-        ORDER_KEY: json.dumps(order[-REMEMBERED_MAX:]),
-        OVERRULED_KEY: json.dumps(overruled[-REMEMBERED_MAX:]),
-    }
     if application is not None:
-        former = application.versions[application.current]
-        kept = {
-            key: value
-            for key, value in former.metadata.items()
-            if key not in (ORDER_KEY, OVERRULED_KEY)
-        }
-        deployments = {**schema.deployments, former.id: replace(former, metadata=kept)}
-        schema = replace(schema, deployments=deployments)
-    promoted = replace(deployment, metadata=metadata)
+        if history == application.history:
+            return Registered(schema, deployment, is_new=False)
+        cleared: dict[str, str] = dict.fromkeys((ORDER_KEY, OVERRULED_KEY, PINNED_KEY), "")
+        former = _with(application.versions[application.current], cleared)
+        schema = replace(schema, deployments={**schema.deployments, former.id: former})
+    promoted = _with(deployment, _history_texts(history))
     moving = {name: one for name, one in promoted.services.items() if name not in staying}
     return _stored(schema, promoted, moving, is_current=True)
 
@@ -264,19 +330,25 @@ def _promoted(
 def _updated(
     schema: Schema,
     application: Application,
-    known: Deployment,
+    applicant: Applicant,
     found: Deployment,
     served: Set[str],
 ) -> Registered | RegistrationRefusal:
     """Workers of one version may serve different services, but not one service differently. If one
     changes while it has no worker, the code has changed: all without a worker need a check.
     """
+    known = application.versions[applicant.version]
+    facts: dict[str, str] = {}
+    if Program(found.services) not in _programs(known):
+        facts[PROGRAMS_KEY] = _programs_text([*_programs(known), Program(found.services)])
+    if known.metadata.get(SOURCE_KEY, applicant.digest) != applicant.digest:
+        facts[SOURCE_KEY] = ""
     changed = {
         name: service
         for name, service in found.services.items()
         if differences(_only(known, name), _only(found, name))
     }
-    if not changed:
+    if not (changed or facts):
         return Registered(schema, known, is_new=False)
     for name, service in changed.items():
         before = known.services.get(name)
@@ -287,7 +359,7 @@ def _updated(
             )
             return RegistrationRefusal(RefusalKind.BUSY, text)
     merged = replace(found, id=known.id, metadata=known.metadata, services=known.services)
-    merged = replace(merged, created_at_ms=known.created_at_ms)
+    merged = _with(replace(merged, created_at_ms=known.created_at_ms), facts)
     if not (unserved := known.services.keys() - served).isdisjoint(changed):
         merged = _with_unchecked(merged, unchecked_services(known) | unserved)
     is_current = known is application.versions[application.current]
@@ -368,8 +440,44 @@ def _shape(service: Service) -> object:
     return service.type, {name: handler.kind for name, handler in service.handlers.items()}
 
 
-def promotion_of(deployment: Deployment) -> int:
-    """It grows each time that the version is made current or newest."""
+# ---------------------------------------------------------------- metadata
+
+
+def _with(deployment: Deployment, texts: Mapping[str, str]) -> Deployment:
+    """An empty text removes its key."""
+    metadata = {**deployment.metadata, **texts}
+    return replace(deployment, metadata={key: text for key, text in metadata.items() if text})
+
+
+def _with_unchecked(deployment: Deployment, services: Set[str]) -> Deployment:
+    return _with(deployment, {UNCHECKED_KEY: " ".join(sorted(services))})
+
+
+def _history_texts(history: History) -> dict[str, str]:
+    return {
+        PROMOTION_KEY: str(history.epoch),
+        ORDER_KEY: json.dumps(history.order),
+        OVERRULED_KEY: json.dumps(history.overruled),
+        PINNED_KEY: "true" if history.is_pinned else "",
+    }
+
+
+def _programs(version: Deployment) -> list[Program]:
+    """Release 0.5.0 has noted none. Its services count as one program."""
+    listed = _listed_programs(version, PROGRAMS_KEY)
+    rest = Program(version.services).difference(*listed)
+    return [*listed, rest] if rest else listed
+
+
+def _listed_programs(version: Deployment, key: str) -> list[Program]:
+    return [Program(text.split()) for text in _listed(version, key)]
+
+
+def _programs_text(programs: Iterable[Program]) -> str:
+    return json.dumps([" ".join(sorted(program)) for program in programs][-PROGRAMS_MAX:])
+
+
+def _promotion(deployment: Deployment) -> int:
     with suppress(KeyError, ValueError):
         return int(deployment.metadata[PROMOTION_KEY])
     return 0

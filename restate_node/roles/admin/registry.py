@@ -148,6 +148,12 @@ class SchemaRegistry:
 
         return await self.change(decide, dry_run=wanted.dry_run)
 
+    def has(self, decide: Callable[[Schema], Registered | RegistrationRefusal]) -> bool:
+        """Whether this node already knows the result of a change."""
+        return (
+            isinstance(outcome := decide(self.schema), Registered) and outcome.schema is self.schema
+        )
+
     def identified(self, found: Deployment) -> Deployment:
         """What `discover` has returned, with a new id and the time."""
         now_ms = self._clock.unix_ms()

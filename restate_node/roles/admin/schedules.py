@@ -46,6 +46,7 @@ from restate_node.types.execution.schedules import (
     Change,
     ChangeStatus,
     Delete,
+    Detach,
     Pause,
     ReadSchedules,
     Resume,
@@ -159,6 +160,12 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         """Remove the schedule. Runs that have started continue."""
         await self._find(name)
         await self._submit(name, Delete())  # a repetition finds it gone, which is no failure
+
+    async def detach(self, name: str, run: RawInvocationId) -> bool:
+        """Stop waiting for this run. False if that has changed nothing."""
+        if not self.cluster_format.has(Feature.DETACHED_RUNS):
+            return False
+        return (await self._submit(name, Detach(run))).status is ChangeStatus.DONE
 
     async def run_now(self, name: str, ticket: int | None = None) -> ScheduleRun:
         """Add a run. Requests with the same ticket get the same run."""

@@ -7,12 +7,15 @@ from typing import Final
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.runner import StepRunner
 from restate_node.node.linking.apis import LinkApis
+from restate_node.protocol.workers.rollout import Rollout
+from restate_node.protocol.workers.versions import Status
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.services import EndpointAddress, ExchangeBroken, FailureCause
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
+from restate_node.types.messages.workers import WorkerState
 from restate_node.workers import link_exchange
 from restate_node.workers.claims import OnChange, Wanted
 from restate_node.workers.leases import Leases
@@ -63,6 +66,17 @@ def unstored_result_is_dropped(_: Original, runner: StepRunner, execution: Execu
     runner.release(execution)
 
 
+@mutant(Rollout, "overflow")
+def calls_never_overflow(_: Original, _rollout: Rollout, _service: str, _handler: str) -> None:
+    """The first worker of a release gets all calls; see K7."""
+
+
+@mutant(Status, "then")
+def departure_is_outage(then: Original, status: Status, state: WorkerState, now_s: float) -> object:
+    """Workers that have left or crashed are expected to reconnect; see K7."""
+    return then(status, min(state, WorkerState.RECONNECTING), now_s)
+
+
 _ALL: Final = (
     relay_takes_no_slot,
     node_ignores_ticket,
@@ -70,5 +84,7 @@ _ALL: Final = (
     new_leader_ignores_leases,
     dropped_link_ends_lease,
     unstored_result_is_dropped,
+    calls_never_overflow,
+    departure_is_outage,
 )
 MUTANTS: Final = {one.name: one for one in _ALL}

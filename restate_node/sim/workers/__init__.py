@@ -3,7 +3,8 @@
     dialing      the workers' port and a dialer, on the simulated network
     processes    a worker or a caller
     shop         the handlers, their calls, and what both observe
+    rollouts     rolling updates under load, and how long calls wait
     application  the tiny SDK behind ASGI
 
-The link, the port, the pool, the relays and the keeper of releases are those of the product.
+The link, the port, the pool, the relays and the release reconciler are those of the product.
 """

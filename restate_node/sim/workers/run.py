@@ -33,6 +33,7 @@ from restate_node.sim.restoring.stage import StagedRun
 from restate_node.sim.running import run_to_end
 from restate_node.sim.workers.dialing import open_port
 from restate_node.sim.workers.processes import ShopProcess
+from restate_node.sim.workers.rollouts import Rollouts
 from restate_node.sim.workers.shop import FRAGILE, ORDERS, Shop
 from restate_node.sim.world import NodeLife
 from restate_node.types.options.backup import BackupOptions
@@ -109,6 +110,7 @@ class _WorkersRun(StagedRun):
         await self._under_load(ORDERS, self._make_trouble)
         await self._settle()
         self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
+        await Rollouts(self._world, self.clock).play()
 
     def _open_port(self, life: NodeLife) -> None:
         open_port(life.node, life.incarnation, self._world.network)

@@ -95,7 +95,7 @@ class Failing(_Facts, frozen=True):
     deployment: str = ""
     address: str = ""
     is_stranded: bool = False
-    """The keeper of releases has paused the example."""
+    """The release reconciler has paused the example."""
     is_misfit: bool = False
     """A check of changed code has paused the example."""
 
@@ -161,7 +161,7 @@ class WorkFacts(_Facts, frozen=True):
 
     retried: tuple[Failing, ...] = ()
     paused: tuple[Failing, ...] = ()
-    """Without `error_code`, an operator, the keeper or a check has paused the example."""
+    """Without `error_code`, an operator, a release or a check has paused the example."""
     held_keys: tuple[HeldKey, ...] = ()
     outboxes: tuple[Undelivered, ...] = ()
     schedules: tuple[MissedRuns, ...] = ()
@@ -373,6 +373,8 @@ class NodeFacts(_Facts, frozen=True):
     """Why spans do not reach their receiver."""
     stalled_workers: tuple[StalledWorker, ...] = ()
     """The first few of those that are connected to this node."""
+    crash_loops: dict[str, int] = {}
+    """The addresses of versions whose workers keep crashing, and how often they have."""
 
 
 class Silence(_Facts, frozen=True):

@@ -12,12 +12,14 @@ import msgspec
 from restate_node.types.execution.invocations import RawInvocationId
 
 MESSAGE_CHARACTERS_MAX: Final = 4096
-KEEPER: Final = "release keeper"
-"""The name under which records and the audit trail note what the keeper of releases does."""
+RECONCILER: Final = "release keeper"
+"""The name under which records and the audit trail note what the release reconciler does."""
 CHECK: Final = "replay check"
 """The name under which records note that a check has paused an invocation that does not fit."""
 CHECK_OF_WAIT: Final = "replay check of a wait"
 """A pause drops what the invocation has waited for, so no later check can tell that this fits."""
+CHECKS: Final = (RECONCILER, CHECK, CHECK_OF_WAIT)
+"""What these have paused continues on code that fits."""
 
 IncidentStatus: TypeAlias = Literal["failed", "paused", "timed-out"]
 

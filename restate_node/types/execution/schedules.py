@@ -171,7 +171,13 @@ class Update(_Stored, frozen=True, tag=5):
     """By the definition that the caller has read. It has then not looked for missed moments."""
 
 
-Change: TypeAlias = Create | Pause | Resume | Delete | RunNow | Update
+class Detach(_Stored, frozen=True, tag=6):
+    """Continue as if this run had ended."""
+
+    run: RawInvocationId
+
+
+Change: TypeAlias = Create | Pause | Resume | Delete | RunNow | Update | Detach
 
 
 class ChangeStatus(IntEnum):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import msgspec
 
-from restate_node.types.execution.incidents import Stranding
+from restate_node.types.execution.incidents import RECONCILER, Stranding
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.execution.replays import Journal
@@ -55,3 +55,5 @@ class StrandInvocation(msgspec.Struct, frozen=True, array_like=True):
 
     partition: PartitionId
     change: Stranding
+    by: str = RECONCILER
+    """Since format 6. Any other name makes it a `wal.StrandAs`, which also ends an attempt."""

@@ -18,6 +18,25 @@ class WorkerGroup(msgspec.Struct, frozen=True, array_like=True):
     count: int
 
 
+class WorkerState(IntEnum):
+    """See `protocol.workers.versions`. If nodes differ, the lowest counts."""
+
+    CONNECTED = 0
+    DRAINING = 1
+    RECONNECTING = 2
+    CRASHED = 3
+    LEFT = 4
+    STARTING = 5
+
+
+class Departure(msgspec.Struct, frozen=True, array_like=True):
+    """How the last worker with these services has left a node."""
+
+    uri: str
+    services: frozenset[str]
+    state: WorkerState
+
+
 class HolderState(IntEnum):
     """What a node knows of a worker. Of two reports on one connection, the higher state counts."""
 
@@ -49,6 +68,8 @@ class WorkersHere(msgspec.Struct, frozen=True, array_like=True):
     holders: tuple[LeaseHolder, ...] = ()
     version: int = 0
     """Orders the messages of one generation."""
+    departures: tuple[Departure, ...] = ()
+    """Of two for one service, the later counts. Nodes of 0.5.0 ignore them."""
 
 
 class FenceAttempts(msgspec.Struct, frozen=True, array_like=True):

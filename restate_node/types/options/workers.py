@@ -7,7 +7,15 @@ from typing import Annotated
 
 from restate_node.types.options.choices import TlsMode
 from restate_node.types.options.ports import PORT_MAX
-from restate_node.types.options.settings import SECOND_MS, choice, count, duration, reloaded, text
+from restate_node.types.options.settings import (
+    SECOND_MS,
+    choice,
+    count,
+    duration,
+    flag,
+    reloaded,
+    text,
+)
 from restate_node.types.options.tls import PORT_MODE
 
 
@@ -35,3 +43,12 @@ class WorkersOptions:
             )
         ),
     ] = 30 * SECOND_MS
+    overflow: Annotated[
+        bool,
+        reloaded(
+            flag(
+                "Whether a new call that finds no room in its version for a second may run on the "
+                "previous one."
+            )
+        ),
+    ] = True

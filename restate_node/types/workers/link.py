@@ -142,15 +142,14 @@ class Offer:
     """It takes only the attempts of its leases."""
 
 
-OUTDATED: Final = "!"
-
-
 @dataclass(frozen=True, slots=True)
 class Accepted:
     """The answer to an offer."""
 
     since: int | None = None
-    """See `protocol.workers.code_versions`."""
+    """The epoch of `protocol.workers.versions.History`."""
+    notice: str = ""
+    """Why the process may get no work."""
 
 
 def why_no_name(name: object) -> str | None:

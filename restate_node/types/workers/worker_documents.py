@@ -34,6 +34,7 @@ class ListedVersion(msgspec.Struct, frozen=True):
     deployment: str
     is_current: bool
     workers: int
+    is_pinned: bool = False
 
 
 class ListedWorkers(msgspec.Struct, frozen=True):
@@ -55,6 +56,16 @@ class UseVersion(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     version: str
 
 
+class PinVersion(UseVersion, frozen=True):
+    """The version that gets all new calls, until it is unpinned."""
+
+
+class UnpinVersion(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The application whose pin ends."""
+
+    application: str
+
+
 class UsedVersion(msgspec.Struct, frozen=True):
     """The chosen version. `elsewhere` has its services whose new calls go to another deployment,
     each with the id of that.
@@ -63,3 +74,4 @@ class UsedVersion(msgspec.Struct, frozen=True):
     application: str
     version: str
     elsewhere: dict[str, str]
+    workers: int = 0

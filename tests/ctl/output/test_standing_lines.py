@@ -6,7 +6,7 @@ import pytest
 
 from restate_node.ctl.output.standing_lines import explanation
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
-from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing
 
 
@@ -15,7 +15,7 @@ from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standin
     [
         ({"operator": "ops"}, "`restatectl invocations resume inv_1` lets it continue."),
         ({"failure": "boom"}, "Fix the cause"),
-        ({"operator": KEEPER}, "It continues by itself"),
+        ({"operator": RECONCILER}, "It continues by itself"),
         ({"operator": CHECK}, "The changed code does not fit"),
         ({"operator": CHECK_OF_WAIT}, "The changed code does not fit"),
         ({"operator": CHECK, "newer_deployment": "dp_2"}, "It does not use the newer deployment"),

@@ -12,7 +12,7 @@ from restate_node.protocol.partition.invocations.operations import paused_by
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.types import wal
 from restate_node.types.data_format import Format
-from restate_node.types.execution.incidents import KEEPER, Incident, Stranding
+from restate_node.types.execution.incidents import RECONCILER, Incident, Stranding
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.messages.invocations import ControlStatus
@@ -100,7 +100,7 @@ def test_a_stranded_invocation_is_announced_once(end: wal.RunEnd | None) -> None
     invocation = begun(book, end).invocation
     results = [strand(book, invocation, pinned) for pinned in (NEW, OLD, OLD)]
     assert results == [ControlStatus.CHANGED, ControlStatus.DONE, ControlStatus.ALREADY]
-    assert paused_by(book.record(invocation)) == KEEPER
+    assert paused_by(book.record(invocation)) == RECONCILER
     assert [(one.status, one.message) for one in book.of(Incident)] == [("paused", "it differs")]
 
 

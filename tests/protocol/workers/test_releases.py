@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from itertools import count
 
+import pytest
+
 from restate_node.protocol.schema_registration import RefusalKind, Registered, without
 from restate_node.protocol.workers.releases import (
     Applicant,
@@ -11,11 +13,16 @@ from restate_node.protocol.workers.releases import (
     application_named,
     checked,
     dropped_handlers,
-    promote,
+    has_same_source,
+    pin,
+    replace_code,
+    route,
     served_elsewhere,
     unchecked_services,
     uri_of,
+    use,
 )
+from restate_node.protocol.workers.versions import ANY
 from restate_node.types.execution.schema import Schema, Service
 from restate_node.types.workers.embedding import APPLICATION_URI
 from tests.protocol.test_schema_registration import EMPTY, deployment, refused, registered, service
@@ -50,10 +57,13 @@ def test_the_first_registration_orders_the_versions() -> None:
 def test_going_back() -> None:
     """Goal: new calls follow, and a later release still wins. How: promote the first of two."""
     schema = after(EMPTY, "v1", "v2")
-    for as_newest, order in ((False, ("v1", "v2")), (True, ("v2", "v1"))):
-        back = promote(schema, application_named(schema, "shop"), "v1", as_newest=as_newest).schema
+    fallen = route(schema, application_named(schema, "shop"), ANY, "v1").schema
+    for back, order in (
+        (fallen, ("v1", "v2")),
+        (use(schema, "shop", "v1", {}).schema, ("v2", "v1")),
+    ):
         assert latest(after(back, "v2")) == "connect://shop/v1"
-        assert application_named(back, "shop").order == order
+        assert application_named(back, "shop").history.order == order
         assert latest(after(back, "v3")) == "connect://shop/v3"
 
 
@@ -100,7 +110,7 @@ def test_a_registered_version_takes_no_service_back() -> None:
     returns with changed handlers.
     """
     schema = registered(after(EMPTY, "v1", "v2"), deployment(1)).schema
-    back = promote(schema, application_named(schema, "shop"), "v1", as_newest=False)
+    back = route(schema, application_named(schema, "shop"), ANY, "v1")
     for outcome in (back, offered(schema, "v2", service("S", "h", "new"))):
         assert served_elsewhere(outcome.schema, outcome.deployment) == {"S": "dp_11"}
     assert latest(offered(schema, "v3", granted=frozenset({"S"})).schema) == "connect://shop/v3"
@@ -124,3 +134,52 @@ def test_the_first_worker_continues_an_embedded_application() -> None:
     grown = offered(registered(EMPTY, deployment(1, uri=APPLICATION_URI)).schema, "v1")
     assert isinstance(grown, Registered) and list(grown.schema.deployments) == ["dp_11"]
     assert latest(grown.schema) == "connect://shop/v1"
+
+
+def test_a_pin_outlasts_releases() -> None:
+    """Goal: they keep their place in the order. How: pin twice, release, unpin."""
+    pinned = pin(after(EMPTY, "v1", "v2"), "shop", "v1").schema
+    assert pin(pinned, "shop", "v1").schema is pinned
+    schema = after(pinned, "v3")
+    assert latest(schema) == "connect://shop/v1"
+    assert "is pinned" in refused(use(schema, "shop", "v3", {}), RefusalKind.CONFLICT)
+    assert "not registered" in refused(pin(schema, "shop", "v9"), RefusalKind.NOT_FOUND)
+    history = application_named(pin(schema, "shop", None).schema, "shop").history
+    assert (history.order, history.is_pinned) == (("v1", "v2", "v3"), False)
+
+
+@pytest.mark.parametrize(
+    ("workers", "is_same"),
+    [("v1:a v2:a", True), ("v1:a v2:b", False), ("v1: v2:", False), ("v1:a v1:b v1:a v2:a", False)],
+)
+def test_identical_code(workers: str, is_same: bool) -> None:
+    """Goal: only if all workers say so. How: the version and the digest of each."""
+    schema = EMPTY
+    for word in workers.split():
+        schema = offered(schema, word[:2], digest=word[3:]).schema
+    assert has_same_source(*schema.deployments.values()) == is_same
+
+
+@pytest.mark.parametrize(
+    ("processes", "services", "unchecked"),
+    [
+        ("v1:AB v1:A", "AB", ""),
+        ("v1:AB v2:A", "A", "A"),
+        ("v1:AB v1:A v2:A", "AB", "AB"),
+        ("v1:AB v1:A v2:A v3:A", "AB", "AB"),
+        ("v1:AB v1:A v2:A v2:AC", "AC", "C"),
+        ("v1:A v2:B", "B", "B"),
+    ],
+)
+def test_an_embedded_release(processes: str, services: str, unchecked: str) -> None:
+    """Goal: a script that starts first drops no service of the site. How: processes in turn."""
+    schema = EMPTY
+    for word in processes.split():
+        found = deployment(1, *(service(name, "h") for name in word[3:]), uri=APPLICATION_URI)
+        done = replace_code(schema, found, word[:2])
+        schema = checked(done.schema, done.deployment, set(found.services)).schema
+        assert replace_code(schema, found, word[:2]).schema is schema
+    assert (schema.service_names(), unchecked_services(done.deployment)) == (
+        tuple(services),
+        set(unchecked),
+    )

@@ -3,6 +3,6 @@
 from restate_node.ctl.command import noun
 from restate_node.ctl.commands.workers import key, versions
 
-app = noun("The workers that dial in, and their versions.", default="list")
+app = noun("The workers that dial in, and their versions.", {"u": "use"}, default="list")
 app.add_typer(versions.app)
 app.add_typer(key.app)

@@ -1,4 +1,4 @@
-"""`restatectl workers list` and `use`: which versions have workers, and which gets new calls."""
+"""`restatectl workers list`, `use`, `pin` and `unpin`: which version gets new calls."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from restate_node.types.workers.worker_documents import (
     ListedVersion,
     ListedWorker,
     ListedWorkers,
+    PinVersion,
+    UnpinVersion,
     UsedVersion,
     UseVersion,
 )
@@ -28,6 +30,7 @@ VERSIONS = Columns[ListedVersion](
     Column("CURRENT", "is_current", "is_current", lambda is_so: "yes" if is_so else "no"),
     Column("WORKERS", "workers", "workers"),
     Column("DEPLOYMENT", "deployment", "deployment"),
+    Column("", "is_pinned", "is_pinned"),
 )
 WORKERS = Columns[ListedWorker](
     Column("WORKER", "name", "name"),
@@ -74,6 +77,8 @@ async def list_workers(
     table = WORKERS.table(found.workers, session.times, extra=extra)
     blocks.append(table if found.workers else "No worker is connected.")
     blocks += (visible(f"Those of {n} are missing: {text}") for n, text in found.missing.items())
+    pinned = (one for one in found.versions if one.is_pinned)
+    blocks += (visible(f"{one.application} is pinned to {one.version}.") for one in pinned)
     blocks += _exceptions(found.elsewhere)
     document: Json = {
         "versions": VERSIONS.documents(found.versions),
@@ -112,6 +117,51 @@ async def use(
         "elsewhere": dict(used.elsewhere),
     }
     return Report(document, (line, *_exceptions(used.elsewhere)))
+
+
+@command(app, "pin")
+async def pin(
+    session: Session,
+    application: Annotated[str, typer.Argument(metavar="APPLICATION")],
+    version: Annotated[str, typer.Argument(metavar="VERSION")],
+) -> Report:
+    """Keep all new calls of an application on this version, whichever workers connect.
+
+    Calls neither overflow nor fall back: while the version has no worker, they wait.
+
+    Example:
+      restatectl workers pin shop 4f2a
+
+    JSON:
+      {"application", "version", "workers"}
+    """
+    wanted = PinVersion(application, version)
+    used = await call_admin_api(
+        session.cluster, "POST /workers/pin", wanted, UsedVersion, TIMEOUT_MS
+    )
+    lines = [visible(f"{application} is pinned to {version}."), *_exceptions(used.elsewhere)]
+    if not used.workers:
+        lines.append("That version has no worker, so new calls wait: start one.")
+    document: Json = {"application": application, "version": version, "workers": used.workers}
+    return Report(document, tuple(lines))
+
+
+@command(app, "unpin")
+async def unpin(
+    session: Session, application: Annotated[str, typer.Argument(metavar="APPLICATION")]
+) -> Report:
+    """Let the new calls of an application go to its newest version with workers again.
+
+    Example:
+      restatectl workers unpin shop
+
+    JSON:
+      {"application"}
+    """
+    wanted = UnpinVersion(application)
+    await call_admin_api(session.cluster, "POST /workers/unpin", wanted, UsedVersion, TIMEOUT_MS)
+    line = visible(f"New calls of {application} go to its newest version with workers.")
+    return Report({"application": application}, (line,))
 
 
 def _exceptions(elsewhere: Mapping[str, str]) -> Iterator[str]:

@@ -22,9 +22,18 @@ from restate_node.protocol.partition.rows.invocation_table import (
     write_invocation,
 )
 from restate_node.protocol.partition.rows.journal_table import write_event
-from restate_node.types.execution.incidents import KEEPER
+from restate_node.types.execution.attempts import ErrorCode
+from restate_node.types.execution.incidents import RECONCILER
 from restate_node.types.messages.invocations import Control, ControlStatus
-from restate_node.types.wal import AttemptProgressWithHook, Paused, Pinned, Repin, Repinning, Strand
+from restate_node.types.wal import (
+    AttemptProgressWithHook,
+    Paused,
+    Pinned,
+    Repin,
+    Repinning,
+    Strand,
+    StrandAs,
+)
 
 
 def repin(machine: Machine, command: Repin) -> None:
@@ -65,13 +74,15 @@ def _strand(machine: Machine, command: Strand) -> ControlStatus:
     record = find_invocation(machine.rows, invocation)
     if record is None:
         return ControlStatus.NOT_FOUND
-    if record.pinned is None or record.pinned.deployment != change.deployment:
+    by = command.by if isinstance(command, StrandAs) else RECONCILER
+    if record.pinned.deployment != change.deployment if record.pinned else by == RECONCILER:
         return ControlStatus.CHANGED
     if record.stage is Stage.PAUSED:
         return ControlStatus.ALREADY
     if Stage.PAUSED not in STAGES[record.stage].successors:
         return ControlStatus.NOT_RUNNING
-    for event in paused_as_stranded(record, change.reason, machine.now_ms):
+    code = ErrorCode.NO_DEPLOYMENT if by == RECONCILER else ErrorCode.JOURNAL_MISMATCH
+    for event in paused_as_stranded(record, change.reason, machine.now_ms, code):
         machine.put(write_event(invocation, record.events, event))
         record = record.with_(events=record.events + 1)
     if (wait := command.last_wait) is not None and record.stage is Stage.INVOKED:
@@ -79,8 +90,8 @@ def _strand(machine: Machine, command: Strand) -> ControlStatus:
     report = AttemptProgressWithHook(invocation, record.run, (), None, Paused(), hook=command.hook)
     announce(machine, report, record)
     stop(machine, invocation, record, Stage.PAUSED)
-    note_operation(machine, invocation, Control.PAUSE, KEEPER)
+    note_operation(machine, invocation, Control.PAUSE, by)
     return ControlStatus.DONE
 
 
-COMMANDS: Final[Commands] = {Repin: repin, Strand: strand}
+COMMANDS: Final[Commands] = {Repin: repin, Strand: strand, StrandAs: strand}

@@ -33,6 +33,7 @@ from restate_node.types.execution.schedules import (
     ChangeStatus,
     Create,
     Delete,
+    Detach,
     FormerRun,
     Pause,
     Resume,
@@ -81,10 +82,12 @@ def end_run(machine: Machine, response: wal.Respond) -> None:
     before = schedule_at(machine.rows, response.invocation)
     if before is None or before.running is None or seed_of(before.running) != response.waiter_seed:
         return
+    _store(machine, before.schedule.name, before, _after_run(machine, before))
+
+
+def _after_run(machine: Machine, before: ScheduleRecord) -> ScheduleRecord:
     record = before.with_(running=None, queue=before.queue[1:])
-    if before.queue:
-        record = _start(machine, record, before.queue[0])
-    _store(machine, record.schedule.name, before, record)
+    return _start(machine, record, before.queue[0]) if before.queue else record
 
 
 # ---------------------------------------------------------------- changes
@@ -118,6 +121,10 @@ def _change(
             return ChangeStatus.ALREADY, record
         case Update():
             return _update(machine, record, change)
+        case Detach() if change.run != record.running:
+            return ChangeStatus.ALREADY, record
+        case Detach():
+            return ChangeStatus.DONE, _after_run(machine, record)
         case _:
             assert_never(change)
 

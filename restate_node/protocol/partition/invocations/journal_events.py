@@ -44,13 +44,13 @@ def paused_by_hand(
 
 
 def paused_as_stranded(
-    record: InvocationRecord, reason: str, now_ms: int
+    record: InvocationRecord, reason: str, now_ms: int, code: ErrorCode
 ) -> tuple[EventRecord, EventRecord]:
     """A failure and a pause, as after the last attempt of a retry policy."""
     failure = {
         "error_code": ATTEMPT_FAILED,
         "error_message": reason,
-        "restate_doc_error_code": ErrorCode.NO_DEPLOYMENT.value,
+        "restate_doc_error_code": code.value,
     }
 
     def event(kind: str, content: dict[str, Any]) -> EventRecord:

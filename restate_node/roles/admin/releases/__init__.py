@@ -1,7 +1,8 @@
 """Follows the releases of applications whose workers dial in.
 
-    keeper    watches the workers of all versions, and chooses the current one
-    drain     moves or pauses the invocations of abandoned versions, and removes those
+    reconciler         sends new calls to the version that the state machine chooses
+    drain              moves or pauses the invocations of versions without workers
+    blocked_schedules  lets schedules run again that a paused run of earlier code blocks
 
-`node.releases` starts the keeper at the first worker that a node hears of.
+`node.releases` starts the reconciler at the first worker that a node hears of.
 """

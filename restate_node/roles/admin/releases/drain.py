@@ -1,7 +1,7 @@
 """Empties the old versions of one application, in rounds.
 
     a service with workers    its stranded invocations in that version continue
-    an abandoned service      a pass moves or strands its invocations in that version
+    a service without them    a pass moves or strands its invocations in that version
     an abandoned version      it is removed once it is drained
 
 Each round begins from what the partitions and the registry have, so it may end at any point.
@@ -14,165 +14,160 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Container
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field
+from math import inf
 from typing import Final, TypeAlias
 
 import structlog
 
 from restate_node.access.audit import Change, audited
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.protocol.workers.attendance import Attendance
-from restate_node.protocol.workers.draining import Draining, Fate, is_drained, why_stranded
+from restate_node.protocol.workers.draining import Draining, Handover, is_drained, why_stranded
 from restate_node.protocol.workers.releases import Application, application_named, dropped_handlers
+from restate_node.protocol.workers.rollout import Rollout
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
+from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
 from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
-from restate_node.roles.admin.replay.stored import PAUSED, Listed
+from restate_node.roles.admin.replay.stored import PAUSED, RUNNABLE, Listed
 from restate_node.roles.admin.replay.uses import deployment_uses
-from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER, Stranding
-from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
+from restate_node.types.execution.incidents import (
+    CHECKS,
+    RECONCILER,
+)
+from restate_node.types.execution.invocations import parse_id_text
 from restate_node.types.execution.replay_documents import MoveInvocations
 from restate_node.types.execution.replays import Verdict
 from restate_node.types.execution.schema import Deployment, Schema
-from restate_node.types.messages.invocations import Control, Controlled, ControlStatus
-from restate_node.types.messages.journals import StrandInvocation
+from restate_node.types.messages.invocations import Control, ControlStatus
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
 
 ROUND_S: Final = 2.0
+HANDOVER_ROUND_S: Final = 0.5
+"""While invocations may wake in a version without workers."""
 RETRY_S: Final = 5.0
-_CHECKS: Final = (KEEPER, CHECK, CHECK_OF_WAIT)
-"""What these have paused continues on code that fits."""
 
 _Counts: TypeAlias = Counter[tuple[str, str, str | None]]
 """See `StoredInvocations.count_open`."""
 
 
 @dataclass(frozen=True, slots=True)
-class KeeperMeans:
-    """What the keeper reads and changes."""
+class ReleaseContext:
+    """What the reconciler reads and changes."""
 
     registry: SchemaRegistry
     checks: Checks
     controls: InvocationControl
-    move_after_s: Callable[[], float | None]
-    """None while no version counts as abandoned."""
+    rollout: Callable[[Application], Rollout]
 
 
 def audit(what: str, version: Deployment, **details: object) -> None:
-    """Write what the keeper has done to the audit trail."""
-    with audited(Change(KEEPER, "node", "workers", what, [version.uri], "ok")) as change:
+    """Write what the reconciler has done to the audit trail."""
+    with audited(Change(RECONCILER, "node", "workers", what, [version.uri], "ok")) as change:
         change.details |= details
 
 
 class Drain:
-    """What the keeper remembers of one application, to spare work."""
+    """Remembers what it has done, to spare work. The reconciler keeps `rollout` up to date."""
 
-    def __init__(self, name: str, means: KeeperMeans, attendance: Attendance) -> None:
-        self._name = name
-        self._means = means
-        self._attendance = attendance
+    def __init__(self, rollout: Rollout, context: ReleaseContext) -> None:
+        self.rollout = rollout
+        self._context = context
         self._drainings: dict[str, Draining] = {}
-        self._searched: dict[str, tuple[dict[str, float], int]] = {}
-        """For each version at the last search: its attended services, and their paused calls."""
+        self._searched: dict[str, object] = {}
+        """For each version, what the last search for paused invocations has depended on."""
         self._needed: set[str] = set()
+        self._seen: object = None
+        self._due_s = 0.0
 
-    def has_work(self, application: Application) -> bool:
-        """Whether a round may change anything. With one version, only new workers do."""
-        attended = {one.id: self._attendance.attended(one) for one in application.versions.values()}
-        searched = {key: services for key, (services, _) in self._searched.items()}
-        return any(attended.values()) and (len(attended) > 1 or attended != searched)
+    def has_work(self) -> bool:
+        """Whether a round may change anything."""
+        return self._situation() != self._seen or self.rollout.now_s >= self._due_s
 
     async def round(self) -> None:
-        """Do what is due, and wait until the next round is. Cancellation-safe."""
-        pause_s = ROUND_S
+        """Do what is due. Cancellation-safe."""
+        application = self.rollout.application
+        self._seen = self._situation()
         try:
             with refusing():
-                if application := application_named(self._means.registry.schema, self._name):
-                    await self._tend(application)
+                paused = await self._context.checks.stored.count_open((PAUSED,))
+                self._searched = {
+                    name: await self._search(application, name, paused)
+                    for name in application.versions
+                }
+                found = {name: await self._drain(name) for name in application.versions}
         except (CheckRefused, MetadataError, CodecError) as error:
             logger.warning(
-                "old versions not drained yet", application=self._name, reason=str(error)
+                "old versions not drained yet", application=application.name, reason=str(error)
             )
-            pause_s = RETRY_S
-        await asyncio.sleep(pause_s)
-
-    async def _tend(self, application: Application) -> None:
-        versions = application.versions.values()
-        paused = await self._means.checks.stored.count_open((PAUSED,))
-        searched: dict[str, tuple[dict[str, float], int]] = {}
-        for version in versions:
-            attended = self._attendance.attended(version)
-            searched[version.id] = attended, (count := _count(paused, version, attended))
-            if count and searched[version.id] != self._searched.get(version.id):
-                await self._resume_stranded(version, attended)
-        self._searched = searched
-        schema = self._means.registry.schema
-        left = {
-            one.id: one
-            for one in versions
-            if self._successors(one) or self._is_abandoned(schema, one)
-        }
-        self._drainings = {key: one for key, one in self._drainings.items() if key in left}
-        self._needed.intersection_update(left)
-        for old in left.values():
-            await self._drain(old, paused)
-
-    def _successors(self, version: Deployment) -> dict[str, Deployment]:
-        application = application_named(self._means.registry.schema, self._name)
-        if application is None or (after_s := self._means.move_after_s()) is None:
-            return {}
-        return self._attendance.successors(application, version, after_s)
-
-    def _is_abandoned(self, schema: Schema, version: Deployment) -> bool:
-        application, after_s = application_named(schema, self._name), self._means.move_after_s()
-        if application is None or after_s is None:
-            return False
-        return self._attendance.is_abandoned(application, version, after_s)
-
-    async def _resume_stranded(self, version: Deployment, services: Container[str]) -> None:
-        count = 0
-        async for page in self._means.checks.stored.paused_by(KEEPER, version.id, services):
-            count += sum(await asyncio.gather(*(_resume(self._means, one) for one in page)))
-        if count:
-            audit("resume_invocations", version, resumed=count)
-
-    async def _drain(self, old: Deployment, paused: _Counts) -> None:
-        draining, now_s = self._drainings.get(old.id), asyncio.get_running_loop().time
-        successors = self._successors(old)
-        if draining is None or not draining.is_for(successors):
-            draining = self._drainings[old.id] = Draining(successors)
-        if now_s() < draining.due_s:
+            self._due_s = self.rollout.now_s + RETRY_S
             return
-        pinned = _count(await self._means.checks.stored.count_open(), old, successors)
-        if not pinned:
-            await self._remove(old)
-            draining.back_off(now_s())
-        elif draining.needs_pass(pinned - _count(paused, old, successors)):
-            for code in {one.id: one for one in successors.values()}.values():
+        self._drainings = {name: one for name, one in found.items() if one is not None}
+        self._needed.intersection_update(self._drainings)
+        handovers = (one for each in self._drainings.values() for one in each.handovers.values())
+        pause_s = ROUND_S if all(one.pauses for one in handovers) else HANDOVER_ROUND_S
+        self._due_s = self.rollout.now_s + pause_s if len(application.versions) > 1 else inf
+
+    def _situation(self) -> object:
+        versions = self.rollout.application.versions.items()
+        return [(self.rollout.served(one), self.rollout.handovers(name)) for name, one in versions]
+
+    async def _search(self, application: Application, name: str, paused: _Counts) -> object:
+        """Resume what the workers of this version can continue."""
+        context, version = self._context, application.versions[name]
+        served = self.rollout.served(version)
+        homed = {service for service in served if application.homes.get(service) == name}
+        counts = {key: count for key, count in paused.items() if key[0] in served}
+        if counts and (served, homed, counts) != self._searched.get(name):
+            resumed = 0
+            async for page in context.checks.stored.paused_by(RECONCILER, version.id, served):
+                resumed += sum(await asyncio.gather(*(_resume(context, one) for one in page)))
+            if resumed:
+                audit("resume_invocations", version, resumed=resumed)
+            if homed and self.rollout.move_after_s is not None:
+                await unblock_schedules(context.checks, context.controls, version, homed)
+        return served, homed, counts
+
+    async def _drain(self, name: str) -> Draining | None:
+        stored = self._context.checks.stored
+        old = self.rollout.application.versions.get(name)
+        handovers = self.rollout.handovers(name)
+        if old is None or not (handovers or self.rollout.is_abandoned(name)):
+            return None
+        draining = self._drainings.get(name)
+        if draining is None or draining.handovers != handovers:
+            draining = Draining(handovers)
+        runnable = _count(await stored.count_open(RUNNABLE), old, handovers)
+        if not _count(await stored.count_open(), old, handovers):
+            if draining.is_due(self.rollout.now_s) and self.rollout.is_abandoned(name):
+                await self._remove(name, old)
+                draining.end_pass(0, self.rollout.now_s)
+        elif draining.needs_pass(runnable, self.rollout.now_s):
+            for code in {one.code.id: one.code for one in handovers.values()}.values():
                 await _Move(
-                    self._means, old, code, draining, partial(self._is_due, old, code)
+                    self._context, old, code, draining, lambda one: self.rollout.handover(name, one)
                 ).run()
-            draining.end_pass(now_s())
+            draining.end_pass(runnable, self.rollout.now_s)
+        return draining
 
-    def _is_due(self, old: Deployment, code: Deployment, service: str) -> bool:
-        successor = self._successors(old).get(service)
-        return successor is not None and successor.id == code.id
+    async def _remove(self, name: str, old: Deployment) -> None:
+        context = self._context
 
-    async def _remove(self, old: Deployment) -> None:
-        if not self._is_abandoned(self._means.registry.schema, old):
-            return
-        uses = (await deployment_uses(self._means.checks)).deployments
+        def is_abandoned(schema: Schema) -> bool:
+            application = application_named(schema, self.rollout.application.name)
+            return application is not None and context.rollout(application).is_abandoned(name)
+
+        uses = (await deployment_uses(context.checks)).deployments
         if (use := next((one for one in uses if one.id == old.id), None)) is None:
             return
         if is_drained(use):
-            if await self._means.registry.remove_if(old.id, lambda at: self._is_abandoned(at, old)):
+            if await context.registry.remove_if(old.id, is_abandoned):
                 audit("remove_version", old, services_removed=" ".join(use.latest_for) or None)
-        elif not use.pinned and old.id not in self._needed:
-            self._needed.add(old.id)
-            schema = self._means.registry.schema
+        elif not use.pinned and name not in self._needed:
+            self._needed.add(name)
+            schema = context.registry.schema
             logger.warning(
                 "old version is kept for handlers that the current one lacks",
                 uri=old.uri,
@@ -183,77 +178,60 @@ class Drain:
             )
 
 
+@dataclass(frozen=True, slots=True)
 class _Move:
-    """The part of a pass that goes to one successor, and its `Follower`."""
+    """The part of a pass that goes to one version, and its `Follower`."""
 
-    def __init__(
-        self,
-        means: KeeperMeans,
-        old: Deployment,
-        code: Deployment,
-        draining: Draining,
-        is_due: Callable[[str], bool],
-    ) -> None:
-        self._means = means
-        self._old = old
-        self._code = code
-        self._draining = draining
-        self._is_due = is_due
-        self._counts = Counter[str]()
+    context: ReleaseContext
+    old: Deployment
+    code: Deployment
+    draining: Draining
+    handover_now: Callable[[str], Handover | None]
+    counts: Counter[str] = field(default_factory=Counter[str])
 
     async def run(self) -> None:
-        code = self._code
         try:
-            await self._means.checks.move_all(self._old.id, MoveInvocations(code.id), self)
+            await self.context.checks.move_all(self.old.id, MoveInvocations(self.code.id), self)
         finally:
-            if counts := +self._counts:
-                audit("move_invocations", self._old, to=code.uri, **counts)
+            if counts := +self.counts:
+                audit("move_invocations", self.old, to=self.code.uri, **counts)
 
     def wants(self, one: Listed) -> bool:
         """See `Follower`. The rest of a pass waits if the old version returns."""
-        handler, is_paused = f"{one.service}/{one.handler}", one.status == PAUSED
-        successor = self._draining.successors.get(one.service)
-        if successor is None or successor.id != self._code.id:
+        is_idle = one.status not in RUNNABLE
+        handover = self.draining.handovers.get(one.service)
+        if handover is None or handover.code.id != self.code.id:
             return False
-        if not self._draining.wants(handler, is_paused=is_paused):
+        if handover != self.handover_now(one.service):
+            self.draining.postpone(one.service, one.handler, is_idle=is_idle)
             return False
-        if not (is_due := self._is_due(one.service)):
-            self._draining.postpone(handler, is_paused=is_paused)
-        return is_due
+        return self.draining.wants(one.service, one.handler, is_idle=is_idle)
 
     async def judged(self, one: Listed, verdict: Verdict) -> None:
         """See `Follower`."""
-        handler, is_paused = f"{one.service}/{one.handler}", one.status == PAUSED
-        fate = self._draining.fate(handler, verdict, is_paused=is_paused)
-        if fate is Fate.MOVED:
-            self._counts["moved"] += 1
-            if is_paused and await self._is_paused_by_check(one):
-                is_resumed = await _resume(self._means, one.id)
-                self._counts["resumed"] += is_resumed
-        elif fate is Fate.STRAND and verdict is not None:
-            status = await self._strand(one, why_stranded(self._old, self._code, verdict))
-            self._counts["paused"] += status is ControlStatus.DONE
+        is_idle = one.status not in RUNNABLE
+        must_pause = self.draining.must_pause(one.service, one.handler, verdict, is_idle=is_idle)
+        if verdict is None:
+            self.counts["moved"] += 1
+            if one.status == PAUSED and await self._is_paused_by_check(one):
+                is_resumed = await _resume(self.context, one.id)
+                self.counts["resumed"] += is_resumed
+        elif must_pause and one.status != PAUSED:
+            reason = why_stranded(self.old, self.code, verdict)
+            status = await self.context.checks.pause(one.id, self.old.id, reason, RECONCILER)
+            self.counts["paused"] += status is ControlStatus.DONE
             if status in (ControlStatus.NOT_RUNNING, ControlStatus.PIN_FIXED):
-                self._draining.postpone(handler)
+                self.draining.postpone(one.service, one.handler, is_idle=is_idle)
 
     async def _is_paused_by_check(self, one: Listed) -> bool:
         columns = ("last_operation", "last_operation_by")
-        row = await self._means.controls.columns_of(parse_id_text(one.id), columns) or {}
-        return row.get("last_operation") == "pause" and row["last_operation_by"] in _CHECKS
-
-    async def _strand(self, one: Listed, reason: str) -> ControlStatus:
-        change = Stranding(parse_id_text(one.id), self._old.id, reason)
-        done = await self._means.checks.calls.call(
-            partition_key_of_id(change.invocation),
-            lambda partition: StrandInvocation(partition, change),
-            Controlled,
-        )
-        return done.status
+        row = await self.context.controls.columns_of(parse_id_text(one.id), columns) or {}
+        return row.get("last_operation") == "pause" and row["last_operation_by"] in CHECKS
 
 
-async def _resume(means: KeeperMeans, invocation: str) -> bool:
-    request = ControlRequest(Control.RESUME, parse_id_text(invocation), by=KEEPER)
-    return (await means.controls.control(request)).status is ControlStatus.DONE
+async def _resume(context: ReleaseContext, invocation: str) -> bool:
+    request = ControlRequest(Control.RESUME, parse_id_text(invocation), by=RECONCILER)
+    return (await context.controls.control(request)).status is ControlStatus.DONE
 
 
 def _count(counts: _Counts, version: Deployment, services: Container[str]) -> int:

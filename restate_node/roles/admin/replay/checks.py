@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
@@ -37,6 +37,7 @@ from restate_node.protocol.invocation.check_scope import (
 )
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.workers.releases import has_same_source
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.roles.admin.replay.replayer import HandlerNotes, InThread, Replayer
 from restate_node.roles.admin.replay.stored import (
@@ -50,6 +51,7 @@ from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Feature
+from restate_node.types.execution.incidents import Stranding
 from restate_node.types.execution.invocations import (
     RawInvocationId,
     id_text,
@@ -75,7 +77,7 @@ from restate_node.types.execution.replays import (
 )
 from restate_node.types.execution.schema import CONNECTED, Deployment, Schema
 from restate_node.types.messages.invocations import Controlled, ControlStatus
-from restate_node.types.messages.journals import MoveInvocation
+from restate_node.types.messages.journals import MoveInvocation, StrandInvocation
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.texts.textual_ids import IdKind, parse_id
 from restate_node.types.wal import Repinning
@@ -87,6 +89,7 @@ BATCH_INVOCATIONS: Final = 128
 """A page of a move stops listing when it has so many."""
 REPLAYS_MAX: Final = 8
 """At once. The service may also be serving calls."""
+REASON_CHARACTERS_MAX: Final = 1000
 MOVE_PAUSES_S: Final = (0.05, 0.25)
 """Before an invocation that has changed is checked again."""
 _SCHEDULED: Final = STAGES[Stage.SCHEDULED].text
@@ -209,6 +212,36 @@ class Checks:
         scope = scope_of_move(schema, source, code, wanted.skip)
         pin = partial(self._pin, scope, wanted.accept_unproven)
         return await _Page(self, scope, position.listing, pin, follower).move(position.batch)
+
+    async def move_one(self, invocation: RawInvocationId, code: Deployment) -> bool:
+        """Move a paused invocation, and return whether it can continue on the code. One that its
+        own failures have paused needs no proof: a fix changes what follows its last entry.
+        """
+        with suppress(JournalTooLarge):
+            async with self.stored.journal(invocation) as journal:
+                if journal is None:
+                    return False
+                target, source = journal.target, journal.deployment or code.id
+                scope = scope_of_move(self.schema.value, source, {target.service: code})
+                verdict = scope.obstacle(target.service, target.handler)
+                replayer = Replayer(self.transport, self.in_thread)
+                verdict = verdict or await replayer.proof(journal, code, None)
+                if journal.paused_by is None and isinstance(verdict, Misfit) and verdict.doubt:
+                    verdict = None
+                if source != code.id:
+                    verdict = await self._pin(scope, False, journal, verdict)
+                return verdict is None
+        return False
+
+    async def pause(self, invocation: str, deployment: str, reason: str, by: str) -> ControlStatus:
+        """Pause an invocation that cannot continue, and announce it to log, `doctor` and hook."""
+        change = Stranding(parse_id_text(invocation), deployment, reason[:REASON_CHARACTERS_MAX])
+        done = await self.calls.call(
+            partition_key_of_id(change.invocation),
+            lambda partition: StrandInvocation(partition, change, by),
+            Controlled,
+        )
+        return done.status
 
     async def export(self, text: str) -> bytes:
         """The line of a journal file for the invocation with this id."""
@@ -396,6 +429,8 @@ class _Page:
         if own is not None and own.uri == code.uri and own.created_at_ms >= one.created_at_ms:
             own = None  # The new code is registered already, and other code took the call.
         verdict = await self._replayer.proof(journal, code, own)
+        if _is_unproven(verdict) and own is not None and has_same_source(own, code):
+            verdict = None
         if self._act is None or one.status == COMPLETED:
             return verdict
         return await self._act(journal, verdict)
@@ -420,6 +455,10 @@ async def _all_pages(page_after: Callable[[str | None], Awaitable[CheckPage]]) -
         report.add(page := await page_after(after))
         if (after := page.next) is None:
             return report.page()
+
+
+def _is_unproven(verdict: Verdict) -> bool:
+    return verdict == EXPLICIT_RECOVERY or (isinstance(verdict, Misfit) and bool(verdict.doubt))
 
 
 def _text(position: Position | _MovePosition) -> str:

@@ -18,6 +18,7 @@ from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.replay.checks import Checks
 from restate_node.runtime.terminal import visible
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT
 from restate_node.types.execution.invocations import id_text, parse_id_text
 from restate_node.types.execution.replay_documents import (
@@ -64,18 +65,26 @@ async def pause_misfits(
         page = await checks.check(address, wanted, resume)
         for group in page.misfits:
             if group.subject == "open" and group.misfit.cause.is_certain:
-                by = CHECK_OF_WAIT if group.misfit == OTHER_WAIT else CHECK
-                await _pause(controls, group.ids, by)
+                await _pause(checks, controls, checks.deployment(deployment).id, group)
             report.add_misfits(replace(group, ids=group.ids[:IDS_MAX]))
         if page.next is None:
             return _lines(report.page().misfits, resumed, held, program)
         wanted = replace(wanted, after=page.next)
 
 
-async def _pause(controls: InvocationControl, ids: Sequence[str], by: str) -> None:
-    requests = [ControlRequest(Control.PAUSE, parse_id_text(one), by=by) for one in ids]
-    for start in range(0, len(requests), PAUSES_AT_ONCE):
-        await asyncio.gather(*map(controls.control, requests[start : start + PAUSES_AT_ONCE]))
+async def _pause(
+    checks: Checks, controls: InvocationControl, deployment: str, group: MisfitGroup
+) -> None:
+    by = CHECK_OF_WAIT if group.misfit == OTHER_WAIT else CHECK
+
+    async def pause(one: str) -> None:
+        if checks.cluster_format.has(Feature.ANNOUNCED_MISFITS):
+            await checks.pause(one, deployment, f"the new code does not fit: {group.misfit}", by)
+        else:
+            await controls.control(ControlRequest(Control.PAUSE, parse_id_text(one), by=by))
+
+    for start in range(0, len(group.ids), PAUSES_AT_ONCE):
+        await asyncio.gather(*map(pause, group.ids[start : start + PAUSES_AT_ONCE]))
 
 
 def _lines(

@@ -42,6 +42,7 @@ COMPLETED: Final = STAGES[Stage.COMPLETED].text
 _OPEN: Final = tuple(sorted({facts.text for facts in STAGES.values()} - {COMPLETED}))
 PAUSED: Final = STAGES[Stage.PAUSED].text
 _AT_WORK: Final = tuple(text for text in _OPEN if text != PAUSED)
+RUNNABLE: Final = (STAGES[Stage.INVOKED].text,)
 _COUNTED: Final = ("status", "target_service_name", "pinned_deployment_id", "target_handler_name")
 _LISTED: Final = (*_COUNTED, "target_service_ty", "id", "created_at")
 _OF_PAUSE: Final = ("status", "pinned_deployment_id", "last_operation", "last_operation_by")

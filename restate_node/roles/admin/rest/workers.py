@@ -2,17 +2,28 @@
 
 GET  /workers        those of all nodes, and the versions of their applications
 POST /workers/use    choose the current version of an application
+POST /workers/pin    keep its new calls on one version
+POST /workers/unpin
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.protocol.workers.releases import applications, served_elsewhere, use
+from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
+from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.workers.releases import (
+    VERSION_KEY,
+    applications,
+    pin,
+    served_elsewhere,
+    use,
+)
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.deployments import changing
 from restate_node.roles.admin.rest.exchange import json_response, read
@@ -21,20 +32,35 @@ from restate_node.roles.admin.rest.paths import serves
 from restate_node.roles.admin.sql.sources import Restriction, RowSource
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.cluster_tables import WORKERS
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.schema import Schema
 from restate_node.types.workers.worker_documents import (
     ListedVersion,
     ListedWorker,
     ListedWorkers,
+    PinVersion,
+    UnpinVersion,
     UsedVersion,
     UseVersion,
 )
 from restate_node.workers.pool import WorkerPool
 
+NOT_UPGRADED: Final = RegistrationRefusal(
+    RefusalKind.CONFLICT, "a version can be pinned when all nodes run 0.6.0 or newer: upgrade them"
+)
+
 
 class WorkerRoutes:
     """The handlers, one method each. `rows` has the table `workers`."""
 
-    def __init__(self, rows: RowSource, pool: WorkerPool, registry: SchemaRegistry) -> None:
+    def __init__(
+        self,
+        rows: RowSource,
+        pool: WorkerPool,
+        registry: SchemaRegistry,
+        cluster_format: ClusterFormat = ALL_FEATURES,
+    ) -> None:
+        self._cluster_format = cluster_format
         self._rows = rows
         self._pool = pool
         self._registry = registry
@@ -50,9 +76,16 @@ class WorkerRoutes:
         schema = self._registry.schema
         found = sorted(applications(schema), key=lambda one: one.name)
         versions = [
-            ListedVersion(one.name, name, known.id, name == one.current, counts[known.uri])
+            ListedVersion(
+                one.name,
+                name,
+                known.id,
+                name == one.current,
+                counts[known.uri],
+                name == one.current and one.history.is_pinned,
+            )
             for one in found
-            for name in one.order
+            for name in one.history.order
             if (known := one.versions.get(name)) is not None
         ]
         missing = {one.node: one.reason for one in scan.missing}
@@ -66,10 +99,33 @@ class WorkerRoutes:
         """Send the new calls of an application to this version, also if newer ones have workers."""
         wanted, served = await read(request, UseVersion), self._pool.served()
         audit(request, wanted.application, wanted.version)
-        name, version = wanted.application, wanted.version
-        used = await changing(self._registry.change(lambda at: use(at, name, version, served)))
+        name = wanted.application
+        return await self._change(name, lambda at: use(at, name, wanted.version, served))
+
+    @serves("POST /workers/pin", {200: UsedVersion}, body=PinVersion, role=AccessRole.OPERATE)
+    async def pin_version(self, request: Request) -> Response:
+        """Keep all new calls of an application on this version, whichever workers connect."""
+        wanted = await read(request, PinVersion)
+        audit(request, name := wanted.application, wanted.version)
+        may_pin = self._cluster_format.has(Feature.VERSION_PINS)
+        return await self._change(
+            name, lambda at: pin(at, name, wanted.version) if may_pin else NOT_UPGRADED
+        )
+
+    @serves("POST /workers/unpin", {200: UsedVersion}, body=UnpinVersion, role=AccessRole.OPERATE)
+    async def unpin_version(self, request: Request) -> Response:
+        """Let the new calls of an application follow its newest version with workers again."""
+        audit(request, name := (await read(request, UnpinVersion)).application)
+        return await self._change(name, lambda at: pin(at, name, None))
+
+    async def _change(
+        self, name: str, decide: Callable[[Schema], Registered | RegistrationRefusal]
+    ) -> Response:
+        used = await changing(self._registry.change(decide))
+        version = used.deployment.metadata[VERSION_KEY]
         elsewhere = served_elsewhere(used.schema, used.deployment)
-        return json_response(200, UsedVersion(name, version, elsewhere))
+        workers = self._pool.worker_counts()[used.deployment.uri]
+        return json_response(200, UsedVersion(name, version, elsewhere, workers))
 
 
 def _worker(row: dict[str, Any]) -> ListedWorker:

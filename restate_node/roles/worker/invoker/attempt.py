@@ -43,6 +43,7 @@ from restate_node.roles.worker.invoker.giving_way import GivingWay
 from restate_node.roles.worker.invoker.nudges import LAZY_READS, Nudges
 from restate_node.roles.worker.invoker.sender import Sender
 from restate_node.runtime.services import (
+    EndpointAddress,
     Exchange,
     FailureCause,
     RequestHead,
@@ -59,6 +60,7 @@ from restate_node.types.execution.attempts import (
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, Step
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.large_values import Piece, Reference, new_reference
+from restate_node.types.execution.targets import Target
 from restate_node.types.partitions import KeyRange
 from restate_node.types.wal import (
     AttemptProgress,
@@ -205,10 +207,10 @@ class Attempt:
 
         Cancellation aborts the exchange; what was reported may be stored all the same.
         """
-        destination = self._destination
         self._is_dispatched = head.dispatch is not None
         try:
-            self._exchange = exchange = await self._run.open(destination, head)
+            self._exchange = exchange = await self._run.open(self._destination, head)
+            destination = self._destination
             if head.dispatch is not None and isinstance(exchange, SlottedExchange):
                 self.worker = exchange.process
             self._sender = sender = Sender(self._context, exchange)
@@ -252,6 +254,18 @@ class Attempt:
                 self._exchange.abort()
                 if self.worker is not None and self._context.leases is not None:
                     self._context.leases.note_unreleased(self._run.invocation, self.worker.process)
+
+    def redirect(
+        self, target: Target, head: RequestHead, uri: str
+    ) -> tuple[EndpointAddress, RequestHead] | None:
+        """Run on the version at this address, if that is registered. Only before it is open."""
+        if (destination := self._context.destinations.at(uri, target, None)) is None:
+            return None
+        self._run.deployment = destination.deployment.id
+        self._destination = destination
+        self._deadlines = Deadlines(self, self._run.invocation, destination, self._context)
+        self._pin = destination.pin
+        return destination.address, destination.adopt(head)
 
     def note_activity(self) -> None:
         """The handler is at work, although its SDK is silent."""

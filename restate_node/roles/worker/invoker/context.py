@@ -105,6 +105,7 @@ class Run(Protocol):
 
     invocation: RawInvocationId
     number: int
+    deployment: str | None
     memory: Share
     last_failure: AttemptFailure | None
 

@@ -35,6 +35,7 @@ from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.workers import HolderState
 from restate_node.workers.link_exchange import ProcessId
+from restate_node.workers.waiting_line import Redirect
 
 POLL_S: Final = 1.0
 DECLINED_PAUSE_S: Final = 0.01
@@ -83,7 +84,9 @@ class Dispatcher:
         self._has_waited = False
         return destination
 
-    async def open(self, destination: Destination, head: RequestHead, suspicion: int) -> Exchange:
+    async def open(
+        self, destination: Destination, head: RequestHead, suspicion: int, redirect: Redirect | None
+    ) -> Exchange:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         pool, uri = self._context.services.pool, destination.deployment.uri
         assert pool is not None, "leases need a pool"
@@ -98,7 +101,9 @@ class Dispatcher:
                         destination.address, replace(head, dispatch=self.dispatch)
                     )
             self.dispatch = replace(dispatch, has_waited=True)
-        return await pool.open(destination.address, replace(head, dispatch=self.dispatch))
+        if self.follows_unseen_crash:  # The run pins it before it begins.
+            redirect = None
+        return await pool.open(destination.address, replace(head, dispatch=self.dispatch), redirect)
 
     async def declined(self) -> None:
         """The worker has handed the attempt back."""

@@ -99,6 +99,16 @@ class Invoker:
             return InvocationRun(invocation, queued.number, self._context, self._observer)
         return self._runs.get(invocation)
 
+    def may_run_step(self, invocation: RawInvocationId) -> bool:
+        """Whether a worker may have a step of it outside of any attempt."""
+        leases, run = self._context.leases, self._runs.get(invocation)
+        record = read_invocation(self._context.store, invocation)
+        if leases is None or record is None or (run is not None and run.is_in_flight):
+            return False
+        return leases.is_held(invocation, record.target.service) or bool(
+            run and run.waits_for_lease
+        )
+
     def begun(self) -> list[InvocationRun]:
         """The runs that have a task. The others wait for their turn."""
         return list(self._runs.values())

@@ -78,6 +78,10 @@ class TermLeases:
         process, _ = self.unreleased.get(invocation, ("", 0))
         return table.living(process) or table.holder_of(id_text(invocation), self._uris(service))
 
+    def is_held(self, invocation: RawInvocationId, service: str) -> bool:
+        """Whether a worker has reported a lease on it."""
+        return self.table.value.holder_of(id_text(invocation), self._uris(service)) is not None
+
     async def learn(self, invocation: RawInvocationId, service: str) -> bool:
         """Wait until `holder_of` also covers earlier terms. Returns whether the invocation may have
         lost its worker in a crash that no leader has seen.

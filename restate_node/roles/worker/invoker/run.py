@@ -92,6 +92,7 @@ from restate_node.types.wal import (
     WriteStream,
 )
 from restate_node.workers.link_exchange import ProcessId
+from restate_node.workers.waiting_line import Redirect
 
 logger = structlog.get_logger(__name__)
 
@@ -169,6 +170,11 @@ class InvocationRun:
         if attempt is None or attempt.is_open or pool is None:
             return False
         return pool.serves(attempt.uri)
+
+    @property
+    def waits_for_lease(self) -> bool:
+        """Whether it is between two attempts on workers, and not in the pause of a retry."""
+        return self._dispatcher is not None and self.attempt is None and self.next_retry_ms is None
 
     @property
     def is_in_flight(self) -> bool:
@@ -427,14 +433,24 @@ class InvocationRun:
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """See `Run`."""
-        if self._dispatcher is None:
-            return self._context.services.transport.open(destination.address, head)
-        return self._open_dispatched(self._dispatcher, destination, head)
+        services = self._context.services
+        redirect = None
+        if destination.may_overflow and self.attempt and self._target and not self._suspicion:
+            redirect = partial(self.attempt.redirect, self._target, head)
+        if self._dispatcher is not None:
+            return self._open_dispatched(self._dispatcher, destination, head, redirect)
+        if redirect is not None and services.pool is not None:
+            return services.pool.open(destination.address, head, redirect)
+        return services.transport.open(destination.address, head)
 
     async def _open_dispatched(
-        self, dispatcher: Dispatcher, destination: Destination, head: RequestHead
+        self,
+        dispatcher: Dispatcher,
+        destination: Destination,
+        head: RequestHead,
+        redirect: Redirect | None,
     ) -> Exchange:
-        exchange = await dispatcher.open(destination, head, self._suspicion)
+        exchange = await dispatcher.open(destination, head, self._suspicion, redirect)
         if not dispatcher.follows_unseen_crash:
             return exchange
         is_counted = dispatcher.dispatch.is_isolated

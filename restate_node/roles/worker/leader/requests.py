@@ -54,6 +54,7 @@ from restate_node.roles.worker.leader.unknown_invocations import UnknownInvocati
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types import wal
 from restate_node.types.data_format import Feature
+from restate_node.types.execution.incidents import RECONCILER
 from restate_node.types.execution.invocations import (
     Invocation,
     Outcome,
@@ -375,7 +376,8 @@ class LeaderRequests:
         run = self._invoker.find(change.invocation)
         attempt = run.attempt if run is not None and run.is_in_flight else None
         is_working = attempt is not None and not attempt.is_idle
-        if run is not None and is_working and run.deployment != change.deployment:
+        has_moved = run is not None and run.deployment == change.deployment
+        if (is_working or self._invoker.may_run_step(change.invocation)) and not has_moved:
             reply(Controlled(ControlStatus.PIN_FIXED))
             return
         ticket, committed = self._ticket(reply)
@@ -387,12 +389,18 @@ class LeaderRequests:
         key = partition_key_of_id(invocation)
         self._admit(key)
         run, record = self._invoker.find(invocation), find_invocation(self._store, invocation)
-        if run is not None and run.is_in_flight:
+        is_working = (run is not None and run.is_in_flight) or self._invoker.may_run_step(
+            invocation
+        )
+        if is_working and request.by == RECONCILER:
             reply(Controlled(ControlStatus.PIN_FIXED))
             return
         hook = None if record is None else hook_of(record.target, context.services, context.rng)
         ticket, committed = self._ticket(reply)
-        self._take(key, wal.Strand(ticket, request.change, run and run.last_wait, hook), committed)
+        fields = ticket, request.change, run and run.last_wait, hook
+        is_named = request.by != RECONCILER
+        command = wal.StrandAs(*fields, request.by) if is_named else wal.Strand(*fields)
+        self._take(key, command, committed)
 
     def write_stream(self, request: SubmitWrite, reply: Reply) -> None:
         """Write to the stream of a running attempt; reply when that is in the log. Raises

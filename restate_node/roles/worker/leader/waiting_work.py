@@ -29,7 +29,7 @@ from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.diagnosis.facts import Failing, HeldKey, MissedRuns, Undelivered, WorkFacts
-from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, KEEPER
+from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import queue_id_text
 from restate_node.types.execution.schedules import ScheduleRecord
@@ -41,7 +41,11 @@ FACTS_MAX: Final = 32
 SCHEDULES_PAGE_ROWS: Final = 128
 LATE_MS_MAX: Final = 30_000
 KEY_CHARACTERS_MAX: Final = 100
-_PAUSERS: Final[Mapping[str | None, str]] = {KEEPER: KEEPER, CHECK: CHECK, CHECK_OF_WAIT: CHECK}
+_PAUSERS: Final[Mapping[str | None, str]] = {
+    RECONCILER: RECONCILER,
+    CHECK: CHECK,
+    CHECK_OF_WAIT: CHECK,
+}
 _OLDEST_FIRST: Final = Order(newest_first=False, by_creation=False)
 
 
@@ -114,7 +118,7 @@ class WaitingWork:
                         self._age_ms(record),
                         code,
                         shortened(code, failure.get("error_message", "")),
-                        is_stranded=by == KEEPER,
+                        is_stranded=by == RECONCILER,
                         is_misfit=by == CHECK,
                     )
                 )

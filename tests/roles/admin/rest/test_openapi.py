@@ -63,11 +63,13 @@ async def test_every_operation_answers_as_described() -> None:
         await visit_replays(tour, restate, uri)
         await visit_deployments(tour)
         await tour("GET /workers")
+        await tour("POST /workers/pin", {"application": "shop", "version": "v1"}, fails=True)
+        await tour("POST /workers/unpin", {"application": "shop"}, fails=True)
         await tour("POST /workers/use", {"application": "shop", "version": "v1"}, fails=True)
     document = json.loads(tour.document)
     validate(document)
     operations = [one for methods in document["paths"].values() for one in methods.values()]
-    needs_worker = {"use_version"}  # `tests/workers/test_kept_releases.py` has its success.
+    needs_worker = {"use_version", "pin_version", "unpin_version"}  # See `tests/workers`.
     assert tour.seen | needs_worker == {operation["operationId"] for operation in operations}
 
 

@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { count, duration, firstLine } from "./format.js";
 import { badge, link, moment, notice } from "./widgets.js";
 
-const KEEPER = "release keeper";
+const RECONCILER = "release keeper";
 const CHECKS = ["replay check", "replay check of a wait"];
 const STATUSES = {
   scheduled: ["quiet", "Scheduled"],
@@ -66,7 +66,7 @@ function advice({ status, failure, is_cancelled, newer_deployment, operator }) {
   if (is_cancelled)
     return "It was cancelled, but its handler has not ended yet. Kill ends it at once.";
   if (!["paused", "backing-off"].includes(status)) return null;
-  if (status === "paused" && operator === KEEPER)
+  if (status === "paused" && operator === RECONCILER)
     return "It continues by itself when its version has a worker, or a later version fits.";
   if (newer_deployment)
     return "It does not use the newer deployment until you retry or resume it there.";

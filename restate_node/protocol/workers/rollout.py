@@ -1,0 +1,135 @@
+"""Applies the state machine of `versions` to each service of a connected application.
+
+Workers of one version may serve different services. So each service has a *home*, the version that
+gets its new calls. The open invocations of a version without workers follow them:
+
+    its workers have left            those that fit move at once
+    it is newer, so it has failed    the same, but only those that are ready to run
+    after `workers.move-after`       those that fit move, and the others are paused
+
+Driven by `roles.admin.releases`, and by `workers.version_states` for the overflow.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from restate_node.protocol.workers.draining import Handover
+from restate_node.protocol.workers.releases import Application
+from restate_node.protocol.workers.versions import ANY, LINK, Availability, Status, choose
+from restate_node.types.execution.schema import Deployment
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.messages.workers import WorkerState
+
+OVERFLOW_S: Final = 1.0
+_WITHOUT_EARLIER_STATE: Final = (TargetKind.SERVICE, TargetKind.WORKFLOW_RUN)
+
+
+@dataclass(frozen=True, slots=True)
+class Rollout:
+    """One application at one moment."""
+
+    application: Application
+    availability: Availability
+    now_s: float
+    move_after_s: float | None = None
+    """None: nothing moves, and nothing is removed."""
+
+    def served(self, version: Deployment) -> dict[str, float]:
+        """Its services that have workers, and since when."""
+        statuses = ((name, self._status(version, name)) for name in version.services)
+        return {name: status.since_s for name, status in statuses if status.is_connected}
+
+    def next_route(self) -> tuple[str, str] | None:
+        """A service whose new calls should go to another version, and that version. With `ANY` it
+        becomes current. For that, an older one must serve one of the same services.
+        """
+        application, current = self.application, self.application.current
+        services = application.versions[current].services.keys()
+        chosen = self._choose(current, ANY)
+        is_related = not services.isdisjoint(self.served(application.versions[chosen]))
+        if chosen != current and (is_related or application.history.is_older(current, chosen)):
+            return ANY, chosen
+        for service, home in application.homes.items():
+            chosen = self._choose(home, service)
+            status = self._status(application.versions[chosen], service)
+            if service in services and self._is_absent(status, application.policy.reconnecting_s):
+                chosen = current
+            if chosen != home:
+                return service, chosen
+        return None
+
+    def overflow(self, service: str, handler: str) -> Deployment | None:
+        """The previous version, if it may take a call that finds no room at its home."""
+        history, versions = self.application.history, self.application.versions
+        if history.is_pinned or (home := self.application.homes.get(service)) is None:
+            return None
+        new = versions[home].services[service].handlers.get(handler)
+        statuses = self._statuses(service)
+        older = (name for name in reversed(history.order) if history.is_older(name, home))
+        usable = (name for name in older if name in statuses and name not in history.overruled)
+        previous = next((name for name in usable if statuses[name].is_healthy(self.now_s)), None)
+        if new is None or previous is None or not statuses[home].is_connected:
+            return None
+        old = versions[previous].services[service].handlers.get(handler)
+        is_same = old is not None and (old.kind, old.input) == (new.kind, new.input)
+        return versions[previous] if is_same and new.kind in _WITHOUT_EARLIER_STATE else None
+
+    def handovers(self, version: str) -> dict[str, Handover]:
+        """Where the invocations of the version go, for each service that has no worker there."""
+        found = ((name, self.handover(version, name)) for name in self.application.services)
+        return {service: handover for service, handover in found if handover is not None}
+
+    def is_abandoned(self, version: str) -> bool:
+        """Whether it may be removed, once it is drained."""
+        application = self.application
+        if version not in application.versions or application.retained(version):
+            return False
+        current = self._status(application.versions[application.current], ANY)
+        return self._is_overdue(self._status(application.versions[version], ANY), current)
+
+    def handover(self, version: str, service: str) -> Handover | None:
+        """A dropped service goes to the current version, where none of its invocations fits."""
+        application = self.application
+        if version not in application.versions or self.move_after_s is None:
+            return None
+        home = application.homes.get(service, application.current)
+        is_served = self._status(application.versions[home], service).is_connected
+        if not (is_served or service in application.retained(home)):
+            home = application.current
+        code = application.versions[home]
+        old = self._status(application.versions[version], service)
+        new = self._status(code, service)
+        if old.is_connected or not new.is_connected:
+            return None
+        if self._is_overdue(old, new):
+            return Handover(code, old.state, pauses=True)
+        if application.history.is_older(home, version):
+            is_expected = old.is_expected(new, application.policy, self.now_s)
+            return None if is_expected else Handover(code, old.state, moves_idle=False)
+        return Handover(code, old.state) if old.has_left else None
+
+    def _is_overdue(self, old: Status, new: Status) -> bool:
+        if self.move_after_s is None or not self._is_absent(old, self.move_after_s):
+            return False
+        return new.is_connected and self.now_s - new.since_s >= LINK.backoff_s
+
+    def _is_absent(self, status: Status, seconds: float) -> bool:
+        return status.state > WorkerState.DRAINING and self.now_s - status.since_s >= seconds
+
+    def _choose(self, present: str, service: str) -> str:
+        history, policy = self.application.history, self.application.policy
+        return choose(history, present, self._statuses(service), policy, self.now_s)
+
+    def _statuses(self, service: str) -> dict[str, Status]:
+        return {
+            name: self._status(version, service)
+            for name, version in self.application.versions.items()
+            if service == ANY or service in version.services
+        }
+
+    def _status(self, version: Deployment, service: str) -> Status:
+        """For a service that the version lacks, any of its workers counts."""
+        key = version.uri, service if service in version.services else ANY
+        return self.availability.statuses.get(key) or Status(WorkerState.STARTING, self.now_s)

@@ -1,0 +1,221 @@
+"""The state machine of an application's versions, for `embedded` and `connect` alike.
+
+`History` is stored: the order of the versions, and which one is current. `Availability` is what the
+nodes report of each version's workers. `choose` combines both under a `Policy`.
+
+    STARTING ─▶ CONNECTED ─┬▶ DRAINING ─▶ LEFT     the last worker has shut down
+                           ├▶ CRASHED              its connection has ended without that
+                           └▶ RECONNECTING         its node has stopped or died, or this one has
+    any state ─▶ CONNECTED
+
+New calls go to the newest version that is CONNECTED. They fall back to an older one only when no
+newer one is expected back.
+
+Driven by `node.embedded.running_code`, and through `rollout` by `roles.admin.releases`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, TypeAlias
+
+from restate_node.types.messages.workers import WorkerState
+
+START_S: Final = 2.0
+"""From the registration of a version until all nodes know its worker."""
+CRASHES_MAX: Final = 3
+STABLE_S: Final = 60.0
+"""A version crash-loops after `CRASHES_MAX` crashes in a row, each within this time."""
+PROBATION_S: Final = 10.0
+"""It must then stay connected for so long, before it takes calls from an older version."""
+CRASH_RETENTION_S: Final = 600.0
+"""Twice the longest restart backoff of Kubernetes."""
+
+Key: TypeAlias = tuple[str, str]
+"""A version, and one of its services or `ANY`."""
+ANY: Final = ""
+Reports: TypeAlias = dict[tuple[Hashable, Key], WorkerState]
+"""By node and key."""
+Program: TypeAlias = frozenset[str]
+"""The services that one process serves."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Policy:
+    """What differs between the kinds of worker."""
+
+    left_s: float
+    crashed_s: float
+    reconnecting_s: float
+    """How long a version in each of these states is expected back."""
+    backoff_s: float
+    """After an outage, the workers of all versions reconnect within this time of each other."""
+    remembered_max: int
+    """A version from before so many others counts as new."""
+    keeps_old_code: bool
+    """Otherwise a release retires the older processes for good, and unproven calls continue."""
+
+
+LINK: Final = Policy(
+    left_s=0, crashed_s=0.5, reconnecting_s=15, backoff_s=3, remembered_max=100, keeps_old_code=True
+)
+TUNNEL: Final = replace(LINK, reconnecting_s=150, backoff_s=150)
+EMBEDDED: Final = Policy(
+    left_s=5, crashed_s=5, reconnecting_s=5, backoff_s=0, remembered_max=32, keeps_old_code=False
+)
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The stored facts. Versions are in the order of their first appearance."""
+
+    order: tuple[str, ...] = ()
+    promotions: dict[str, int] = field(default_factory=dict[str, int])
+    """The epoch at which each version last became current."""
+    overruled: tuple[str, ...] = ()
+    """Later releases that count as old, because an operator has gone back."""
+    is_pinned: bool = False
+    """Only an operator changes the current version."""
+
+    @property
+    def current(self) -> str:
+        return max(self.promotions, key=self.promotions.__getitem__, default="")
+
+    @property
+    def epoch(self) -> int:
+        return max(self.promotions.values(), default=0)
+
+    def is_older(self, version: str, than: str) -> bool:
+        return version in self.order and than in self.order[self.order.index(version) + 1 :]
+
+    def is_retired(self, version: str, since: int, policy: Policy) -> bool:
+        """Whether a process that began at the epoch `since` never gets attempts again."""
+        later = (name for name, epoch in self.promotions.items() if epoch > since)
+        return not policy.keeps_old_code and any(self.is_older(version, one) for one in later)
+
+    def seen(self, version: str, policy: Policy, *, is_old: bool = False) -> History:
+        """A worker has offered this version."""
+        if version in self.order:
+            return self
+        kept = {self.current, *self.order[1 - policy.remembered_max :]}
+        order = [name for name in self.order if name in kept]
+        order.insert(0 if is_old else len(order), version)
+        promotions = {name: epoch for name, epoch in self.promotions.items() if name in kept}
+        overruled = tuple(name for name in self.overruled if name in kept)
+        return History(tuple(order), promotions, overruled, self.is_pinned)
+
+    def promoted(self, version: str) -> History:
+        if version == self.current:
+            return self
+        return replace(self, promotions={**self.promotions, version: self.epoch + 1})
+
+    def preferred(self, version: str) -> History:
+        """An operator makes it the current and the newest version."""
+        others = [name for name in self.order if name != version]
+        later = [] if version in self.overruled else others[self.order.index(version) :]
+        overruled = tuple(name for name in others if name in (*self.overruled, *later))
+        return replace(self.promoted(version), order=(*others, version), overruled=overruled)
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The workers of one `Key`."""
+
+    state: WorkerState
+    since_s: float
+    crashes: int = 0
+    lost_s: float | None = None
+    """If they have reconnected: when they lost the former connection."""
+
+    @property
+    def is_connected(self) -> bool:
+        return self.state is WorkerState.CONNECTED
+
+    @property
+    def has_left(self) -> bool:
+        return self.state in (WorkerState.DRAINING, WorkerState.LEFT)
+
+    def recent_crashes(self, now_s: float) -> int:
+        kept_s = STABLE_S if self.is_connected else CRASH_RETENTION_S
+        return self.crashes if now_s - self.since_s < kept_s else 0
+
+    def is_healthy(self, now_s: float) -> bool:
+        is_proven = self.crashes < CRASHES_MAX or now_s - self.since_s >= PROBATION_S
+        return self.is_connected and is_proven
+
+    def then(self, state: WorkerState, now_s: float) -> Status:
+        if state is self.state:
+            return self
+        crashes = self.recent_crashes(now_s) + (state is WorkerState.CRASHED)
+        was_lost = self.state in (WorkerState.CRASHED, WorkerState.RECONNECTING)
+        return Status(state, now_s, crashes, self.since_s if was_lost else None)
+
+    def is_expected(self, beside: Status, policy: Policy, now_s: float) -> bool:
+        """Whether calls wait for these absent workers, although those `beside` are connected."""
+        absent_s = now_s - self.since_s
+        if self.has_left or self.state is WorkerState.STARTING:
+            return absent_s < (policy.left_s if self.has_left else START_S)
+        apart_s = None if beside.lost_s is None else abs(beside.lost_s - self.since_s)
+        was_near = apart_s is not None and apart_s < LINK.reconnecting_s
+        was_outage = was_near and beside.since_s >= self.since_s
+        wait_s = policy.crashed_s if self.state is WorkerState.CRASHED else policy.reconnecting_s
+        return absent_s < wait_s or (was_outage and now_s - beside.since_s < policy.backoff_s)
+
+
+class Availability:
+    """The `Status` of each key, from the reports of all nodes."""
+
+    def __init__(self) -> None:
+        self.statuses: dict[Key, Status] = {}
+        self._present: set[tuple[Hashable, Key]] = set()
+
+    def observe(self, keys: Iterable[Key], reports: Reports, now_s: float) -> None:
+        """Take the registered keys, and what each living node says. A departure counts once, and
+        only if this observer has seen those workers: an older report proves nothing.
+        """
+        former = self._present
+        self._present = {at for at, state in reports.items() if state <= WorkerState.DRAINING}
+        states: dict[Key, WorkerState] = {}
+        for node, key in former | self._present:
+            state = reports.get((node, key), WorkerState.RECONNECTING)
+            states[key] = min(state, states.get(key, state))
+        known = self.statuses
+        first = Status(WorkerState.STARTING if known else WorkerState.RECONNECTING, now_s)
+        self.statuses = {}
+        for key in (*keys, *(key for key in known if known[key].recent_crashes(now_s))):
+            status = known.get(key, first)
+            self.statuses[key] = status.then(states.get(key, status.state), now_s)
+
+    def crash_loops(self, now_s: float) -> dict[str, int]:
+        """The versions of which a service crash-loops, with the number of crashes."""
+        counts = sorted((one.recent_crashes(now_s), key[0]) for key, one in self.statuses.items())
+        return {version: count for count, version in counts if count >= CRASHES_MAX}
+
+
+def choose(
+    history: History, present: str, statuses: Mapping[str, Status], policy: Policy, now_s: float
+) -> str:
+    """The version for the new calls that now go to `present`. `statuses` has the candidates."""
+    if history.is_pinned and history.current in statuses:
+        return history.current
+    connected = [name for name in history.order if name in statuses and statuses[name].is_connected]
+    healthy = [name for name in connected if name == present or statuses[name].is_healthy(now_s)]
+    best = (healthy or connected or [present])[-1]
+    for name, status in statuses.items():
+        is_skipped = history.is_older(best, name) and not history.is_older(present, name)
+        if (
+            is_skipped
+            and name not in connected
+            and status.is_expected(statuses[best], policy, now_s)
+        ):
+            return present
+    return best
+
+
+def unreleased(old: Sequence[Program], new: Sequence[Program]) -> list[Program]:
+    """The old programs that no new one replaces. Their workers are only absent, so their services
+    stay. A release drops a service if it has the others of that program, but not this one.
+    """
+    changed = [program for program in new if program not in old]
+    return [one for one in old if one not in new and all(map(one.isdisjoint, changed))]

@@ -1,0 +1,62 @@
+"""Lets a schedule run again after a release, if a run that earlier code has paused blocks it.
+
+    the run fits the new code    it continues there
+    otherwise                    it stays paused, and the schedule no longer waits for it
+
+A run that an operator has paused, or the new code itself, keeps blocking its schedule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+import structlog
+
+from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
+from restate_node.roles.admin.replay.checks import Checks
+from restate_node.roles.admin.replay.stored import PAUSED
+from restate_node.types.execution.incidents import CHECKS, RECONCILER
+from restate_node.types.execution.invocations import RawInvocationId, parse_id_text
+from restate_node.types.execution.schema import Deployment
+from restate_node.types.messages.invocations import Control
+
+logger = structlog.get_logger(__name__)
+
+_COLUMNS: Final = (
+    "status",
+    "modified_at",
+    "pinned_deployment_id",
+    "last_operation",
+    "last_operation_by",
+)
+
+
+async def unblock_schedules(
+    checks: Checks, controls: InvocationControl, code: Deployment, services: Container[str]
+) -> None:
+    """For these services, whose new calls go to `code`. Raises as `Checks`."""
+    async for view in checks.schedules.all():
+        is_blocked = view.running and view.status == "active" and view.overlap != "allow"
+        if is_blocked and view.last_run and view.target.partition("/")[0] in services:
+            await _unblock(
+                checks, controls, code, view.name, parse_id_text(view.last_run.invocation_id)
+            )
+
+
+async def _unblock(
+    checks: Checks, controls: InvocationControl, code: Deployment, name: str, run: RawInvocationId
+) -> None:
+    row = await controls.columns_of(run, _COLUMNS)
+    if row is None or row["status"] != PAUSED:
+        return
+    by = row["last_operation_by"] if row["last_operation"] == "pause" else None
+    has_failed_elsewhere = by is None and row["pinned_deployment_id"] not in (None, code.id)
+    is_earlier = by in (None, *CHECKS) and row["modified_at"] < code.created_at_ms
+    if not (has_failed_elsewhere or is_earlier):
+        return
+    if await checks.move_one(run, code):
+        await controls.control(ControlRequest(Control.RESUME, run, by=RECONCILER))
+        logger.info("paused run of a schedule continues on new code", schedule=name)
+    elif await checks.schedules.detach(name, run):
+        logger.warning("schedule no longer waits for its paused run", schedule=name)

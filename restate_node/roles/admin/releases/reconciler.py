@@ -1,0 +1,120 @@
+"""Sends new calls to the right version, and has the others drained.
+
+Each admin node has a reconciler, and only that of the controller acts. It stores nothing, so the
+next one can begin at any point. If two act for a moment, each decides on the stored registry.
+
+Drives `protocol.workers.rollout`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Final
+
+import structlog
+
+from restate_node.cluster.metadata_errors import MetadataError
+from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.workers.releases import (
+    Application,
+    application_named,
+    applications,
+    route,
+)
+from restate_node.roles.admin.registry import RegistryRefused
+from restate_node.roles.admin.releases.drain import RETRY_S, Drain, ReleaseContext, audit
+from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types.execution.schema import Schema
+from restate_node.wire.storage_codec import CodecError
+
+logger = structlog.get_logger(__name__)
+
+TICK_S: Final = 0.25
+
+
+class Reconciler:
+    """`run` is its task. Each application has jobs of its own, so none holds up another."""
+
+    def __init__(
+        self, context: ReleaseContext, has_turn: Callable[[], bool], tasks: TaskCenter
+    ) -> None:
+        self._context = context
+        self._has_turn = has_turn
+        self._tasks = tasks
+        self._drains: dict[str, Drain] = {}
+        self._jobs: dict[tuple[str, str], asyncio.Task[None]] = {}
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        try:
+            while True:
+                self._tick()
+                await asyncio.sleep(TICK_S)
+        finally:
+            self._forget()
+
+    def _tick(self) -> None:
+        if not self._has_turn():
+            self._forget()
+            return
+        self._jobs = {key: job for key, job in self._jobs.items() if not job.done()}
+        former, self._drains = self._drains, {}
+        for application in applications(self._context.registry.schema):
+            name = application.name
+            rollout = self._context.rollout(application)
+            drain = self._drains[name] = former.get(name) or Drain(rollout, self._context)
+            drain.rollout = rollout
+            if rollout.next_route() is not None:
+                self._start("promotion", name, partial(self._reroute, name))
+            elif drain.has_work():
+                self._start("drain", name, drain.round)
+
+    def _start(self, kind: str, name: str, job: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if (kind, name) not in self._jobs:
+            self._jobs[kind, name] = self._tasks.spawn(TaskKind.BACKGROUND, kind, job())
+
+    def _forget(self) -> None:
+        for job in self._jobs.values():
+            job.cancel()
+        self._jobs.clear()
+        self._drains.clear()
+
+    async def _reroute(self, name: str) -> None:
+        """Make the changes that are due."""
+        changes: list[tuple[Application, str, str]] = []
+
+        def decide(schema: Schema) -> Registered | RegistrationRefusal:
+            changes.clear()
+            if (found := application_named(schema, name)) is None:
+                return RegistrationRefusal(RefusalKind.NOT_FOUND, "the application was removed")
+            if (change := self._context.rollout(found).next_route()) is None:
+                return Registered(schema, found.versions[found.current], is_new=False)
+            changes.append((found, *change))
+            return route(schema, found, *change)
+
+        try:
+            while await self._context.registry.change(decide) and changes:
+                _report(*changes[0])
+        except (RegistryRefused, MetadataError, CodecError) as error:
+            logger.warning("current version not changed", application=name, reason=str(error))
+            await asyncio.sleep(RETRY_S)
+
+
+def _report(before: Application, service: str, version: str) -> None:
+    details = {"instead_of": before.current}
+    if service:
+        details = {"instead_of": before.homes[service], "service": service}
+    names = {"application": before.name, "version": version, **details}
+    is_back = before.history.is_older(version, details["instead_of"])
+    if is_back and version in before.history.overruled:
+        is_back = False
+        logger.warning(
+            "overruled release runs again", **names, reason="the chosen one has no worker"
+        )
+    elif is_back:
+        logger.warning("release rolled back", **names, reason="no newer version has a worker")
+    else:
+        logger.info("new calls return to a newer version", **names)
+    audit("roll_back" if is_back else "roll_forward", before.versions[version], **details)

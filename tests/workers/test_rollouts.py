@@ -1,0 +1,177 @@
+"""Where new calls go during a rollout, with the real SDK in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+import restate
+
+from restate_node.protocol.workers.leases import LEASE_S
+from restate_node.types.options.workers import WorkersOptions
+from tests.waiting import until
+from tests.workers.shop_app import Steps
+from tests.workers.test_kept_releases import Shop
+from tests.workers.worker_world import WorkerWorld, run
+
+APPLICATION = {"application": "shop"}
+
+
+@pytest.mark.parametrize(("nodes", "overflow"), [(2, True), (1, False)])
+def test_calls_overflow_after_a_second(nodes: int, overflow: bool) -> None:
+    """Goal: and stay on that version, unless the option forbids it. How: one busy new worker."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, nodes, workers=WorkersOptions(overflow=overflow))
+        await shop.release("v1", f"node-{nodes}", step="old step", slots=1)
+        await shop.release("v2", slots=1)
+        await shop.begin("long", step_s=4)
+        for name in "abc":
+            await shop.send(name, waits=True)
+        await asyncio.sleep(0.8)
+        assert len(shop.approvals) == 1
+        await until(lambda: len(shop.approvals) == 4, 2 if overflow else 9)
+        await until(lambda: shop.shipped, 5)
+        for name in "abc":
+            await shop.approve(name)
+        await until(lambda: len(shop.shipped) == 4, 2)
+        assert shop.shipped == dict.fromkeys("abc", "v1" if overflow else "v2") | {"long": "v2"}
+
+    run(story)
+
+
+def test_a_pin_holds_whichever_worker_connects(caplog: pytest.LogCaptureFixture) -> None:
+    """Goal: until it ends. How: a release beside the pinned version, which then stops."""
+    caplog.set_level("INFO", "restate_node")
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        old = await shop.release("v1")
+        await shop.admin("POST /workers/pin", APPLICATION | {"version": "v1"})
+        await shop.release("v2")
+        assert await shop.serving() == "v1"
+        await old.stop()
+        await shop.send("waits")
+        await asyncio.sleep(3)
+        listed = (await shop.admin("GET /workers"))["versions"]
+        assert [one["is_pinned"] for one in listed] == [True, False] and "waits" not in shop.shipped
+        await shop.admin("POST /workers/unpin", APPLICATION)
+        await until(lambda: shop.shipped.get("waits") == "v2", 1)
+
+    run(story)
+    assert "this worker gets no new calls: shop is pinned to v1" in caplog.messages
+
+
+def test_a_crash_loop_stops_no_call() -> None:
+    """Goal: new calls fall back at once, and a running one after its lease. How: three kills."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await shop.release("v1")
+        for name in "abc":
+            assert "version-crash-loops" not in await shop.findings()
+            new = await shop.release("v2")
+            await shop.begin(name, step_s=0.5)
+            new.kill()
+            await asyncio.sleep(0.1)
+            assert await asyncio.wait_for(shop.serving(), 1) == "v1"
+            await until(lambda name=name: shop.shipped.get(name) == "v1", LEASE_S + 2)
+        assert "connect://shop/v2" in (await shop.findings())["version-crash-loops"]
+        await shop.release("v2")
+        assert await shop.serving() == "v1"
+
+    run(story)
+
+
+def test_a_leased_invocation_does_not_fall_back() -> None:
+    """Goal: its step runs once. How: the newest worker is cut off for less than its lease."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop, steps = await Shop.open(world), Steps()
+        await world.connect(steps.app("v1"), version="v1")
+        new = await world.connect(steps.app("v2"), "node-1", version="v2")
+        call = asyncio.ensure_future(shop.request("/Shop/work", ["long", 6]))
+        await asyncio.sleep(1)
+        world.loop.pause(new.life)
+        world.network.reset(new.life.host, "node-1")
+        await asyncio.sleep(3)
+        assert await shop.request("/Shop/work", ["short", 0]) == "v1"
+        world.loop.resume(new.life)
+        assert (await call, steps.begun) == ("v2", [("v2", "long"), ("v1", "short")])
+
+    run(story)
+
+
+def test_the_service_of_an_absent_program_stays() -> None:
+    """Goal: with its open invocations. How: only the other program gets the new version."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, workers=WorkersOptions(move_after_ms=1000))
+        await (await shop.release("v1")).stop()
+        mail = await world.connect(Steps().app("v1", "Mail"), version="v1")
+        await shop.request("/Mail/wait/send")
+        await asyncio.sleep(1)
+        await mail.stop()
+        await shop.release("v2")
+        await asyncio.sleep(6)
+        assert (shop.versions, await shop.paused()) == ({"v1", "v2"}, set())
+        await world.connect(Steps().app("v2", "Mail"), version="v2")
+        await until(lambda: shop.versions == {"v2"}, 9)
+
+    run(story)
+
+
+@pytest.mark.parametrize("digest", ["same", "other"])
+def test_identical_code_needs_no_proof(digest: str) -> None:
+    """Goal: only that. How: the worker dies with the leaders that know what its handlers await."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, workers=WorkersOptions(move_after_ms=1000))
+        old = await shop.release("v1", digest="same")
+        for number in range(2):
+            await shop.begin(str(number), waits=True)
+        old.kill()
+        for name in list(world.nodes):
+            world.kill(name)
+        await world.cluster(workers=WorkersOptions(move_after_ms=1000))
+        await shop.release("v2", digest=digest)
+        await until(lambda: shop.versions == {"v2"} or shop.incidents, 60)
+        assert bool(shop.incidents) == (digest == "other")
+
+    run(story)
+
+
+def reports(version: str, step: str, written: list[str]) -> Any:
+    """Its step fails unless the version is `fixed`."""
+    policy = restate.InvocationRetryPolicy(max_attempts=1)
+    service = restate.Service("Reports", invocation_retry_policy=policy)
+
+    async def write() -> None:
+        assert version == "fixed"
+        written.append(step)
+
+    @service.handler()
+    async def nightly(ctx: restate.Context) -> None:
+        await ctx.run_typed(step, write)
+
+    return restate.app([service])
+
+
+@pytest.mark.parametrize("step", ["write", "renamed"])
+def test_a_release_unblocks_a_schedule(step: str) -> None:
+    """Goal: its paused run continues, or is left behind. How: a bug, another one, and the fix."""
+    written: list[str] = []
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        for version in ("buggy", "still buggy"):
+            await world.connect(reports(version, "write", written), version=version)
+            await shop.caller.run(shop.caller.node.schedule("n", "Reports/nightly", every="1s"))
+            await asyncio.sleep(4)
+            assert (await shop.admin("GET /schedules/n"))["started"] == 1
+        await world.connect(reports("fixed", step, written), version="fixed")
+        await until(lambda: len(written) > 1, 4)
+        assert len(await shop.paused()) == (step == "renamed")
+
+    run(story)
