@@ -44,7 +44,9 @@ class Walk(OperatedCluster):
 
     def register(self) -> None:
         body = json.dumps({"uri": serve_application(restate.app([counter]), OPERATOR)}).encode()
-        self.until(lambda: http(f"{self.first.admin}/deployments", body)[0] == 201, "registered")
+        self.until(
+            lambda: http(f"{self.first.admin}/deployments", body)[0] in (200, 201), "registered"
+        )
         self.count_at(self.first)
 
     def launch(self, name: str, *keys: str) -> HostedNode:
