@@ -108,10 +108,23 @@ async def approve(ctx: restate.WorkflowSharedContext) -> None:
     await ctx.promise("ok").resolve(True)
 
 
+payment = restate.Workflow("Payment")
+
+
+@payment.main()
+async def collect(ctx: restate.WorkflowContext) -> None:
+    await ctx.run_typed("charge", charge, customer=ctx.key())
+
+
+@store.handler()
+async def subscribe(ctx: restate.Context, customer: str) -> None:
+    await ctx.workflow_call(collect, customer, None)
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     with shop.cluster(tmp_path_factory.mktemp("chains"), 1) as [started]:
-        shop.register(started, serve_here(trips, store, account, order))
+        shop.register(started, serve_here(trips, store, account, order, payment))
         yield started
 
 
@@ -204,3 +217,17 @@ def test_a_workflow_continues_with_open_waits(invocations: Invocations, node: No
     assert invocations("restart", id, "--from", "charge", "--key", "7b")["done"] == 1
     until("approved and packed")
     assert done.count("packed") == 1
+
+
+def test_the_caller_of_a_failed_workflow(invocations: Invocations, node: NodeProcess) -> None:
+    """Goal: the plan does not count on the caller to run it again, and its remedy works."""
+    declined.add("dee")
+    send(node, "Store/subscribe", "dee")
+    chosen = "--failure", "declined dee"
+    invocations.wait_for(2, *chosen, "--status", "failed")
+    declined.clear()
+    assert invocations("restart", *chosen, "--dry-run")["refused"] == 1
+    assert "Purge them first" in invocations.text("restart", *chosen, "--dry-run").stdout
+    invocations("purge", "--service", "Payment")
+    assert counts(invocations("restart", *chosen)) == (1, 0)
+    until("charged dee")

@@ -18,7 +18,10 @@ from typing import Final
 
 import msgspec
 
+from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.types.execution.batches import BatchAction
+from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.journal_commands import WorkflowTarget
 
 DEPTH_MAX: Final = 64
 """A handler that sends to itself makes a chain of any length."""
@@ -42,12 +45,19 @@ class ChainRow(msgspec.Struct, frozen=True, gc=False):
     completion_failure: str | None = None
     """At least its code."""
     idempotency_key: str | None = None
-    target_service_ty: str | None = None
+    target_service_name: str | None = None
+    target_service_key: str | None = None
+    scope: str | None = None
 
     @property
     def is_deduplicated(self) -> bool:
         """Whether a second call with the same key would get the outcome of this one."""
-        return self.idempotency_key is not None or self.target_service_ty == "workflow"
+        if self.idempotency_key is not None:
+            return True
+        if self.target_service_name is None or self.target_service_key is None:
+            return False
+        run = WorkflowTarget(self.target_service_name, self.target_service_key, self.scope)
+        return self.id == id_text(resolve(run))
 
     def caller(self, action: BatchAction) -> str | None:
         """The invocation from which the action reaches this one."""

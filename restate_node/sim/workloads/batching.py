@@ -48,7 +48,6 @@ NEW_TRIP_PROBABILITY: Final = 0.3
 RECENT_TRIPS: Final = 3
 PATIENCE_SECONDS: Final = (0.01, 0.05, 5.0, 5.0)
 """After this time the operator breaks a batch off."""
-_COLUMNS: Final = (*CHAIN_COLUMNS, "target_service_key")
 _FIRST_HANDLERS: Final = {BatchAction.CANCEL: "plan", BatchAction.RESTART: "buy"}
 
 
@@ -167,10 +166,10 @@ class _Traveller:
                     table=SYS_INVOCATION.name,
                     after=after,
                     service=SERVICE,
-                    columns=_COLUMNS,
+                    columns=CHAIN_COLUMNS,
                 )
                 page = await node.parts.calls.call(partition.key_range.start, read, Rows)
-                found += (dict(zip(_COLUMNS, row, strict=True)) for row in page.rows)
+                found += (dict(zip(CHAIN_COLUMNS, row, strict=True)) for row in page.rows)
                 after = page.after
         of_trip = [row for row in found if row["target_service_key"].startswith(f"{trip}.")]
         return msgspec.convert(of_trip, list[ChainRow])

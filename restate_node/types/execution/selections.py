@@ -137,7 +137,6 @@ class SelectedRow(msgspec.Struct, frozen=True, gc=False):
     completion_failure: str | None = None
     last_failure: str | None = None
     target_service_key: str | None = None
-    target_service_ty: str | None = None
     idempotency_key: str | None = None
 
     @property

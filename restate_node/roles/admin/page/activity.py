@@ -55,7 +55,7 @@ _FAILURES: Final = """
     select id, status, target_service_name as service, target_handler_name as handler,
         coalesce(pinned_deployment_id, last_attempt_deployment_id) as deployment,
         left(coalesce(completion_failure, last_failure), 2000) as message, invoked_by_id,
-        invoked_as, idempotency_key, target_service_ty
+        invoked_as, idempotency_key, target_service_name, target_service_key, scope
     from sys_invocation where {condition} order by modified_at desc limit {limit}"""
 
 
