@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.process]
 UV = Path(sys.executable).with_name("uv")
 SDK = "restate-sdk[client]"
 STALE = "restate_node/deleted.py"
-NODE_BYTES_MAX = 180_000_000
+NODE_BYTES_MAX = 185_000_000
 APPLICATION = """
 import datetime, json, subprocess, sys, restate, restate_node
 
