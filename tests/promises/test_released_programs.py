@@ -1,0 +1,51 @@
+"""The examples and user-level tests of the last release pass, unchanged, with today's package.
+
+`test_public_api` compares names. These tests notice a changed default.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.process.released import ROOT, unpack_release
+
+RELEASE = "0.5.0"
+FILES = ("tests", "examples", "docs", "config", "benchmarks", "README.md", "pyproject.toml")
+SUITES = {
+    "examples": "examples tests/promises/test_examples.py",
+    "fixture": "tests/testing",
+    "embedded": "tests/embedding/test_embedded_*.py",
+    "workers": "tests/workers/test_real_workers.py tests/workers/test_worker_program.py",
+    "restatectl": "tests/process/test_acting_on_many.py tests/access/test_token_commands.py",
+    "manual": " ".join(
+        f"tests/promises/test_{page}_page.py"
+        for page in ("changing_code", "failures", "flow_control", "recipes", "schedules")
+    ),
+}
+LEFT_OUT = {
+    "test_an_installation_needs_no_checkout": "it builds with the release's project file",
+    "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
+}
+"""With the reason. It is never that a user's program has broken."""
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize("suite", SUITES)
+def test_programs_of_the_release_still_work(tmp_path: Path, suite: str) -> None:
+    """Goal: an upgrade breaks no program. How: the release's tree from git, with our package."""
+    tree = unpack_release(tmp_path, RELEASE, FILES)
+    (tree / "restate_node").symlink_to(ROOT / "restate_node")
+    paths = [sorted(tree.glob(pattern)) for pattern in SUITES[suite].split()]
+    assert all(paths)
+    command = [
+        *(sys.executable, "-m", "pytest", "--tb=short", "-m", ""),
+        *("-W", "ignore::DeprecationWarning"),
+        *("-k", f"not ({' or '.join(LEFT_OUT)})"),
+        *(path for found in paths for path in found),
+    ]
+    assert subprocess.run(command, cwd=tree).returncode == 0
