@@ -26,6 +26,7 @@ from restate_node.application.quiet_checks import quiet_if_check
 from restate_node.application.steps.attempt import CURRENT, Attempt
 from restate_node.application.steps.backpressure import Backpressure
 from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.late_results import ResultLink
 from restate_node.application.steps.runner import StepRunner
 from restate_node.application.steps.threads import CALLS_MAX, THREADS_MIN, Job, StepThreads
 from restate_node.application.tracing import continue_trace, own_error_scope
@@ -66,7 +67,7 @@ class Handlers:
     offer: Offer
 
 
-class TaskOwner(Protocol):
+class TaskOwner(ResultLink, Protocol):
     """What attempts need of the `KeptLink`."""
 
     def new_context(self) -> Context: ...
@@ -88,7 +89,7 @@ class Attempts:
         self._limit = handlers.offer.slots
         self._threads = StepThreads(max(THREADS_MIN, self._limit or _default_pool_size()))
         self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
-        self.runner = StepRunner(self._follow)
+        self.runner = StepRunner(tasks, self._follow)
         self._in_slots: dict[Execution, None] = {}
         self._calls: dict[asyncio.Timeout, Execution] = {}
         """The open ones of `node.client`, by what can end their wait."""
@@ -212,6 +213,8 @@ class Attempts:
 
     def close(self) -> None:
         self._give_up(except_for=self.in_threads)
+        for execution in self.in_threads:
+            execution.cancel_steps(spares_threads=False)
         self._threads.close()
 
     async def _until_empty(self) -> None:
@@ -233,6 +236,11 @@ class Attempts:
     def _give_up(self, *, except_for: Sequence[Execution]) -> None:
         for execution in list(self.runner.executions.values()):
             if execution not in except_for:
+                if execution.has_results:
+                    logger.warning(
+                        "a result is not stored, so a step of %s may run again",
+                        execution.invocation,
+                    )
                 execution.drop_steps()
                 execution.hand_back()
                 self.runner.release(execution)

@@ -11,6 +11,7 @@ import pickle
 import subprocess
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -43,7 +44,7 @@ def with_watchdog(new_dialer: Callable[[], Dialer], process: str) -> Generator[N
     """Run a watchdog within the block. It follows the running loop."""
     with ExitStack() as block:
         try:
-            _start_watchdog(pickle.dumps((new_dialer, process)), block)
+            _start_watchdog(pickle.dumps(partial(_speak_for, new_dialer, process)), block)
         except (OSError, EmbeddingError) as error:
             logger.warning(
                 "no watchdog runs, so a step that holds the GIL may be repeated: %s", error
@@ -82,9 +83,8 @@ def _start_watchdog(settings: bytes, block: ExitStack) -> None:
     block.callback(stop)
 
 
-def speak_for(parent: int, settings: bytes) -> None:
+def _speak_for(new_dialer: Callable[[], Dialer], process: str, parent: int) -> None:
     """The watchdog's work, from the first time that it is needed until the worker has ended."""
-    new_dialer, process = pickle.loads(settings)
     with asyncio.Runner() as runner:
         messenger = _Messenger(new_dialer, process)
         while (has_beat := watchdog.has_beat(parent, 0)) is not None:

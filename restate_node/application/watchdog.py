@@ -6,7 +6,8 @@ to a node, a killed process looks like a proxy that reloads. The watchdog knows 
     the worker's loop writes no byte for a while   it renews the worker's leases
     the worker has ended                           it ends them at once
 
-This file is its program, too. Until it is needed, it imports nothing of this package.
+This file is its program, too. Until it is needed, it imports nothing of this package. Then it calls
+the function that the worker has sent ahead of its first byte.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ def _main() -> None:
     while has_beat(int(parent), SILENT_S):
         pass
     sys.path[:] = path
-    from restate_node.application.liveness import speak_for
+    import pickle
 
-    speak_for(int(parent), settings)
+    pickle.loads(settings)(int(parent))
 
 
 if __name__ == "__main__":

@@ -77,6 +77,10 @@ OWN_TASKS: Final = (
 )
 """The SDK's most frequent tasks that run no handler and no step."""
 _UNNUMBERED: Final[tuple[Any, str]] = None, ""
+_UNORDERED: Final = (
+    "%s:%d: this asyncio task has waited for something outside of the journal, while another task "
+    "uses ctx. A replay may swap their results: move that wait into a step, or use restate.gather"
+)
 _SERIALIZED: Final = SimpleNamespace(serialize=bytes)
 
 Function: TypeAlias = Callable[..., Any]
@@ -347,19 +351,49 @@ async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
     attempt.context = ctx
     if attempt.has_positions and (host := STEP_HOST.get()) is not None:
         attempt.host = host
-        host.begin(ctx.invocation.random_seed)
+        codec, is_explicit = (
+            named.get("journal_codec"),
+            getattr(ctx.vm, "explicit_cancellation", False),
+        )
+        host.begin(ctx.invocation.random_seed, codec, is_cancellable=not is_explicit)
     try:
         return await _plain.invoke_handler(*arguments, ctx=ctx, **named)
     except asyncio.CancelledError as error:
         _refuse_if_stray(error)
         raise
-    except Exception:
-        for handle, (position, _) in attempt.steps.items():
-            if handle in attempt.abandoned and attempt.host is not None and position is not None:
-                attempt.host.cancel_step(position)
+    except Exception as error:
+        _leave_steps(attempt, error)
         raise
+    except BaseExceptionGroup as group:  # The SDK knows its own exceptions only outside of a group.
+        if group.subgroup(_sdk.SdkInternalBaseException) is None:  # pyright: ignore
+            raise
+        raise _sdk.SdkInternalException from None
     finally:
         attempt.task = attempt.context = None
+
+
+def _leave_steps(attempt: HookedAttempt, error: BaseException) -> None:
+    """The handler has raised. Its steps go on, except those for which its own timeout is over."""
+    if (
+        attempt.host is None
+        or not attempt.host.has_running_steps
+        or isinstance(error, _sdk.TerminalError)
+    ):
+        return
+    if not _is_timeout(error):
+        _warn_once(
+            "a handler has raised %s beside a running step, and has left its `with` blocks: "
+            "open what a step uses within the step",
+            type(error).__name__,
+        )
+        return
+    for handle in filter(attempt.steps.__contains__, attempt.abandoned):
+        attempt.host.cancel_step(attempt.steps[handle][0])
+
+
+def _is_timeout(error: BaseException) -> bool:
+    inner = filter(None, (error.__context__, *getattr(error, "exceptions", ())))
+    return isinstance(error, TimeoutError) or any(map(_is_timeout, inner))
 
 
 async def _wait(context: Any, target: Any) -> None:
@@ -377,6 +411,8 @@ async def _wait(context: Any, target: Any) -> None:
         await attempt.poller.waits.wait(target)
     except asyncio.CancelledError:
         attempt.abandoned += tuple(_handles(target))
+        if attempt.host is not None:
+            await attempt.host.outlast_threads()
         raise
 
 
@@ -452,7 +488,7 @@ def _await_future(future: Any) -> Any:
     if attempt is not None and attempt.task is not None:
         if attempt.is_polling and attempt.has_positions and _has_other_waits(attempt):
             caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
-            _warn_of_order(caller.f_code.co_filename, caller.f_lineno)
+            _warn_once(_UNORDERED, caller.f_code.co_filename, caller.f_lineno)
         if attempt.poller is None and asyncio.current_task() is not attempt.task:
             attempt.poller = _SdkPoller(attempt.context, attempt)
         if attempt.poller is not None:
@@ -468,14 +504,8 @@ def _has_other_waits(attempt: HookedAttempt) -> bool:
 
 
 @cache
-def _warn_of_order(file: str, line: int) -> None:
-    logger.warning(
-        "%s:%d: this asyncio task has waited for something outside of the journal, while another "
-        "task uses ctx. A replay may swap their results: move that wait into a step, or use "
-        "restate.gather",
-        file,
-        line,
-    )
+def _warn_once(text: str, *values: object) -> None:
+    logger.warning(text, *values)
 
 
 class _SdkPoller:

@@ -25,8 +25,11 @@ class StepCall(NamedTuple):
 class StepHost(Protocol):
     """Runs the steps of one attempt, and keeps them beyond it."""
 
-    def begin(self, seed: int) -> None:
-        """The handler begins. All attempts of one invocation have the same seed."""
+    def begin(self, seed: int, codec: object = None, *, is_cancellable: bool = True) -> None:
+        """The handler begins. All attempts of one invocation have the same seed. The `encode` of
+        the codec applies to results. Unless `is_cancellable`, the handler itself decides what a
+        cancellation stops.
+        """
         ...
 
     def run_step(self, call: StepCall) -> Awaitable[bytes]:
@@ -48,6 +51,15 @@ class StepHost(Protocol):
     async def outlast_steps(self, on_release: Callable[[], None]) -> None:
         """Wait for the steps that this attempt has started. `on_release` runs if none is needed."""
         ...
+
+    async def outlast_threads(self) -> None:
+        """The handler's task is cancelled, as at the end of its loop. Wait for the `def` steps that
+        go on without its attempt.
+        """
+        ...
+
+    @property
+    def has_running_steps(self) -> bool: ...
 
     def should_stop(self) -> bool: ...
 

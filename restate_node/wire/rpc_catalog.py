@@ -163,6 +163,7 @@ METHODS: tuple[Method, ...] = (
     _row(163, workers.ClosePipe, None, Swimlane.INGRESS),
     _row(164, workers.FenceAttempts, workers.WorkersHere, Swimlane.GENERAL),
     _row(165, workers.ReleaseLease, None, Swimlane.GENERAL),
+    _row(166, workers.StoreStepResult, workers.StepResultStored, Swimlane.INGRESS),
     _row(180, streams.SubmitWrite, streams.WriteAnswer, Swimlane.INGRESS),
     _row(181, streams.ReadStream, streams.StreamPage, Swimlane.READ),
 )

@@ -8,6 +8,7 @@ import sys
 import threading
 from collections import Counter
 from datetime import timedelta
+from functools import partial
 
 import pytest
 import restate
@@ -98,13 +99,19 @@ async def test_a_backlog_stays_on_the_node(directory, gate):
 
 
 @pytest.mark.slow
-async def test_the_retry_joins_a_thread_that_has_timed_out(directory, gate):
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_the_retry_joins_a_thread_that_has_timed_out(directory, gate, is_async):
     """Goal: it runs once, and the hook and `doctor` report it. How: short timeouts."""
     scans, runs, incidents = restate.Service("Scan"), [], []
 
     @scans.handler(inactivity_timeout=SECOND, abort_timeout=SECOND)
     async def read(ctx):
-        return await ctx.run_typed("recognize", lambda: runs.append(1) or gate.wait(WAIT_S))
+        def work() -> bool:
+            return runs.append(1) or gate.wait(WAIT_S)
+
+        return await ctx.run_typed(
+            "recognize", partial(asyncio.to_thread, work) if is_async else work
+        )
 
     @scans.handler()
     async def page(ctx, incident: dict):
@@ -133,24 +140,31 @@ def output_of(program: str, directory, *arguments: str) -> list[str]:
 
 
 OUTLASTS = """
-import asyncio, sys, threading, restate, restate_node
+import asyncio, io, sys, threading, restate, restate_node
 export, begun, stopping = restate.Service("Export"), threading.Event(), threading.Event()
 
-def poll():
+def poll(file):
     print("step")
     begun.set()
     stopping.wait()
     threading.Event().wait(1)
-    return "exported"
+    return file.read()
 
 @export.handler()
 async def run(ctx):
-    return await ctx.run_typed("poll", poll)
+    with io.StringIO("exported") as file:
+        return await ctx.run_typed("poll", poll, file=file)
 
 async def main():
     async with block as node:
         await node.client.service_send(run, None, idempotency_key="k")
         await asyncio.to_thread(begun.wait)
+    await asyncio.to_thread(go_on)
+
+def go_on():
+    with block:  # It would start the step again, if that had no lease.
+        threading.Event().wait(2)
+    stopping.set()
 
 block = restate_node.embedded(restate.app([export]), sys.argv[1], stop_timeout_s=0.1)
 if sys.argv[2] == "async":
@@ -159,14 +173,11 @@ elif sys.argv[2] == "blocking":
     with block as node:
         node.client.service_send(run, None, idempotency_key="k")
         begun.wait()
+    go_on()
 else:
     stopping.set()
     with block as node:
         print(node.client.service_call(run, None, idempotency_key="k"))
-    sys.exit()
-with block:  # It would start the step again, if that had no lease.
-    threading.Event().wait(2)
-stopping.set()
 """
 
 

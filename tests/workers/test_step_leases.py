@@ -166,6 +166,67 @@ async def test_a_result_waits_within_a_bound(lab, monkeypatch, bytes_max, starts
     assert lab.starts == {"short": starts}
 
 
+@pytest.mark.parametrize("attempts", [1, 9], ids=["paused", "backing off"])
+@in_lab
+async def test_a_result_is_stored_without_an_attempt(lab, attempts):
+    """Goal: a repair repeats no finished step. How: its neighbour fails; replace the worker."""
+
+    async def handler(ctx):
+        charge = lab.step(ctx, "charge", 2)
+        await restate.gather(lab.step(ctx, "ask", 0.1, failures=1), charge)
+        lab.events.append(await charge)
+
+    policy = restate.InvocationRetryPolicy(
+        initial_interval=60 * SECOND, max_attempts=attempts, on_max_attempts="pause"
+    )
+    await lab.open(handler, (), invocation_retry_policy=policy)
+    invocation = await lab.send()
+    await lab.begun(2)
+    await lab.workers[lab.worker_of["charge"]].stop()
+    await lab.add_worker()
+    await lab.operate(invocation, "resume")
+    await until(lambda: "charge" in lab.events)
+    assert lab.starts == {"charge": 1, "ask": 2}
+
+
+@in_lab
+async def test_a_bug_in_a_task_group_spares_the_step(lab, caplog):
+    """Goal: the retry joins it, and a warning names the blocks. How: a sibling raises once."""
+    errors = [KeyError("bug")]
+
+    async def handler(ctx):
+        async def charge():
+            await lab.step(ctx, "charge", 3)
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(charge())
+            await lab.step(ctx, "ask", 0.1)
+            if errors:
+                raise errors.pop()
+
+    await lab.open(handler)
+    await lab.call()
+    assert lab.starts == {"charge": 1, "ask": 1} and "has left its `with` blocks" in caplog.text
+
+
+@in_lab
+async def test_a_cancellation_passes_the_lock_of_a_handler(lab):
+    """Goal: it reaches the step. How: the second attempt waits for the lock of the first."""
+    lock = asyncio.Lock()
+
+    async def handler(ctx):
+        async with lock:
+            await lab.step(ctx, "long", 100)
+
+    await lab.open(handler)
+    invocation = await lab.send()
+    await lab.begun()
+    lab.world.network.reset(lab.worker_of["long"].host, "node-1")
+    await asyncio.sleep(1)
+    await lab.operate(invocation, "cancel")
+    await until(lambda: lab.events == ["long cancelled"], 3)
+
+
 @in_lab
 async def test_timers_fire_beside_a_long_step(lab):
     """Goal: `select` returns at once. How: its timeout is longer than the inactivity timeout."""
@@ -252,7 +313,7 @@ async def test_a_job_that_kills_its_worker_is_isolated(lab, with_node):
 
         if ctx.key() == "poison":
             await ctx.run_typed("crash", crash)
-        return await lab.step(ctx, ctx.key(), 3)
+        return await lab.step(ctx, ctx.key(), 3 if with_node else 17)
 
     policy = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
     await lab.open(handler, (), invocation_retry_policy=policy)

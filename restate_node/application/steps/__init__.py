@@ -4,6 +4,7 @@
     execution     one of them
     step          one step
     attempt       one request of a node, and what `runtime.sdk_hooks` asks of it
+    late_results  stores the results for which no attempt comes
     output        what a step has written to the stream, for the attempt that joins it
     threads       the threads of `def` steps, shared fairly between handlers
     backpressure  keeps the work for which there is no thread on the node

@@ -72,10 +72,12 @@ class Attempt:
 
     # ------------------------------------------------------------ `StepHost`
 
-    def begin(self, seed: int) -> None:
+    def begin(self, seed: int, codec: object = None, *, is_cancellable: bool = True) -> None:
         execution = self.execution
         if execution.seed != seed and not self.stream.is_over:
             execution.seed = seed
+            execution.codec = codec
+            execution.is_cancellable = is_cancellable
             if execution.steps:
                 execution.drop_steps()
 
@@ -130,6 +132,15 @@ class Attempt:
             self.execution.at_release.append(on_release)
         for step in list(self._started):
             await step.ended()
+
+    async def outlast_threads(self) -> None:
+        for step in list(self._started):
+            if self.stream.is_over and step.has_thread and not step.is_unwanted:
+                await step.ended()
+
+    @property
+    def has_running_steps(self) -> bool:
+        return any(step.is_running for step in self._started)
 
     def should_stop(self) -> bool:
         step = CURRENT_STEP.get()

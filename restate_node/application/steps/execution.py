@@ -1,6 +1,6 @@
 """What this process has of one invocation: its newest attempt, its steps, and their results.
 
-Invariant (K6): a position has at most one running step.
+Invariant K6: a position has at most one running step.
 """
 
 from __future__ import annotations
@@ -26,6 +26,9 @@ class Execution:
     stream_address = ""
     seed: int | None = None
     """Tells two invocations apart that have had the same id, one after the other."""
+    codec: Any = None
+    is_cancellable = True
+    """See `StepHost.begin` for both."""
     is_leased = False
     """The node sends the next attempt here."""
     is_released = False
@@ -49,6 +52,10 @@ class Execution:
     @property
     def is_working(self) -> bool:
         return bool(self.running or self.jobs)
+
+    @property
+    def has_results(self) -> bool:
+        return any(step.result is not None for step in self.steps.values())
 
     @property
     def has_thread(self) -> bool:
@@ -81,10 +88,19 @@ class Execution:
         if step is None or self.stream is None:
             self._on_change(self)
 
-    def cancel_steps(self) -> None:
-        """Cancel those that can be. The next attempt starts them again."""
+    def cancel_steps(self, *, spares_threads: bool = True) -> None:
+        """Cancel those that can be. The next attempt starts them again. An async step that waits
+        for a thread is spared: the thread would do its work all the same.
+        """
         for step in self.running:
-            step.cancel()
+            if not (spares_threads and step.has_thread):
+                step.cancel()
+
+    def note_cancellation(self) -> None:
+        """The next handler may not get to see it: it may wait for a lock that the former holds."""
+        for step in self.running:
+            if self.is_cancellable and not step.cancellations:
+                step.stop()
 
     def drop_steps(self) -> None:
         """None of its steps is needed any more."""

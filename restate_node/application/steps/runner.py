@@ -16,13 +16,14 @@ from typing import Final
 
 from restate_node.application.node_log import logger
 from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.late_results import LateResults, ResultLink
 from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.step_host import StepCall
-from restate_node.types.workers.link import LEFT, RELEASED, TIMED_OUT
+from restate_node.types.workers.link import CANCELLED, LEFT, RELEASED, TIMED_OUT
 
 RESULTS_BYTES_MAX: Final = 256 * 1024 * 1024
 """For the results that wait for an attempt. Beyond it, the oldest are dropped."""
@@ -33,9 +34,10 @@ STEP_BYTES: Final = 4096
 class StepRunner:
     """That of one block of `embedded` or `connect`, for all its links."""
 
-    def __init__(self, on_change: Callable[[Execution], None]) -> None:
+    def __init__(self, link: ResultLink, on_change: Callable[[Execution], None]) -> None:
         """`on_change` runs when an attempt has ended, or work that has outlived one."""
         self._on_change = on_change
+        self._late_results = LateResults(link, self._settle)
         self.executions: dict[str, Execution] = {}
         self._leases: dict[Execution, dict[LinkStream, None]] = {}
         self._idle: dict[Execution, int] = {}
@@ -65,6 +67,9 @@ class StepRunner:
         else:
             self._leases.setdefault(execution, {})[lease] = None
             lease.on_end = partial(self._lease_ended, execution, lease)
+            lease.on_note = lambda note: (
+                execution.note_cancellation() if note == CANCELLED else None
+            )
 
     def release(self, execution: Execution) -> None:
         """Stop its steps, and end its lease at once. Idempotent."""
@@ -82,6 +87,8 @@ class StepRunner:
         """Take over the threads of an execution whose loop ends. That loop MUST wait meanwhile."""
         execution = Execution(former.invocation, former.handler, self._settle)
         execution.seed = former.seed
+        execution.codec = former.codec
+        execution.is_leased = former.is_leased
         self.executions[former.invocation] = execution
         for job, step in former.jobs.items():
             if job.thread is not None:
@@ -107,6 +114,8 @@ class StepRunner:
             self.release(execution)
 
     def _settle(self, execution: Execution) -> None:
+        if execution.stream is None and execution.is_leased and execution.has_results:
+            self._late_results.store_soon(execution)
         if execution.stream is None and not execution.is_working:
             if execution.steps:
                 self._keep_results(execution)

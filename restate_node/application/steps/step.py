@@ -74,7 +74,7 @@ class StepTask:
 
     def job_ended(self, job: Job) -> None:
         del self.jobs[job]
-        if self._is_cancelled and self._task.done():
+        if self._task.done():
             self._task_ended(self._task)
 
     async def _run(self, work: Callable[[], Awaitable[bytes]]) -> None:
@@ -87,7 +87,7 @@ class StepTask:
             self.error = None if self._is_cancelled else error
 
     def _task_ended(self, _: object) -> None:
-        if self.is_running and not (self._is_cancelled and self.jobs):
+        if self.is_running and not (self.jobs and (self._is_cancelled or self._task.cancelled())):
             self.is_running = False
             for waiter in self._waiters:
                 if not waiter.done():

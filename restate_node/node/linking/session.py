@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from restate_node.cluster.partition_calls import Unanswered
 from restate_node.node.linking.apis import LinkApis
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.asgi import Scope
@@ -25,7 +26,9 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.messages.workers import WorkerState
+from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
+from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.workers import StepResultStored, StoreStepResult, WorkerState
 from restate_node.types.workers import link as paths
 from restate_node.types.workers.link import (
     SERIES_BYTES,
@@ -39,6 +42,7 @@ from restate_node.workers.worker import GiveWay, Worker
 
 OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 NUMBER_BYTES_MAX: Final = 16
+RESULT_BYTES_MAX: Final = 1024 * 1024
 PROCESS_BYTES_MAX: Final = 64
 _NEVER_REFUSED: Final = (paths.LEAVE, paths.SLOTS, paths.LIMITS, paths.HEARTBEAT)
 
@@ -156,6 +160,8 @@ class LinkSession:
             if path in own:
                 async with self._changing:
                     await own[path](stream)
+            elif path == paths.RESULT:
+                respond(stream, await self._store_result(stream))
             elif path == paths.IDLE:
                 await self._employer.until_idle(self._scope(stream, path), stream)
             elif path == paths.METRICS:
@@ -209,6 +215,27 @@ class LinkSession:
         if self.worker is not None:
             self._apis.node.workers.local.offer(self.worker)
         respond(stream, 200)
+
+    async def _store_result(self, stream: LinkStream) -> int:
+        """Returns the status of the answer."""
+        header = dict(stream.head[2]).get(paths.STEP_HEADER, "")
+        step = msgspec.json.decode(header, type=paths.FinishedStep)
+        value = await stream.receive_all(RESULT_BYTES_MAX)
+        holder, node = self._holder, self._apis.node
+        if holder is None or step.invocation not in self._process.leases:
+            return paths.REFUSED
+        try:
+            invocation = parse_id_text(step.invocation)
+            answer = await node.parts.calls.call(
+                partition_key_of_id(invocation),
+                lambda partition: StoreStepResult(partition, invocation, holder.uri, step, value),
+                StepResultStored,
+            )
+        except Unanswered:
+            return paths.NOT_NOW
+        except (ValueError, OverflowError, RpcFailure):
+            return paths.REFUSED
+        return 200 if answer.is_stored else paths.REFUSED
 
     async def _hear_watchdog(self, stream: LinkStream) -> None:
         """The id of a process is a secret, so knowing it is enough."""

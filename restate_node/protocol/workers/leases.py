@@ -4,7 +4,7 @@
         └────── its node dies ──▶ MISSING ──────┼─ it is known to have ended ─▶ DEAD
                                                 └─ neither, in time ─▶ EXPIRED
 
-Invariant (K6): an invocation gets no attempt elsewhere while a worker may hold its lease.
+Invariant K6: an invocation gets no attempt elsewhere while a worker may hold its lease.
 
 Driven by `workers.leases`.
 """

@@ -9,6 +9,10 @@ from enum import IntEnum
 
 import msgspec
 
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.ids import PartitionId
+from restate_node.types.workers.link import FinishedStep
+
 
 class WorkerGroup(msgspec.Struct, frozen=True, array_like=True):
     """The workers of one node that serve the same services of one deployment."""
@@ -89,6 +93,25 @@ class ReleaseLease(msgspec.Struct, frozen=True, array_like=True):
     partition: int
     epoch: int
     """A former leader may not know the invocation yet."""
+    is_cancellation: bool = False
+    """The lease stays, and only the steps from before the cancellation stop."""
+
+
+class StoreStepResult(msgspec.Struct, frozen=True, array_like=True):
+    """To a leader: add this result to the journal, if no attempt runs."""
+
+    partition: PartitionId
+    invocation: RawInvocationId
+    uri: str
+    """That of the worker. The invocation MUST be pinned to it."""
+    step: FinishedStep
+    value: bytes
+
+
+class StepResultStored(msgspec.Struct, frozen=True, array_like=True):
+    """If `is_stored`, each further attempt finds the result in its journal."""
+
+    is_stored: bool
 
 
 class PipeBytes(msgspec.Struct, frozen=True, array_like=True):

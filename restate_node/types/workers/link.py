@@ -45,6 +45,10 @@ LEASE: Final = "link:lease"
 """From the node, with `INVOCATION_HEADER`. The process answers when it has no step and no result of
 that invocation any more. A reset with `RELEASED` tells it that none is needed.
 """
+RESULT: Final = "link:result"
+"""The result of a step whose invocation has no attempt, with a `FinishedStep` in `STEP_HEADER`.
+After 200 the journal has it. After `REFUSED`, only an attempt can store it.
+"""
 HEARTBEAT: Final = "link:heartbeat"
 EXITED: Final = "link:exited"
 """Both from the watchdog of a process, with its `Offer.process`: it is alive, or it has ended."""
@@ -75,6 +79,8 @@ TIMED_OUT: Final = "timed out"
 """The reason of a reset at a timeout. The process cancels the async steps of the invocation."""
 BUSY: Final = "busy"
 """The reason of a reset with which a process hands an attempt back. None of its steps runs."""
+CANCELLED: Final = "cancelled"
+"""A note on a `LEASE`: the journal has a cancellation."""
 WAITING: Final = "waiting"
 """A note: the process has read the head of an attempt, which waits before it begins."""
 
@@ -85,6 +91,7 @@ LEASE_HEADER: Final = "x-restate-lease"
 """The steps of this attempt may outlive it. Only a reset ends its stream."""
 JOINS_THREAD_HEADER: Final = "x-restate-joins-thread"
 """In the response to an attempt: a thread of an earlier attempt still runs."""
+STEP_HEADER: Final = "x-restate-step"
 TICKET_HEADER: Final = "x-restate-ticket"
 """Random bytes in hexadecimal digits. Calls with the same ticket are one invocation."""
 TICKET_BYTES: Final = 26
@@ -150,6 +157,16 @@ class Accepted:
     """The epoch of `protocol.workers.versions.History`."""
     notice: str = ""
     """Why the process may get no work."""
+
+
+@dataclass(frozen=True, slots=True)
+class FinishedStep:
+    """Says whose result a `RESULT` is."""
+
+    invocation: str
+    seed: int
+    position: int
+    name: str
 
 
 def why_no_name(name: object) -> str | None:

@@ -10,7 +10,7 @@ Drives `protocol.invocation.crashes`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -35,6 +35,7 @@ from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.workers import HolderState
 from restate_node.workers.link_exchange import ProcessId
+from restate_node.workers.pool import WorkerPool
 from restate_node.workers.waiting_line import Redirect
 
 POLL_S: Final = 1.0
@@ -96,7 +97,7 @@ class Dispatcher:
             wait_s = isolation_wait_s(suspicion, pool.waiting_suspects(uri))
             self.dispatch = replace(dispatch, is_isolated=True)
             with suppress(TimeoutError):
-                async with _countdown(wait_s, lambda: pool.has_workers(uri, service)):
+                async with _unless_moving(wait_s, pool, uri, service):
                     return await pool.open(
                         destination.address, replace(head, dispatch=self.dispatch)
                     )
@@ -150,19 +151,24 @@ class Dispatcher:
 
 
 @asynccontextmanager
-async def _countdown(seconds: float, is_running: Callable[[], bool]) -> AsyncGenerator[None]:
-    """A timeout whose time passes only while the condition holds."""
+async def _unless_moving(
+    seconds: float, pool: WorkerPool, uri: str, service: str
+) -> AsyncGenerator[None]:
+    """Time out when the queue of suspects has not moved for so long, although it has workers."""
     loop = asyncio.get_running_loop()
 
-    def tick(left_s: float) -> None:
+    def tick(still_s: float, before: int) -> None:
         nonlocal timer
-        if left_s <= 0:
+        waiting = pool.waiting_suspects(uri)
+        if waiting < before or not pool.has_workers(uri, service):
+            still_s = 0
+        if still_s >= seconds:
             limit.reschedule(loop.time())
         else:
-            timer = loop.call_later(POLL_S, tick, left_s - POLL_S * is_running())
+            timer = loop.call_later(POLL_S, tick, still_s + POLL_S, waiting)
 
     async with asyncio.timeout(None) as limit:
-        timer = loop.call_soon(tick, seconds)
+        timer = loop.call_soon(tick, 0, 0)
         try:
             yield
         finally:

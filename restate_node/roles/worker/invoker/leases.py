@@ -15,6 +15,7 @@ from typing import Final
 
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
+from restate_node.protocol.partition.rows.journal_table import read_notification
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.services import Dispatch
 from restate_node.runtime.waiters import wait_at_most
@@ -25,6 +26,7 @@ from restate_node.types.execution.invocations import (
     parse_id_text,
     partition_key_of_id,
 )
+from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import HolderState, LeaseHolder
@@ -138,6 +140,8 @@ class TermLeases:
         for holder in self.table.value.leases.get(text, ()):
             if has_ended or process_of(invocation) not in (None, holder.process):
                 self._leases.release(holder, text, self.dispatch)
+            elif read_notification(self._store, invocation, SignalIndex(CANCEL_SIGNAL)) is not None:
+                self._leases.release(holder, text, self.dispatch, is_cancellation=True)
 
     async def _fence(self) -> None:
         async with self._fencing:

@@ -47,6 +47,7 @@ from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.ingestion import Backlogs
 from restate_node.roles.worker.leader.journal_parts import read_part
 from restate_node.roles.worker.leader.schedules import Schedules
+from restate_node.roles.worker.leader.step_results import completion_for
 from restate_node.roles.worker.leader.stream_readers import StreamReaders
 from restate_node.roles.worker.leader.submissions import Submissions
 from restate_node.roles.worker.leader.term import OnCommitted, Term
@@ -107,6 +108,7 @@ from restate_node.types.messages.streams import (
     WriteAnswer,
     WriteStatus,
 )
+from restate_node.types.messages.workers import StepResultStored, StoreStepResult
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
 
@@ -284,6 +286,22 @@ class LeaderRequests:
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         self._write(key, wal.Notify(request.invocation, request.signal), reply)
+
+    def store_step_result(self, request: StoreStepResult, reply: Reply) -> None:
+        """Write a result; reply when it is applied. Raises RpcFailure."""
+
+        def has_attempt() -> bool:
+            run = self._invoker.find(request.invocation)
+            return run is not None and run.is_in_flight
+
+        key = partition_key_of_id(request.invocation)
+        self._admit(key)
+        entry = completion_for(request, self._store, self._context.services)
+        if entry is None or has_attempt():
+            reply(StepResultStored(False))
+            return
+        self._take(key, wal.Notify(request.invocation, entry), lambda _: None)
+        self._ask_the_log(key, lambda: reply(StepResultStored(not has_attempt())), reply)
 
     def pause_queue(self, request: PauseQueue, reply: Reply) -> None:
         """Pause or resume a queue; reply when that is in the log. Raises RpcFailure."""
@@ -511,6 +529,7 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     AttachInvocation: LeaderRequests.attach,
     NotifyInvocation: LeaderRequests.notify,
     NotifyInPieces: LeaderRequests.notify_in_pieces,
+    StoreStepResult: LeaderRequests.store_step_result,
     PauseQueue: LeaderRequests.pause_queue,
     PatchState: LeaderRequests.patch_state,
     ControlInvocation: LeaderRequests.control,

@@ -1,0 +1,42 @@
+"""Finds the place in a journal for the result of a step that has outlived its attempt."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from restate_node.protocol.partition.rows.invocation_table import read_invocation
+from restate_node.protocol.partition.rows.journal_table import read_entry
+from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.roles.worker.invoker.context import Services
+from restate_node.types.execution.invocations import Success
+from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.large_values import MARK
+from restate_node.types.messages.workers import StoreStepResult
+
+ENTRIES_SEARCHED_MAX: Final = 2048
+"""In one turn of the loop. A later step leaves its result to the next attempt."""
+
+
+def completion_for(
+    request: StoreStepResult, store: TableReader, services: Services
+) -> Entry | None:
+    """The entry with the result. None unless the journal has this step, from the worker's code."""
+    invocation, step = request.invocation, request.step
+    record = read_invocation(store, invocation)
+    if record is None or record.pinned is None or record.random_seed != step.seed:
+        return None
+    deployment = services.schema.value.deployment(record.pinned.deployment)
+    if deployment is None or deployment.uri != request.uri:
+        return None
+    if MARK in request.value or not 0 <= step.position < record.entries:
+        return None
+    indexes = range(min(record.entries, ENTRIES_SEARCHED_MAX))
+    entries = (read_entry(store, invocation, index) for index in indexes)
+    commands = (entry for entry in entries if entry and entry.kind == MessageType.RUN_COMMAND)
+    command = next(islice(commands, step.position, None), None)
+    if command is None or (found := services.frames.step_of(command)).name != step.name:
+        return None
+    return services.journal.completion(
+        MessageType.RUN_COMPLETION, found.completion, Success(request.value)
+    )
