@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from dataclasses import replace
@@ -29,6 +29,7 @@ from restate_node.application.node_thread import NodeThread
 from restate_node.application.opening import Opening
 from restate_node.application.schedules import CatchUp, Handler, Overlap
 from restate_node.application.steps.attempt import CURRENT
+from restate_node.application.streams.relay import StreamRelay
 from restate_node.types.execution.streams import StreamEvent
 
 Result = TypeVar("Result")
@@ -91,10 +92,12 @@ class BlockingNode:
             )
         )
 
-    def stream(self, invocation_id: str, *, after: str | None = None) -> Generator[StreamEvent]:
+    def stream(
+        self, invocation_id: str, *, after: str | None = None, status: bool = False
+    ) -> Generator[StreamEvent]:
         """See `EmbeddedNode`."""
         thread = self.thread()
-        events = thread.node.stream(invocation_id, after=after)
+        events = thread.node.stream(invocation_id, after=after, status=status)
         try:
             while (event := self._run(lambda _: anext(events, None))) is not None:
                 yield event
@@ -104,6 +107,10 @@ class BlockingNode:
             with suppress(RuntimeError):  # The loop is closed, and has closed the events.
                 thread.link.loop.call_soon_threadsafe(lambda: thread.link.spawn(events.aclose()))
             raise
+
+    def relay(self, invocation_id: str, headers: Mapping[str, str]) -> StreamRelay:
+        """See `EmbeddedNode`."""
+        return self._run(lambda node: node.relay(invocation_id, headers))
 
     def cancel(self, invocation_id: str) -> bool:
         """See `EmbeddedNode`."""

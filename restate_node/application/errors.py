@@ -26,6 +26,6 @@ class NotNow(Exception):
 
 
 class StreamError(Exception):
-    """A stream cannot be written. The message is one line. If a step lets it pass, the step is
-    retried, and readers lose the text of this attempt.
+    """A writer is used in the wrong place, or its attempt has ended. The message is one line. If a
+    step lets it pass, the step is retried, and readers lose the text of this attempt.
     """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from datetime import timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
@@ -23,6 +23,7 @@ from restate_node.application.schedules import (
     zone_of,
 )
 from restate_node.application.streams.reading import read_stream
+from restate_node.application.streams.relay import StreamRelay, open_relay
 from restate_node.runtime.terminal import visible
 from restate_node.types.execution.streams import StreamEvent
 from restate_node.types.workers.link import ADMIN, IDLE, METRICS
@@ -118,13 +119,18 @@ class EmbeddedNode:
         return [InvocationInfo.of(one) for one in _document(_blamed(answer))["invocations"]]
 
     def stream(
-        self, invocation_id: str, *, after: str | None = None
+        self, invocation_id: str, *, after: str | None = None, status: bool = False
     ) -> AsyncGenerator[StreamEvent]:
         """The events of an invocation's stream, up to its `end`. `after` is the id of the last
-        event that the reader has.
+        event that the reader has. `status` adds events of that kind.
         """
         path = f"/restate/invocation/{_segment(invocation_id)}/stream"
-        return read_stream(self._link, path, after or "")
+        return read_stream(self._link, f"{path}?status=true" if status else path, after or "")
+
+    async def relay(self, invocation_id: str, headers: Mapping[str, str]) -> StreamRelay:
+        """The response to a browser that asks for an invocation's stream, with these headers."""
+        path = f"/restate/invocation/{_segment(invocation_id)}/stream?status=true"
+        return await open_relay(self._link, path, headers)
 
     async def cancel(self, invocation_id: str) -> bool:
         """Cancel an invocation, whose handler may then compensate. False if it has ended, is

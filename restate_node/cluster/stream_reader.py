@@ -10,21 +10,17 @@ from typing import Final
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.protocol.invocation.stream_reading import StreamReading
 from restate_node.types.execution.invocations import partition_key_of_id
+from restate_node.types.execution.streams import HEARTBEAT
 from restate_node.types.messages.streams import StreamPage
 
-RESPONSE_HEADERS: Final = {
-    "content-type": "text/event-stream",
-    "cache-control": "no-store, no-transform",
-    "x-accel-buffering": "no",
-}
-"""Proxies must neither keep nor gather the events."""
 OPENING: Final = b"retry: 1000\n\n"
 """A browser connects again after a second."""
-NO_NEWS: Final = b":\n\n"
-"""A comment keeps proxies from closing the connection."""
 
 
 async def next_events(calls: PartitionCalls, reading: StreamReading) -> bytes:
     """The next server-sent events, or a comment. Raises NoStream, Unanswered. Cancellation-safe."""
     key = partition_key_of_id(reading.invocation)
-    return reading.take(await calls.call(key, reading.request, StreamPage, waits=True)) or NO_NEWS
+    while True:
+        events = reading.take(await calls.call(key, reading.request, StreamPage, waits=True))
+        if reading.has_begun:
+            return events or HEARTBEAT

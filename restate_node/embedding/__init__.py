@@ -16,6 +16,7 @@ from restate_node.application.errors import (
 from restate_node.application.invocations import InvocationInfo
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.streams.block import BlockingStreamWriter, StreamWriter
+from restate_node.application.streams.relay import StreamRelay, stream_client
 from restate_node.types.execution.streams import StreamEvent
 
 __all__ = [
@@ -31,7 +32,9 @@ __all__ = [
     "OutcomeUnknownError",
     "StreamError",
     "StreamEvent",
+    "StreamRelay",
     "StreamWriter",
     "connect",
     "embedded",
+    "stream_client",
 ]

@@ -247,6 +247,7 @@ class Restorer:
             metadata_keys.RESTORE_KEY: encode_shape(RestoreRecord(FIRST_VERSION, summary)),
             metadata_keys.SCHEMA_KEY: restored.schema,
             metadata_keys.RULE_BOOK_KEY: restored.rule_book,
+            metadata_keys.STREAM_SIGNING_KEY: restored.stream_signing_key,
             **{
                 metadata_keys.epoch_metadata_key(number): encode_epoch_metadata(epoch, number)
                 for number in partitions

@@ -176,6 +176,30 @@ def running_step(context: object) -> str | None:
     return None if is_known and not is_detached(context) else ""
 
 
+def has_begun_steps(context: object) -> bool:
+    """Whether the attempt has begun or replayed any step."""
+    attempt = sdk_hooks.attempt_of(context)
+    return attempt is not None and bool(attempt.steps)
+
+
+def is_session(context: Any) -> bool:
+    return not callable(context.request)
+
+
+def request_of(context: Any) -> Any:
+    return context.request if is_session(context) else context.request()
+
+
+async def send_message(context: Any, kind: int) -> None:
+    """Put a message without a payload between those that the SDK sends to the node."""
+    frame = kind.to_bytes(2) + bytes(6)
+    if is_session(context):
+        context._call_host.driver._output.put_nowait(frame)
+        return
+    async with getattr(context, "_output_lock", nullcontext()):
+        await context.send({"type": "http.response.body", "body": frame, "more_body": True})
+
+
 def is_detached(context: object) -> bool:
     """Whether the caller lacks the context variables of its attempt, as the thread of a pool does.
     Nothing then tells which step it works for.

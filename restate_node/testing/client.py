@@ -161,14 +161,18 @@ class Client:
         except ValueError as error:
             raise NotPossible(str(error)) from None
 
-    async def stream(self, id: str, *, after: str | None = None) -> AsyncGenerator[StreamEvent]:
+    async def stream(
+        self, id: str, *, after: str | None = None, status: bool = False
+    ) -> AsyncGenerator[StreamEvent]:
         """The events of an invocation's stream, up to its `end`. `after` is the id of the last
-        event that the reader has. Raises NotFound, NotPossible.
+        event that the reader has. `status` adds events of that kind. Raises NotFound, NotPossible.
         """
         node, parser = (await self._ready()).node, EventParser()
         assert node is not None, "a machine that is ready has a node"
         try:
-            reading = StreamReading(self.invocation(id).raw_id, node.cache.fingerprint, after or "")
+            reading = StreamReading(
+                self.invocation(id).raw_id, node.cache.fingerprint, after or "", wants_status=status
+            )
             while not reading.has_ended:
                 events = await self._ask(lambda node: next_events(_calls(node), reading))
                 for event in parser.receive(events):
@@ -406,9 +410,11 @@ class Invocation:
             return row["waits_for"]
         raise NotFound(f"no such invocation: {self.id}")
 
-    def stream(self, *, after: str | None = None) -> AsyncGenerator[StreamEvent]:
+    def stream(
+        self, *, after: str | None = None, status: bool = False
+    ) -> AsyncGenerator[StreamEvent]:
         """See `Client.stream`."""
-        return self.client.stream(self.id, after=after)
+        return self.client.stream(self.id, after=after, status=status)
 
     async def journal(self) -> list[dict[str, Any]]:
         """The journal so far, as rows of `sys_journal`."""

@@ -24,10 +24,10 @@ async def write_at(node: Node, path: str, body: bytes) -> LinkResponse:
     """What the ingress of the node would answer."""
     *_, invocation, secret = path.split("/")
     try:
-        await submit_write(node.parts.calls, parse_id_text(invocation), secret, body)
+        answer = await submit_write(node.parts.calls, parse_id_text(invocation), secret, body)
     except Refused as refused:
-        return LinkResponse(refused.status, refusal(refused).body)
-    return LinkResponse(204, b"")
+        answer = refusal(refused)
+    return LinkResponse(answer.status, answer.body)
 
 
 class MemoryCarrier:

@@ -93,6 +93,7 @@ class Feature(Enum):
     VERSION_PINS = Format.SIXTH, "an application stays on one version (`protocol.workers.releases`)"
     ANNOUNCED_MISFITS = Format.SIXTH, "pauses of changed code reach hooks (`wal.StrandAs`)"
     DETACHED_RUNS = Format.SIXTH, "a schedule stops waiting for a run (`schedules.Detach`)"
+    STREAM_AMENDMENTS = Format.SIXTH, "retracted, incomplete and session text (`wal.AmendStream`)"
 
     def __init__(self, since: Format, _description: str) -> None:
         self.since = since

@@ -32,6 +32,7 @@ from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.schedules import Change, Moment
 from restate_node.types.execution.stream_rows import StreamWrite
+from restate_node.types.execution.streams import Amendment
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, Version
@@ -279,8 +280,19 @@ class WriteStream(Whole, frozen=True, tag="write-stream"):
     replaces: bool
 
 
+class AmendStream(Whole, frozen=True, tag="amend-stream"):
+    """It follows the write that has brought the amendment."""
+
+    since = Feature.STREAM_AMENDMENTS.since
+    invocation: RawInvocationId
+    run: int
+    amendment: Amendment
+    part: str = ""
+    step: str = ""
+
+
 class DropDrafts(Whole, frozen=True, tag="drop-drafts"):
-    """The run begins an attempt, so the text of steps without a result does not count."""
+    """The run begins an attempt or pauses, so the text of steps without a result is void."""
 
     since = Feature.STREAMS.since
     invocation: RawInvocationId
@@ -539,6 +551,7 @@ Command: TypeAlias = (
     | AttemptProgress
     | AttemptProgressWithHook
     | WriteStream
+    | AmendStream
     | DropDrafts
     | AnnounceTimeout
     | PassEvent

@@ -13,6 +13,8 @@ def text_of(events: Iterable[StreamEvent]) -> dict[str | None, str]:
     for event in events:
         if event.kind == "chunk":
             parts[event.part] = parts.get(event.part, "") + event.data
+        elif event.kind == "reset" and event.part is None:
+            parts.clear()
         elif event.kind == "reset":
             parts.pop(event.part, None)
     return parts

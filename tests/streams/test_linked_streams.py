@@ -197,16 +197,16 @@ def test_a_stream_without_retention_stays_for_a_minute() -> None:
     run(story)
 
 
-def test_nothing_is_stored_before_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_stored_before_the_upgrade(monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     """Goal: an older node meets nothing that it cannot read. How: the cluster lacks streams."""
-    monkeypatch.setattr(ClusterFormat, "has", lambda _, feature: feature is not Feature.STREAMS)
+    lacking = Feature.STREAMS, Feature.STREAM_AMENDMENTS
+    monkeypatch.setattr(ClusterFormat, "has", lambda _, feature: feature not in lacking)
 
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
         caller = await world.connect(Teller(invocation_retry_policy=ONE_ATTEMPT).app)
-        with pytest.raises(restate.HttpError) as refusal:
-            await caller.run(caller.node.request("POST", "/Teller/ask", "a"))
-        assert NOT_UPGRADED in str(refusal.value.body) and not stream_rows(world)
+        await caller.run(caller.node.request("POST", "/Teller/ask", "a"))
+        assert NOT_UPGRADED in caplog.text and not stream_rows(world)
 
     run(story)
 

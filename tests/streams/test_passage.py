@@ -9,8 +9,12 @@ from typing import Any
 import pytest
 
 from restate_node import testing
-from restate_node.application.streams.passage import TICK_S, Passage, encode_chunk
+from restate_node.application.streams.chunks import chunks_of
+from restate_node.application.streams.destination import StreamDestination
+from restate_node.application.streams.passage import TICK_S, Passage
 from restate_node.runtime.link.requests import LinkResponse
+
+ADDRESS = "http://node/restate/streams/a/b"
 
 
 class SlowNode:
@@ -36,9 +40,9 @@ def test_a_chunk_waits_for_a_tick_or_for_an_answer(answer_s: float) -> None:
     node = SlowNode(answer_s)
 
     async def write() -> None:
-        passage = Passage(node, "http://node/restate/streams/a/b", "answer", "17", 0)
+        passage = Passage(node, StreamDestination(ADDRESS), "answer", "17", 0)
         for _ in range(100):
-            await passage.write(encode_chunk(asyncio.get_running_loop().time()))
+            await passage.write(*chunks_of(asyncio.get_running_loop().time()))
             await asyncio.sleep(0.01)
         await passage.end()
 
@@ -57,9 +61,9 @@ def test_chunks_leave_while_their_writer_blocks_the_loop() -> None:
             return self.now_s
 
     async def write() -> None:
-        passage = Passage(node, "http://node/restate/streams/a/b", "answer", "17", 0)
+        passage = Passage(node, StreamDestination(ADDRESS), "answer", "17", 0)
         for _ in range(100):
-            await passage.write(encode_chunk(Loop.now_s))
+            await passage.write(*chunks_of(Loop.now_s))
             Loop.now_s += 0.02
         await passage.end()
 

@@ -50,10 +50,21 @@ import { stream } from "./stream.mts";
 let attempts = 0;
 async function* words() {
   yield `attempt ${++attempts}`;
-  if (attempts === 1) throw new Error("planned");
   yield "\\ndone";
 }
-const ask = (ctx) => ctx.run("ask", () => stream(ctx, "answer", words()));
+const [written, stored] = [Promise.withResolvers(), Promise.withResolvers()];
+async function ask(ctx) {
+  const answer = ctx.run("ask", async () => {
+    const text = await stream(ctx, "answer", words());
+    written.resolve();
+    await stored.promise;
+    if (attempts === 1) throw new Error("planned");
+    return text;
+  });
+  await restate.RestatePromise.race([answer, ctx.run("other", () => written.promise)]);
+  stored.resolve();
+  return await answer;
+}
 restate.serve({ services: [restate.service({ name: "Teller", handlers: { ask } })], port: PORT });
 """
 SLIM = """
@@ -67,7 +78,7 @@ class Slim:
             raise ModuleNotFoundError(name, name=name)
 
 sys.meta_path.insert(0, Slim())
-import restate, restate_node
+import restate_node, restate
 
 teller, attempts = restate.Service("Teller"), []
 
@@ -121,6 +132,22 @@ def process(command: Sequence[str], port: int, directory: Path = ROOT) -> Iterat
             child.kill()
 
 
+@contextmanager
+def nginx(directory: Path, port: int, *upstream_ports: int) -> Iterator[None]:
+    """It has no settings but `proxy_pass`."""
+    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
+    assert program is not None, "there is no nginx on PATH: install it"
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    settings = NGINX.format(
+        temporary=" ".join(f"{kind}_temp_path {kind};" for kind in kinds),
+        servers=" ".join(f"server {HOST}:{one};" for one in upstream_ports),
+        address=f"{HOST}:{port}",
+    )
+    (directory / "nginx.conf").write_text(settings)
+    with process([program, "-p", str(directory), "-c", "nginx.conf", "-e", "stderr"], port):
+        yield
+
+
 def read_on(url: str, events: list[StreamEvent], **headers: str) -> bool:
     """Add the events of one connection. True once the end is among them."""
     parser, resume = EventParser(), {"last-event-id": events[-1].id} if events else {}
@@ -137,19 +164,10 @@ def test_readers_behind_nginx_outlast_leaders_and_writers(tmp_path: Path) -> Non
     """Goal: the invariant on three real nodes. How: kill the service, and then two nodes in
     turn, each while twelve new answers are in mid-sentence.
     """
-    nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    assert nginx is not None, "there is no nginx on PATH: install it"
     port, service_port = free_ports(2)
     service = ["python", "-m", "tests.streams.teller_service", str(service_port)]
     readers: list[list[StreamEvent]] = []
     with cluster(tmp_path, 3) as nodes, ThreadPoolExecutor(36) as threads:
-        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-        settings = NGINX.format(
-            temporary=" ".join(f"{kind}_temp_path {kind};" for kind in kinds),
-            servers=" ".join(f"server {HOST}:{node.ingress_port};" for node in nodes),
-            address=f"{HOST}:{port}",
-        )
-        (tmp_path / "nginx.conf").write_text(settings)
 
         def begin_answers() -> None:
             for _ in range(12):
@@ -160,7 +178,7 @@ def test_readers_behind_nginx_outlast_leaders_and_writers(tmp_path: Path) -> Non
             eventually(lambda: all(readers), WITHIN_S, "first words", nodes)
             assert readers[-1][-1].kind != "end", "nginx has gathered the events"
 
-        with process([nginx, "-p", str(tmp_path), "-c", "nginx.conf", "-e", "stderr"], port):
+        with nginx(tmp_path, port, *(node.ingress_port for node in nodes)):
             with process(service, service_port):
                 register(nodes[0], f"http://{HOST}:{service_port}")
                 begin_answers()
@@ -223,12 +241,12 @@ def test_tokens_and_signed_addresses(tmp_path: Path) -> None:
         borrowed = f"{signed.rpartition('/')[0]}/{other.rpartition('/')[2]}"
         assert [status(path) for path in (expired, signed[:-1], borrowed)] == [403] * 3
         ids = ("nonsense", "0-0-00000000", events[-1].id)
-        assert [status(signed, **{"last-event-id": one}) for one in ids] == [400, 409, 204]
+        assert [status(signed, **{"last-event-id": one}) for one in ids] == [400, 200, 204]
         assert status(f"{by_key}-address?expires-in=31d", "invoke", "POST") == 400
 
 
 def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
-    """Goal: it works with the SDK for TypeScript. How: a step that is retried once."""
+    """Goal: it works with the SDK for TypeScript. How: a step fails after another's result."""
     page, (port,) = (ROOT / "docs" / "streams.md").read_text("utf-8"), free_ports(1)
     (tmp_path / "stream.mts").write_text(*re.findall(r"```ts\n(.*?)```", page, re.DOTALL))
     (tmp_path / "teller.mts").write_text(TYPESCRIPT.replace("PORT", str(port)))
@@ -274,7 +292,7 @@ def test_a_service_with_only_the_sdk(tmp_path: Path) -> None:
     assert (text_of(events), events[-1].data["status"]) == ({"answer": "a"}, "succeeded")
 
 
-def test_streams_begin_with_the_last_upgrade(tmp_path: Path) -> None:
+def test_streams_begin_with_the_last_upgrade(tmp_path: Path, capfd) -> None:
     """Goal: one line refuses them beside a node of 0.4.0. How: upgrade three nodes in turn."""
     nodes, release = trio(tmp_path), unpack_release(tmp_path / "release", "0.4.0")
 
@@ -294,10 +312,9 @@ def test_streams_begin_with_the_last_upgrade(tmp_path: Path) -> None:
             calls = [send(first, "Teller/ask") for _ in range(12)]
             status, answer = http(stream_url(first, calls[0]))
             assert (status, json.loads(answer)["message"]) == (501, NOT_UPGRADED)
-            logs = first.log, second.log
-            eventually(
-                lambda: any(NOT_UPGRADED in log.read_text() for log in logs), WITHIN_S, "a refusal"
-            )
+            for invocation in calls:
+                assert http(f"{first.ingress}/restate/invocation/{invocation}/attach")[0] == 200
+            assert f"is incomplete: {NOT_UPGRADED}" in capfd.readouterr().err
             upgrade(last)
             for invocation in calls:
                 assert read_all(last, invocation)[-1].data["status"] == "succeeded"
@@ -315,6 +332,8 @@ def test_a_restore_has_the_streams(tmp_path: Path) -> None:
     new.keys = ['cluster-name = "shop"', "auto-provision = false"]
     with cluster(tmp_path, 1, f'backup.destination = "{url}"') as [old], teller_at(old):
         before = read_all(old, ended := send(old, "Teller/ask"))
+        with urlopen(Request(f"{stream_url(old, ended)}-address", method="POST")) as answer:
+            signed = json.load(answer)["path"]
         running = send(old, "Teller/ask")
         old.ctl_json("backup", "create")
         old.kill()
@@ -325,6 +344,7 @@ def test_a_restore_has_the_streams(tmp_path: Path) -> None:
             assert text_of(read_all(new.wait_ready(), ended)) == text_of(before)
             events = read_all(new, running)
             assert text_of(events) == events[-1].data["output"]
-            assert http(f"{stream_url(new, ended)}?last-event-id={before[0].id}")[0] == 409
+            resumed = before[:5]
+            assert read_on(new.ingress + signed, resumed) and text_of(resumed) == text_of(before)
         finally:
             end([new])

@@ -73,7 +73,7 @@ def test_kept_text_has_the_format_of_streams() -> None:
 def test_half_an_emoji_is_a_chunk(text: str) -> None:
     """Goal: readers get it as JavaScript has written it. How: halves, pairs and backslashes."""
     body = json.dumps({"part": "😀", "writer": "w", "sequence": 0, "chunks": [text]})
-    parsed = stream_writes._parse(body.encode())
+    parsed, *_ = stream_writes._parse(body.encode())
     assert (parsed.part, parsed.chunks) == ("😀", (json.dumps(text).encode(),))
 
 

@@ -5,18 +5,24 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from datetime import timedelta
+from contextlib import aclosing, suppress
+from dataclasses import make_dataclass
+from datetime import date, timedelta
 from typing import Any
 
+import msgspec
+import pydantic
 import pytest
 import restate as sdk
+from restate import sessions
 
 import restate_node
+from restate_node.application.streams import block
 from restate_node.embedding import StreamEvent
 from restate_node.protocol.invocation import stream_writers
 from restate_node.runtime import python_sdk
 from restate_node.testing import NotFound, NotPossible
+from restate_node.testing.streams import MemoryCarrier
 from restate_node.types.execution.streams import CHUNK_BYTES_MAX
 from tests.streams.readers import all_of, text_of
 
@@ -191,7 +197,53 @@ async def in_threads(script: Script) -> None:
     await script.step("next", "!", "c")
 
 
+async def retries_within_a_step(script: Script) -> None:
+    async def tell(part: str, words: str) -> None:
+        with suppress(ValueError, TimeoutError):
+            async with asyncio.timeout(1), restate_node.stream(script.ctx, part) as out:
+                for word in words:
+                    if word == "!":
+                        raise ValueError("planned")
+                    await (asyncio.sleep(5) if word == "." else out.write(word))
+
+    async def ask() -> None:
+        for words in ("a", "xx!", "!", "y.", "bc"):
+            await tell("answer", words)
+        for part, words in (("silent", "x!"), ("last", "l!"), ("silent", "")):
+            await tell(part, words)
+
+    await script.ctx.run_typed("ask", ask)
+    await script.step("next", "!", "m", part="last")
+
+
+async def retry_within_a_thread(script: Script) -> None:
+    def ask() -> None:
+        with suppress(ValueError), restate_node.stream(script.ctx, "answer") as out:
+            out.write("x")
+            raise ValueError("planned")
+        with restate_node.stream(script.ctx, "answer") as out:
+            out.write("a")
+
+    await script.ctx.run_typed("ask", ask)
+
+
+async def in_a_closed_generator(script: Script) -> None:
+    async def words() -> Any:
+        async with restate_node.stream(script.ctx, "answer") as out:
+            yield await out.write("a")
+
+    async def ask() -> None:
+        async with aclosing(words()) as generator:
+            await anext(generator)
+
+    await script.ctx.run_typed("ask", ask)
+    await script.step("next", "!", "b")
+
+
 TEXTS = {
+    in_a_closed_generator: {"answer": "ab"},
+    retries_within_a_step: {"answer": "abc", "last": "lm"},
+    retry_within_a_thread: {"answer": "a"},
     retried: {"answer": "ef"},
     silent_retry: {},
     step_fails_for_good: {},
@@ -293,24 +345,31 @@ async def test_a_stop_in_the_middle(restate, stop: str, text: dict[str, str]) ->
     assert (text_of(events), events[-1].data["error"]["code"]) == (text, 409)
 
 
-@pytest.mark.parametrize(
-    ("chunks", "count", "error"),
-    [
-        (["a\n\nevent: end\r\n", "<b>\u2028é", {"n": [1, None]}, 2**70, None, ""], 6, None),
-        (["\ud83d", "\ude00", {"\ud83d": "\\\ud83d"}], 3, None),
-        (["\n" * CHUNK_BYTES_MAX], 1, None),
-        (list(range(3000)), 3000, None),
-        (["a", "é" * CHUNK_BYTES_MAX], 1, "a chunk is larger than 65536 bytes"),
-        (["a", b"bytes"], 1, "a chunk must be text or JSON"),
-        ([float("nan")], 0, "a chunk must be text or JSON"),
-        (["x" * CHUNK_BYTES_MAX] * 6, 3, "the stream is full"),
-    ],
-    ids=["any", "half an emoji", "largest", "many", "too large", "bytes", "nan", "full"],
-)
-async def test_chunks_and_limits(
-    restate, monkeypatch, chunks: list[Any], count: int, error: str | None
-) -> None:
-    """Goal: a chunk arrives as it was written, and no retry repeats a refusal. How: a table."""
+MODELS = [
+    pydantic.create_model("Model", day=date)(day=date.min),
+    msgspec.defstruct("Struct", ["day"])(date.min),
+    make_dataclass("Data", ["day"])(date.min),
+]
+LARGEST = "x" * CHUNK_BYTES_MAX
+CHUNKS = {
+    "any": (["a\n\nevent: end\r\n", "<b>\u2028é", {"n": [1, None]}, 2**70, None, ""], None, ""),
+    "half an emoji": (["\ud83d", "\ude00", {"\ud83d": "\\\ud83d"}], None, ""),
+    "largest": (["\n" * CHUNK_BYTES_MAX], None, ""),
+    "many": (list(range(3000)), None, ""),
+    "models": (MODELS, [{"day": "0001-01-01"}] * 3, ""),
+    "long text": (["é" * CHUNK_BYTES_MAX], ["é" * 8192] * 8, ""),
+    "too large": (["a", [LARGEST], "b"], ["a", "b"], "a chunk is larger than 65536 bytes"),
+    "bytes": (["a", b"bytes"], ["a"], "a chunk must be text or JSON"),
+    "nan": ([float("nan")], [], "a chunk must be text or JSON"),
+    "full": ([LARGEST] * 6, [LARGEST] * 3, "the stream is full"),
+}
+"""What is written, what arrives if that differs, and the warning."""
+
+
+@pytest.mark.parametrize("case", CHUNKS)
+async def test_chunks_and_limits(restate, monkeypatch, caplog, case: str) -> None:
+    """Goal: a chunk arrives, or both sides learn of its loss. It fails no step. How: a table."""
+    chunks, arriving, warning = CHUNKS[case]
     monkeypatch.setattr(stream_writers, "STREAM_BYTES_MAX", 200_000)
 
     async def body(script: Script) -> None:
@@ -323,8 +382,96 @@ async def test_chunks_and_limits(
 
     await restate.register(app_of(body))
     *events, end = await all_of((await restate.send("Agent/ask")).stream())
-    assert [event.data for event in events] == chunks[:count]
-    assert error in end.data["error"]["message"] if error else "error" not in end.data
+    assert [event.data for event in events] == (chunks if arriving is None else arriving)
+    assert (end.data["status"], "incomplete" in end.data) == ("succeeded", bool(warning))
+    assert caplog.text.count(f"is incomplete: {warning}") == bool(warning)
+
+
+async def refuse(*_: object) -> None:
+    raise ConnectionRefusedError
+
+
+async def test_an_unreachable_address_fails_no_step(restate, monkeypatch, caplog) -> None:
+    """Goal: the model is asked once, and both sides are told. How: refuse each connection."""
+    monkeypatch.setattr(MemoryCarrier, "post", refuse)
+    await restate.register(app_of(lambda script: script.step("ask", "a b", "!")))
+    (end,) = await all_of((await restate.send("Agent/ask")).stream())
+    assert end.data == {"status": "succeeded", "output": "done", "incomplete": True}
+    assert caplog.text.count("ingress.advertised-address") == 1
+
+
+@pytest.mark.parametrize(("body", "count"), [(in_a_task_of_the_handler, 1), (retried, 0)])
+async def test_text_beside_a_step_gets_a_warning(restate, caplog, body: Any, count: int) -> None:
+    """Goal: whoever loops over a framework's events learns the remedy. How: the log."""
+    block._warn_once.cache_clear()
+    await restate.register(app_of(body))
+    await restate.call("Agent/ask")
+    assert caplog.text.count(block.OUTSIDE_STEPS) == count
+
+
+async def test_a_cancelled_step_stops_writing(restate) -> None:
+    """Goal: its write raises, and the clean-up writes. How: the handler notices it only later."""
+
+    async def body(script: Script) -> None:
+        answer = script.step("ask", "a . " * 30)
+        await sdk.wait_completed(answer, script.step("short", ""))
+        await asyncio.sleep(20)
+        try:
+            await answer
+        finally:
+            await script.step("clean up", "b . c . d", part="clean-up")
+
+    await restate.register(app_of(body))
+    call, events = await restate.send("Agent/ask"), []
+    async for event in call.stream():
+        events.append(event)
+        if len(events) == 2:
+            await call.cancel()
+    assert text_of(events) == {"answer": "aaa", "clean-up": "bcd"}
+
+
+async def test_readers_learn_of_retries_and_pauses(restate) -> None:
+    """Goal: no reader is left with half a sentence. How: use up two attempts, and resume."""
+    policy = sdk.InvocationRetryPolicy(max_attempts=2, on_max_attempts="pause")
+    service, runs = sdk.Service("Agent", invocation_retry_policy=policy), Counter[str]()
+
+    @service.handler()
+    async def ask(ctx: sdk.Context) -> None:
+        await Script(ctx, runs).step("ask", "x . !", "y . !", "a")
+
+    await restate.register(sdk.app([service]))
+    call, events = await restate.send("Agent/ask"), []
+    async for event in call.stream(status=True):
+        events.append(event)
+        if event.data == {"status": "paused", "incomplete": False}:
+            await call.resume()
+    statuses = [event.data["status"] for event in events if event.kind == "status"]
+    assert statuses == ["running", "retrying", "running", "paused", "running"]
+    resumed = max(index for index, event in enumerate(events) if event.kind == "status")
+    assert (text_of(events[:resumed]), text_of(events)) == ({}, {"answer": "a"})
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_a_commit_keeps_the_text_of_a_session(restate, monkeypatch, is_reachable) -> None:
+    """Goal: text and database agree. How: fail within a block, and before a commit."""
+    agent = sessions.SessionObject("Agent", migrations=["CREATE TABLE said (word TEXT)"])
+    words = iter("axybc")
+
+    @agent.handler
+    async def ask(ctx: sessions.SessionContext) -> None:
+        for word in words:
+            async with restate_node.stream(ctx, "answer") as out:
+                await out.write(word)
+                assert word != "x", "planned"
+            assert word != "y", "planned"
+            await ctx.db.execute("INSERT INTO said VALUES (?)", [word])
+
+    if not is_reachable:
+        monkeypatch.setattr(MemoryCarrier, "post", refuse)
+    await restate.register(sdk.app([agent]))
+    events = await all_of((await restate.send("Agent/k/ask")).stream())
+    assert text_of(events) == ({"answer": "abc"} if is_reachable else {})
+    assert ("incomplete" in events[-1].data) != is_reachable
 
 
 async def test_a_step_cannot_use_the_block_of_its_handler(restate) -> None:
@@ -344,13 +491,12 @@ async def test_ids_fit_only_their_stream(restate) -> None:
     await restate.register(app_of(lambda script: script.step("ask", "a")))
     one, other = await restate.send("Agent/ask"), await restate.send("Agent/ask")
     first, _ = await all_of(one.stream())
-    for call, last_id, reason in (
-        (other, first.id, "of another stream"),
-        (one, f"9{first.id}", "of another stream"),
-        (one, "7", "bad Last-Event-ID"),
-    ):
-        with pytest.raises(NotPossible, match=reason):
-            await all_of(call.stream(after=last_id))
+    for call, last_id in ((other, first.id), (one, f"9{first.id}")):
+        *events, _ = await all_of(call.stream(after=last_id))
+        expected = [("reset", None), ("reset", "answer"), ("chunk", "answer")]
+        assert [(event.kind, event.part) for event in events] == expected
+    with pytest.raises(NotPossible, match="bad Last-Event-ID"):
+        await all_of(one.stream(after="7"))
     await one.purge()
     with pytest.raises(NotFound):
         await all_of(one.stream())

@@ -57,6 +57,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/application/cluster_dialer.py": "in an application: it shuffles addresses",
     "restate_node/application/opening.py": "in an application: it draws the id of its process",
     "restate_node/application/node.py": "in an application: it draws the number of a batch",
+    "restate_node/application/streams/destination.py": "in an application: it names a block",
 }
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
@@ -71,6 +72,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/runtime/telemetry.py": "it logs the exceptions of all threads",
     "restate_node/sim/__main__.py": "it runs several simulations side by side",
     "restate_node/application/blocking_node.py": "any thread of an application may call",
+    "restate_node/application/streams/relay.py": "the threads of a WSGI server read it",
     "restate_node/application/cluster_dialer.py": "in an application: TLS blocks",
     "restate_node/application/local_dialer.py": "in an application: it starts the node",
     "restate_node/application/loop_hooks.py": "the SDK runs plain steps in threads",

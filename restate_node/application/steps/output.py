@@ -11,17 +11,24 @@ from collections.abc import Coroutine
 from typing import Any, Final
 
 from restate_node.application.errors import StreamError
-from restate_node.application.streams.carriers import Carrier
+from restate_node.application.streams.carriers import (
+    CANCELLED,
+    DONE,
+    FULL,
+    STALE,
+    TRANSIENT,
+    Carrier,
+)
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.types.execution.streams import ADDRESSES, STREAM_BYTES_MAX
 
 PAUSE_S: Final = 0.1
 KEPT_BYTES_MAX: Final = 4 * STREAM_BYTES_MAX
 """A request is larger than its text."""
-_DONE: Final = LinkResponse(204, b"")
-_FULL: Final = LinkResponse(413, b'{"message": "the stream is full: write less, or larger chunks"}')
-_STALE: Final = 409
-_PASSING: Final = (408, 429, 502, 503, 504)
+_DONE: Final = LinkResponse(DONE, b"")
+_FULL: Final = LinkResponse(
+    FULL, b'{"message": "the stream is full: write less, or larger chunks"}'
+)
 
 
 class StepOutput:
@@ -38,14 +45,14 @@ class StepOutput:
         self.size_bytes = 0
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """See `Carrier`. Only a refusal of the request itself reaches the writer."""
+        """See `Carrier`. Only a cancellation, or a refusal of the request, reaches the writer."""
         async with self._sending:
             if self.size_bytes > KEPT_BYTES_MAX:
                 return _FULL
             self._requests.append(body)
             self.size_bytes += len(body)
             answer = await self._send()
-            return _DONE if answer.status in _PASSING else answer
+            return _DONE if answer.status in TRANSIENT else answer
 
     def run_for_thread(self, work: Coroutine[Any, Any, None]) -> None:
         self._carrier.run_for_thread(work)
@@ -58,7 +65,7 @@ class StepOutput:
         while self._is_behind and self._address == address:
             async with self._sending:
                 answer = await self._send()
-            if answer.status in _PASSING:
+            if answer.status in TRANSIENT:
                 await asyncio.sleep(PAUSE_S)
 
     @property
@@ -66,20 +73,22 @@ class StepOutput:
         return self._sent < len(self._requests) and self._address != self._stale_address
 
     async def _send(self) -> LinkResponse:
+        accepted = _DONE
         while self._is_behind:
             address, body = self._address, self._requests[self._sent]
             try:
                 answer = await self._carrier.post(address[address.rfind(ADDRESSES) :], body)
             except StreamError:  # Without a link, the attempt has ended.
-                answer = LinkResponse(_STALE, b"")
+                answer = LinkResponse(STALE, b"")
             if address != self._address:
                 continue
-            if answer.status == _DONE.status:
+            if answer.status in (DONE, CANCELLED):
+                accepted = answer
                 self._sent += 1
-            elif answer.status == _STALE:
+            elif answer.status == STALE:
                 self._stale_address = address
             else:
-                if answer.status not in _PASSING:
+                if answer.status not in TRANSIENT:
                     self.size_bytes -= len(self._requests.pop(self._sent))
                 return answer
-        return _DONE
+        return accepted

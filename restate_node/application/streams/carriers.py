@@ -13,6 +13,16 @@ from restate_node.application.errors import StreamError
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.real.resolver import open_connection
 
+DONE: Final = 204
+CANCELLED: Final = 200
+"""The write is done, too."""
+STALE: Final = 409
+FULL: Final = 413
+TRANSIENT: Final = (408, 429, 502, 503, 504)
+
+CONNECT_TIMEOUT_S: Final = 5.0
+ANSWER_TIMEOUT_S: Final = 40.0
+"""Longer than the ingress waits for a leader."""
 REFUSAL_BYTES_MAX: Final = 4096
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
@@ -51,7 +61,12 @@ class HttpCarrier:
         self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """See `Carrier`. Only a success keeps the connection, since it has no body."""
+        """See `Carrier`."""
+        async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            return await self._exchange(path, body)
+
+    async def _exchange(self, path: str, body: bytes) -> LinkResponse:
+        """Only a success keeps the connection, since it has no body."""
         url = self._url
         head = (
             f"POST {url.path.removesuffix(path)}{path} HTTP/1.1\r\nhost: {url.netloc}\r\n"
@@ -85,4 +100,5 @@ class HttpCarrier:
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         is_tls = self._url.scheme == "https"
         port = self._url.port or (443 if is_tls else 80)
-        return await open_connection(self._url.hostname or "", port, is_tls)
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            return await open_connection(self._url.hostname or "", port, is_tls)

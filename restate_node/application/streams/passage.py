@@ -6,6 +6,7 @@ All writers of a process have the same ticks, so that their requests share the n
 
 Invariants: one request is open at a time, and it is repeated unchanged. After `end`, the log has
 all chunks before any later result of the attempt. The blocks of one step write to a part in order.
+Text that the node does not take is dropped with a warning.
 """
 
 from __future__ import annotations
@@ -15,66 +16,62 @@ import json
 from contextlib import suppress
 from itertools import count
 from typing import Final
-from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 from restate_node.application.errors import StreamError
-from restate_node.application.streams.carriers import Carrier
-from restate_node.runtime import python_sdk
+from restate_node.application.streams.carriers import (
+    CANCELLED,
+    DONE,
+    FULL,
+    STALE,
+    TRANSIENT,
+    Carrier,
+)
+from restate_node.application.streams.destination import StreamDestination
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.terminal import visible
-from restate_node.types.execution.streams import ADDRESSES, CHUNK_BYTES_MAX, WRITE_CHUNKS_MAX
+from restate_node.types.execution.streams import WRITE_CHUNKS_MAX, Amendment
 
 TICK_S: Final = 0.075
 GATHERED_BYTES_MAX: Final = 32 * 1024
-PATIENCE_S: Final = 10.0
+RETRY_TIMEOUT_S: Final = 10.0
 """Until then, a failed request is repeated."""
-ANSWER_S_MAX: Final = 40.0
-"""Longer than the ingress waits for a leader."""
 PAUSE_S: Final = 0.1
-_PASSING: Final = (408, 429, 502, 503, 504)
 
 _numbers: Final = count()
 _latest: Final[WeakValueDictionary[tuple[str, str, str | None], Passage]] = WeakValueDictionary()
 """The passage that has written last, by address, part and step."""
-_encode: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
-
-
-def encode_chunk(chunk: object) -> bytes:
-    """The chunk as JSON. Raises TerminalError: a retry would write the same."""
-    try:
-        encoded = _bytes_of(_encode(chunk))
-    except (TypeError, ValueError, RecursionError) as error:
-        raise python_sdk.terminal_error(f"a chunk must be text or JSON: {error}", 400) from None
-    if len(encoded) > CHUNK_BYTES_MAX and not (
-        isinstance(chunk, str) and len(_bytes_of(chunk)) <= CHUNK_BYTES_MAX
-    ):
-        text = f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it"
-        raise python_sdk.terminal_error(text, 413)
-    return encoded
-
-
-def _bytes_of(text: str) -> bytes:
-    """A model may divide an emoji between two chunks. Each half becomes an escape of JSON."""
-    return text.encode(errors="backslashreplace")
 
 
 class Passage:
-    """What one block writes. It belongs to the loop of its handler. Methods raise StreamError, and
-    TerminalError if the stream is full.
+    """What one block writes. It belongs to the loop of its handler. Methods raise StreamError if
+    the attempt or the block has ended.
     """
 
+    is_cancelled = False
+    """The node has said so of its step."""
+    is_refused = False
+    """It drops all further chunks."""
+
     def __init__(
-        self, carrier: Carrier, address: str, part: str, step: str | None, number: int | None
+        self,
+        carrier: Carrier,
+        destination: StreamDestination,
+        part: str,
+        step: str | None,
+        number: int | None,
+        name: str | None = None,
     ) -> None:
-        """`step` and `number` are as `running_step` and `step_number` of `python_sdk` return."""
+        """`step` and `number` are as `running_step` and `step_number` of `python_sdk` return.
+        `name` is that of an earlier passage, to amend it.
+        """
         self._carrier = carrier
-        self._path = address[address.rfind(ADDRESSES) :]
-        self._host = urlsplit(address).netloc
-        fields = {"part": part, "writer": str(next(_numbers)), "step": step or ""}
-        position = {"stepNumber": number, "replayed": step is None}
+        self._destination = destination
+        self.name = destination.name_block(part, step) if name is None else name
+        fields = {"part": part, "writer": str(next(_numbers)), "step": self.name}
+        position = {"stepNumber": number, "replayed": step is None, "cancellable": True}
         self._fields = json.dumps(fields | position).encode().removesuffix(b"}")
-        self._key = address, part, step
+        self._key = destination.path, part, step
         self._sequence = 0
         self._gathered: list[bytes] = []
         self._gathered_bytes = 0
@@ -85,6 +82,10 @@ class Passage:
         self._error: Exception | None = None
         self._is_broken = False
         """The node may or may not have the last request, so no other can follow it."""
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self._sequence or self._gathered or self._sending)
 
     async def write(self, chunk: bytes) -> None:
         """Add a chunk. This waits for the first one, while a full request cannot leave, and if
@@ -98,6 +99,8 @@ class Passage:
             await self._flush()
         if self._error is not None:
             raise self._error
+        if self.is_refused or self._destination.is_unreachable:
+            return
         now_s = asyncio.get_running_loop().time()
         if not self._gathered:
             self._due_s = now_s + TICK_S - now_s % TICK_S
@@ -118,18 +121,20 @@ class Passage:
         if self._gathered and self._error is None:
             await asyncio.wait([self._sending or self._begin_sending()])
 
-    async def end(self) -> None:
+    async def end(self, amendment: Amendment | None = None) -> None:
         """Send the rest, and tell the node that the passage is whole."""
         while self._sending is not None:
             await asyncio.shield(self._sending)
         self._cancel_tick()
         if self._error is not None:
             self._gathered.clear()
-        if not self._is_broken and (self._sequence or self._gathered):
+        can_send = not self._is_broken and (self._sequence or not self._destination.is_unreachable)
+        if can_send and (amendment or not self.is_empty):
+            ending = b',"end":true,"amend":%b' % json.dumps(amendment).encode()
             sequence = self._sequence
-            await self._send(is_last=True)
+            await self._send(ending)
             if self._sequence == sequence and not self._is_broken:
-                await self._send(is_last=True)  # The stream is full, and keeps what it has.
+                await self._send(ending)  # The stream is full, and keeps what it has.
         self._raise_error()
 
     def close(self) -> None:
@@ -167,47 +172,61 @@ class Passage:
 
     async def _send_and_go_on(self) -> None:
         try:
-            await self._send(is_last=False)
+            await self._send()
         finally:
             self._sending = None
         if self._gathered and self._error is None:
             self._set_tick()
 
-    async def _send(self, *, is_last: bool) -> None:
+    async def _send(self, ending: bytes = b"") -> None:
         """Send what is gathered, and keep any error for the caller."""
-        chunks, self._gathered, self._gathered_bytes = b",".join(self._gathered), [], 0
-        rest = self._sequence, b"true" if is_last else b"false", chunks
+        rest = b',"sequence":%d,"chunks":[%b]' % (self._sequence, self._take_gathered())
         self._is_broken = True
         try:
-            answer = await self._post(
-                self._fields + b',"sequence":%d,"end":%b,"chunks":[%b]}' % rest
+            self._take_answer(await self._post(self._fields + rest + ending + b"}"))
+        except OSError as error:
+            self._give_up(
+                f"it cannot be written at {self._destination.host} ({error!r}): "
+                "give the nodes an ingress.advertised-address that this service reaches"
             )
         except Exception as error:
             self._error = error
-            return
-        self._is_broken = answer.status not in (204, 413)
-        if answer.status == 204:
+
+    def _take_gathered(self) -> bytes:
+        chunks = b",".join(self._gathered)
+        self._gathered = []
+        self._gathered_bytes = 0
+        return chunks
+
+    def _take_answer(self, answer: LinkResponse) -> None:
+        is_cancelled = answer.status == CANCELLED and b'"cancelled"' in answer.body
+        if answer.status == DONE or is_cancelled:
+            self._is_broken = False
             self._sequence += 1
-        elif answer.status == 413:
-            self._error = python_sdk.terminal_error(_reason_of(answer), 413)
-        else:
+            self.is_cancelled |= is_cancelled
+        elif answer.status == STALE:
             self._error = StreamError(_reason_of(answer))
+        else:
+            self._is_broken = answer.status != FULL
+            self._give_up(_reason_of(answer))
+
+    def _give_up(self, reason: str) -> None:
+        self.is_refused = True
+        self._take_gathered()
+        self._destination.is_unreachable |= self._is_broken
+        self._destination.warn_of_loss(reason)
 
     async def _post(self, body: bytes) -> LinkResponse:
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + PATIENCE_S
+        deadline_s = loop.time() + RETRY_TIMEOUT_S
         while True:
             try:
-                async with asyncio.timeout(ANSWER_S_MAX):
-                    answer = await self._carrier.post(self._path, body)
-                if answer.status not in _PASSING or loop.time() >= deadline_s:
+                answer = await self._carrier.post(self._destination.path, body)
+                if answer.status not in TRANSIENT or loop.time() >= deadline_s:
                     return answer
-            except OSError as error:
+            except OSError:
                 if loop.time() >= deadline_s:
-                    raise StreamError(
-                        f"the stream cannot be written at {self._host} ({error!r}): "
-                        "give the nodes an ingress.advertised-address that this service reaches"
-                    ) from None
+                    raise
             await asyncio.sleep(PAUSE_S)
 
 

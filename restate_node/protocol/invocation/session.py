@@ -52,6 +52,7 @@ from restate_node.types.execution.journal import (
     Step,
     is_command,
 )
+from restate_node.types.execution.streams import INCOMPLETE_MESSAGE
 
 
 class SessionOptions(msgspec.Struct, frozen=True):
@@ -70,6 +71,8 @@ class EntriesProposed(msgspec.Struct, frozen=True):
 
     entries: list[Entry]
     acknowledge: list[int]
+    has_lost_text: bool = False
+    """The service has reported before that it cannot write to the stream."""
 
 
 class Awaiting(msgspec.Struct, frozen=True):
@@ -150,6 +153,8 @@ class ServiceCodec(StepCodec, Protocol):
 class Session:
     """The state of one attempt. It is never reused."""
 
+    _has_lost_text = False
+
     def __init__(
         self, begin: SessionBegin, codec: ServiceCodec, options: SessionOptions | None = None
     ) -> None:
@@ -204,6 +209,8 @@ class Session:
                     break
         except MalformedMessage as error:
             last = self._end(AttemptFailed(violation(error)))
+        if self._has_lost_text:
+            batch = EntriesProposed(batch.entries, batch.acknowledge, has_lost_text=True)
         events: list[SessionEvent] = [batch] if batch.entries else []
         if last is not None:
             events.append(last)
@@ -300,6 +307,9 @@ class Session:
             return self._end(self._suspension(frame.payload))
         if kind == MessageType.ERROR:
             return self._end(AttemptFailed(self._codec.read_error(frame.payload)))
+        if kind == INCOMPLETE_MESSAGE:
+            self._has_lost_text = True
+            return None
         what = "commands" if is_command(kind) else "messages"
         raise MalformedMessage(f"an SDK does not send {what} of type {kind:#06x}")
 

@@ -9,7 +9,8 @@ these events have the id from before the reset, so a reader that loses its conne
 gets them all again.
 
 The tag depends on the invocation and on the cluster. So an id does not fit a later invocation with
-the same id, or a restored cluster, whose rows may differ.
+the same id, or a restored cluster, whose rows may differ. Its reader starts over: it gets a reset
+without a part. For readers that ignore that, each part is also reset before its first chunk.
 
 Driven by `cluster.stream_reader`.
 """
@@ -26,7 +27,7 @@ from restate_node.types.execution.invocations import Failure, Outcome, RawInvoca
 from restate_node.types.execution.stream_rows import Chunks, Reset
 from restate_node.types.execution.streams import END_ID
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.streams import ReadStatus, ReadStream, StreamPage
+from restate_node.types.messages.streams import Activity, ReadStatus, ReadStream, StreamPage
 from restate_node.types.texts.decoding import UNDECODABLE
 
 MARK_BITS: Final = 32
@@ -35,6 +36,7 @@ UNKNOWN_PAGES_MAX: Final = 3
 _ID: Final = re.compile(r"([0-9]{1,9})-([0-9]{1,4})-([0-9a-f]{8})")
 _CHUNK: Final = b'id: %d-%d-%b\nevent: chunk\ndata: {"part":%b,"data":%b}\n\n'
 _RESET: Final = b'id: %d-%d-%b\nevent: reset\ndata: {"part":%b}\n\n'
+_STATUS: Final = b"id: %d-%d-%b\nevent: status\ndata: %b\n\n"
 _END: Final = b"id: " + END_ID.encode() + b"\nevent: end\ndata: %b\n\n"
 _encode: Final = msgspec.json.Encoder().encode
 
@@ -59,7 +61,13 @@ class StreamReading:
     """The position of one reader. Call `request` and `take` in turns, until it `has_ended`."""
 
     def __init__(
-        self, invocation: RawInvocationId, cluster: int, last_id: str = "", *, awaits: bool = False
+        self,
+        invocation: RawInvocationId,
+        cluster: int,
+        last_id: str = "",
+        *,
+        awaits: bool = False,
+        wants_status: bool = False,
     ) -> None:
         """`cluster` is its fingerprint. With `awaits`, the invocation need not exist yet. Raises
         NoStream.
@@ -70,7 +78,13 @@ class StreamReading:
         """Known from the first page on that has found the invocation."""
         self._cluster = cluster % (1 << MARK_BITS)
         self._unknown_pages_left = UNKNOWN_PAGES_MAX if awaits and not last_id else 0
-        self._has_begun = False
+        self.has_begun = False
+        """False until a page has fitted the reader's position."""
+        self._wants_status = wants_status
+        self._status: tuple[Activity, bool] | None = None
+        """What its last `status` has said."""
+        self._reset_parts: set[str] | None = None
+        """Only for a reader that starts over."""
         self._mark: int | None = None
         self._row = self._chunk = 0
         self._first_length = 0
@@ -86,13 +100,20 @@ class StreamReading:
         """The request for the next page."""
         if self._repeat is not None:
             return ReadStream(partition, self.invocation, self._mark, self._repeat.start, False)
-        return ReadStream(partition, self.invocation, self._mark, self._row, self._has_begun)
+        known = self._status and self._status[0]
+        return ReadStream(partition, self.invocation, self._mark, self._row, self.has_begun, known)
 
     def take(self, page: StreamPage) -> bytes:
         """The events of the page; there may be none. Raises NoStream, only for the first page."""
-        had_begun, self._has_begun = self._has_begun, True
+        had_begun = self.has_begun
+        if page.status is ReadStatus.OTHER_STREAM and not had_begun:
+            self._mark = None
+            self._row = self._chunk = 0
+            self._reset_parts = set()
+            return b""
+        self.has_begun = True
         if page.status is not ReadStatus.FOUND:
-            return self._without_stream(page.status, had_begun)
+            return self._without_stream(had_begun)
         if self._mark is None:
             self._mark, self._first_length = page.mark, page.length
         self.service, self._unknown_pages_left = page.service, 0
@@ -100,6 +121,12 @@ class StreamReading:
         if self._repeat is not None:
             return self._repeated(self._repeat, page, tag)
         events: list[bytes] = []
+        if self._reset_parts is not None and not had_begun:
+            events.append(_RESET % (0, 0, tag, b"null"))
+        if self._wants_status and self._status != (page.activity, page.is_incomplete):
+            self._status = page.activity, page.is_incomplete
+            status = {"status": page.activity.name.lower(), "incomplete": page.is_incomplete}
+            events.append(_STATUS % (self._row, self._chunk, tag, _encode(status)))
         for number, row in page.rows:
             if isinstance(row, Chunks):
                 events += self._chunks(number, row, tag)
@@ -110,18 +137,17 @@ class StreamReading:
         if page.stop > self._row:
             self._row, self._chunk = page.stop, 0
         if page.has_ended:
-            events.append(self._end(_described(page.outcome)))
+            loss = {"incomplete": True} if page.is_incomplete else {}
+            events.append(self._end(_described(page.outcome) | loss))
         return b"".join(events)
 
-    def _without_stream(self, status: ReadStatus, had_begun: bool) -> bytes:
+    def _without_stream(self, had_begun: bool) -> bytes:
         self._unknown_pages_left -= 1
         if self._unknown_pages_left > 0:
             return b""
         if had_begun:
             return self._end({"status": "unknown"})
-        if status is ReadStatus.NOT_FOUND:
-            raise NoStream(404, "invocation not found")
-        raise NoStream(409, "the Last-Event-ID is of another stream: read from the beginning")
+        raise NoStream(404, "invocation not found")
 
     def _chunks(self, number: int, row: Chunks, tag: bytes) -> list[bytes]:
         part, had = _encode(row.part), self._chunk if number == self._row else 0
@@ -129,6 +155,9 @@ class StreamReading:
             _CHUNK % (number, count, tag, part, chunk)
             for count, chunk in enumerate(row.chunks[had:], had + 1)
         ]
+        if self._reset_parts is not None and row.part not in self._reset_parts:
+            self._reset_parts.add(row.part)
+            events.insert(0, _RESET % (number, 0, tag, part))
         self._row, self._chunk = number + 1, 0
         return events
 

@@ -1,6 +1,6 @@
 """Decides which writes of an attempt go to the log: each once, in order, and within the limits.
 
-An attempt lives only in the memory of its leader, so this does too. Driven by the run.
+An attempt lives only in the memory of its leader, so this does too. Driven by `AttemptStream`.
 """
 
 from __future__ import annotations
@@ -23,6 +23,18 @@ class StreamWriters:
         self._counts: dict[str, int] = {}
         self._ended: set[str] = set()
         self._steps: set[tuple[str, str]] = set()
+        self._cancelled_steps = 0
+        self._cancelled_writers: frozenset[str] = frozenset()
+
+    def cancel(self, steps: int) -> None:
+        """The invocation was cancelled when so many steps had begun. Later ones clean up."""
+        self._cancelled_steps = steps
+        self._cancelled_writers = frozenset(self._counts)
+
+    def is_cancelled(self, write: StreamWrite) -> bool:
+        """Whether its writer or its step has begun before the cancellation."""
+        is_earlier = write.step_number is not None and write.step_number < self._cancelled_steps
+        return not write.is_replayed and (is_earlier or write.writer in self._cancelled_writers)
 
     def answer_to(self, write: StreamWrite) -> WriteStatus | None:
         """The answer to a write that is repeated or refused. None if it must go to the log."""

@@ -1,7 +1,6 @@
 """The writes to a stream, as they come over HTTP or over a link.
 
-    POST <address of the attempt>
-    {"part", "writer", "sequence", "chunks"?, "end"?, "step"?, "stepNumber"?, "replayed"?}  ─▶ 204
+    POST <address of the attempt>   `_Written` as JSON   ─▶ 204, or 200 if its step is cancelled
 
 The address is the only credential: its secret is known to the attempt and to its leader.
 """
@@ -16,7 +15,8 @@ import msgspec
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.invocation.stream_reading import on_one_line
-from restate_node.roles.http_ingress.answers import Refused
+from restate_node.protocol.invocation.stream_writers import WRITERS_MAX
+from restate_node.roles.http_ingress.answers import IngressResponse, Refused, json_answer
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.streams import (
@@ -24,6 +24,7 @@ from restate_node.types.execution.streams import (
     NAME_CHARACTERS_MAX,
     STREAM_BYTES_MAX,
     WRITE_CHUNKS_MAX,
+    Amendment,
     is_name,
 )
 from restate_node.types.messages.streams import SubmitWrite, WriteAnswer, WriteStatus
@@ -41,6 +42,8 @@ class _Written(msgspec.Struct, rename="camel"):
     step: str = ""
     replayed: bool = False
     step_number: _Count | None = None
+    amend: Amendment | None = None
+    cancellable: bool = False
 
 
 _decoder: Final = msgspec.json.Decoder(_Written)
@@ -55,13 +58,15 @@ _MASK, _BACKSLASH = b"\xff", b"\xfe"
 
 async def submit_write(
     calls: PartitionCalls, invocation: RawInvocationId, secret: str, body: bytes
-) -> None:
+) -> IngressResponse:
     """Pass the write to the leader. Raises Refused."""
-    write = _parse(body)
+    write, amendment, is_cancellable = _parse(body)
     try:
         answer = await calls.call(
             partition_key_of_id(invocation),
-            lambda partition: SubmitWrite(partition, invocation, secret, write),
+            lambda partition: SubmitWrite(
+                partition, invocation, secret, write, amendment, is_cancellable
+            ),
             WriteAnswer,
         )
     except Unanswered as unanswered:
@@ -69,18 +74,21 @@ async def submit_write(
         raise Refused(503, text, ((b"retry-after", b"1"),)) from None
     match answer.status:
         case WriteStatus.DONE:
-            return
+            return IngressResponse(204)
+        case WriteStatus.CANCELLED:
+            return json_answer(200, {"cancelled": True})
         case WriteStatus.STALE:
             raise Refused(409, "no running attempt has this address: it has ended, or it is wrong")
         case WriteStatus.OUT_OF_ORDER:
             raise Refused(400, "the write is out of order: count from 0, and send none after end")
         case WriteStatus.FULL:
-            raise Refused(413, f"the stream is full: write at most {STREAM_BYTES_MAX} bytes")
+            limits = f"{STREAM_BYTES_MAX} bytes, with {WRITERS_MAX} writers in an attempt"
+            raise Refused(413, f"the stream is full: write at most {limits}")
         case _:
             assert_never(answer.status)
 
 
-def _parse(body: bytes) -> StreamWrite:
+def _parse(body: bytes) -> tuple[StreamWrite, Amendment | None, bool]:
     try:
         body.decode()
         given = _decoder.decode(_with_masked_halves(body))
@@ -95,7 +103,8 @@ def _parse(body: bytes) -> StreamWrite:
     if b"\n" in body or b"\r" in body:
         chunks = tuple(map(on_one_line, chunks))
     flags = given.end, given.step, given.replayed, given.step_number
-    return StreamWrite(given.part, given.writer, given.sequence, chunks, *flags)
+    write = StreamWrite(given.part, given.writer, given.sequence, chunks, *flags)
+    return write, given.amend, given.cancellable
 
 
 def _with_masked_halves(body: bytes) -> bytes:

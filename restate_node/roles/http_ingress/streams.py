@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from restate_node.cluster.partition_calls import PartitionCalls
-from restate_node.cluster.stream_reader import OPENING, RESPONSE_HEADERS, next_events
+from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
 from restate_node.roles.http_ingress.answers import IngressResponse, Refused, id_header, json_answer
@@ -33,6 +33,7 @@ from restate_node.runtime.timeouts import Timeouts
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.stream_encoding import ResponseEncoder
 from restate_node.types.execution.streams import NOT_UPGRADED, RESUME_HEADER, WRITE_BYTES_MAX
 from restate_node.types.texts.durations import parse_duration_ms
 from restate_node.types.texts.timestamps import moment_text
@@ -41,7 +42,6 @@ SLOW_S_MAX: Final = 30.0
 """A reader that takes nothing for so long is disconnected."""
 VALID_DEFAULT: Final = "1h"
 VALID_DAYS_MAX: Final = 30
-_HEADERS: Final = tuple((name.encode(), value.encode()) for name, value in RESPONSE_HEADERS.items())
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class StreamRoutes:
         reading, events = await self._begin(invocation, request, not isinstance(name, bytes))
         if request.visit is not None:
             request.visit.require(AccessRole.INVOKE, reading.service)
-        return self._response(reading, events)
+        return self._response(request, reading, events)
 
     async def sign(self, invocation: RawInvocationId, request: IngressRequest) -> IngressResponse:
         """A signed address. The caller has checked the right to attach."""
@@ -98,10 +98,9 @@ class StreamRoutes:
         self._check_format()
         if request.method == "GET":
             await self._context.addresses.check(path.invocation, path.secret)
-            return self._response(*await self._begin(path.invocation, request, True))
+            return self._response(request, *await self._begin(path.invocation, request, True))
         body = await _body_of_write(request, receive, memory)
-        await submit_write(self._context.calls, path.invocation, path.secret, body)
-        return IngressResponse(204)
+        return await submit_write(self._context.calls, path.invocation, path.secret, body)
 
     def _check_format(self) -> None:
         if not self._context.cluster_format.has(Feature.STREAMS):
@@ -112,32 +111,45 @@ class StreamRoutes:
     ) -> tuple[StreamReading, bytes]:
         context, header = self._context, request.headers.get(RESUME_HEADER.encode(), b"")
         last_id = header.decode("latin-1") or request.parameter(RESUME_HEADER) or ""
+        wants_status = request.parameter("status") == "true"
         try:
-            reading = StreamReading(invocation, context.fingerprint, last_id, awaits=awaits)
+            reading = StreamReading(
+                invocation, context.fingerprint, last_id, awaits=awaits, wants_status=wants_status
+            )
             if reading.has_ended:
                 return reading, b""
             return reading, await answered(next_events(context.calls, reading))
         except NoStream as missing:
             raise Refused(missing.status, str(missing)) from None
 
-    def _response(self, reading: StreamReading, events: bytes) -> IngressResponse:
+    def _response(
+        self, request: IngressRequest, reading: StreamReading, events: bytes
+    ) -> IngressResponse:
         if not events:
             return IngressResponse(204)  # A browser then stops connecting.
         if self._reader_count >= (readers_max := self._context.readers_max()):
             text = f"more than {readers_max} readers of streams at once: try again later"
             raise Refused(503, text, ((b"retry-after", b"1"),))
         self._reader_count += 1
-        headers = (*_HEADERS, id_header(reading.invocation))
-        return IngressResponse(200, b"", headers, None, partial(self._send, reading, [events]))
+        accepted = request.headers.get(b"accept-encoding", b"").decode("latin-1")
+        encoder = ResponseEncoder(accepted, events)
+        headers = [(name.encode(), value.encode()) for name, value in encoder.headers.items()]
+        send = partial(self._send, reading, encoder, [events])
+        return IngressResponse(200, b"", (*headers, id_header(reading.invocation)), None, send)
 
     async def _send(
-        self, reading: StreamReading, first: list[bytes], receive: Receive, send: Send
+        self,
+        reading: StreamReading,
+        encoder: ResponseEncoder,
+        first: list[bytes],
+        receive: Receive,
+        send: Send,
     ) -> None:
         """`first` is emptied, so that a reader that waits holds no page."""
         try:
             with suppress(ClientLeft, TimeoutError):
                 async with asyncio.timeout(None) as deadline:
-                    body = _Body(send, self._timeouts, partial(deadline.reschedule, 0))
+                    body = _Body(send, encoder, self._timeouts, partial(deadline.reschedule, 0))
                     await body.add(OPENING + first.pop())
                     await self._follow(reading, body, receive)
                     await body.add(b"", is_last=True)
@@ -162,18 +174,18 @@ class _Body:
     """The body of a response. Each piece has a timeout, which must be cheap."""
 
     send: Send
+    encoder: ResponseEncoder
     timeouts: Timeouts
     on_slow: Callable[[], None]
     is_stuck: bool = False
     """The last piece has not left."""
 
     async def add(self, events: bytes, *, is_last: bool = False) -> None:
+        piece = self.encoder.encode(events) + (self.encoder.finish() if is_last else b"")
         self.timeouts.set(SLOW_S_MAX, self.on_slow)
         self.is_stuck = True
         try:
-            await self.send(
-                {"type": "http.response.body", "body": events, "more_body": not is_last}
-            )
+            await self.send({"type": "http.response.body", "body": piece, "more_body": not is_last})
         finally:
             self.timeouts.cancel(self.on_slow)
         self.is_stuck = False

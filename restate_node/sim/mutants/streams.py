@@ -17,7 +17,7 @@ from restate_node.types.execution.stream_rows import StreamWrite
 @mutant(run.InvocationRun, "_drop_drafts")
 def new_run_keeps_drafts(inner: Original, running: run.InvocationRun) -> None:
     """Only a retry within one run takes text back, and not one after a change of leader (P17)."""
-    if "_writers" in vars(running):
+    if "_stream" in vars(running):
         inner(running)
 
 

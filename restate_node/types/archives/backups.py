@@ -137,6 +137,8 @@ class Increment(msgspec.Struct, frozen=True, kw_only=True):
     """Of the whole history, oldest first. Since format 4."""
     record_bytes: int = 0
     """The size of all records of the history, before their compression. Since format 4."""
+    stream_signing_key: bytes | None = None
+    """As in the metadata store, once the cluster has one. Since format 6."""
 
 
 class StoreCopy(msgspec.Struct, frozen=True):

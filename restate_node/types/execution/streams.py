@@ -9,12 +9,19 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Any, Final, Literal, cast
 
 STREAM_HEADER: Final = "x-restate-stream"
 """Gives an attempt the address at which only it can write."""
 ADDRESSES: Final = "/restate/streams/"
 """The beginning of the path of each address. An invocation id and a secret follow."""
+INCOMPLETE_MESSAGE: Final = 0x03FF
+"""Our addition to the service protocol, without a payload. A service that cannot reach its address
+sends it in the attempt's response, so that readers learn of the missing text.
+"""
+SECRET_PREFIX: Final = "v2-"
+"""Only a leader that begins the secret with this understands that message."""
 RESUME_HEADER: Final = "last-event-id"
 END_ID: Final = "end"
 """The id of the last event."""
@@ -28,13 +35,32 @@ STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
 NAME_CHARACTERS_MAX: Final = 128
 NOT_UPGRADED: Final = "streams need release 0.5.0 on all nodes: finish the upgrade"
 
-EventKind = Literal["chunk", "reset", "end"]
+RESPONSE_HEADERS: Final = {
+    "content-type": "text/event-stream",
+    "cache-control": "no-store, no-transform",
+    "x-accel-buffering": "no",
+}
+"""Proxies must neither cache nor buffer the events."""
+HEARTBEAT: Final = b":\n\n"
+"""A comment. It keeps proxies from closing the connection, and fails if the reader has left."""
+
+EventKind = Literal["chunk", "reset", "status", "end"]
+
+
+class Amendment(StrEnum):
+    """What a writer can add to a write. The first two concern all text with its part and step."""
+
+    RETRACT = "retract"
+    KEEP_AT_COMMIT = "keep-at-commit"
+    """For sessions, which have no steps: the next change of state keeps the text."""
+    INCOMPLETE = "incomplete"
+    """The writer has dropped a chunk."""
 
 
 @dataclass(frozen=True, slots=True)
 class StreamEvent:
-    """A `chunk` adds `data` to its part, and a `reset` empties its part. The `end` has no part, and
-    the outcome as `data`.
+    """A `chunk` adds `data` to its part, and a `reset` empties its part, or all if it has none. The
+    `end` has the outcome as `data`. Only a reader that asks for it gets a `status`.
     """
 
     kind: EventKind
@@ -46,7 +72,7 @@ class StreamEvent:
     def encode(self) -> bytes:
         """The server-sent event, for an application that passes the stream on."""
         fields = {"part": self.part} | ({"data": self.data} if self.kind == "chunk" else {})
-        content = json.dumps(self.data if self.kind == "end" else fields)
+        content = json.dumps(self.data if self.kind in ("status", "end") else fields)
         return f"id: {self.id}\nevent: {self.kind}\ndata: {content}\n\n".encode()
 
 
@@ -65,7 +91,7 @@ class EventParser:
 def _event_in(block: str) -> StreamEvent:
     event_id, kind, content = (line.partition(": ")[2] for line in block.split("\n"))
     fields = json.loads(content)
-    if kind == "end":
+    if kind in ("status", "end"):
         return StreamEvent(kind, None, fields, event_id)
     return StreamEvent(cast("EventKind", kind), fields["part"], fields.get("data"), event_id)
 

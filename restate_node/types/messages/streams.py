@@ -9,6 +9,7 @@ from enum import IntEnum
 
 from restate_node.types.execution.invocations import Outcome, RawInvocationId
 from restate_node.types.execution.stream_rows import StreamRow, StreamWrite
+from restate_node.types.execution.streams import Amendment
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages import Message
 
@@ -20,6 +21,9 @@ class SubmitWrite(Message, frozen=True):
     invocation: RawInvocationId
     secret: str
     write: StreamWrite
+    amendment: Amendment | None = None
+    is_cancellable: bool = False
+    """The sender understands `CANCELLED`. Leaders before format 6 ignore both."""
 
 
 class WriteStatus(IntEnum):
@@ -31,12 +35,23 @@ class WriteStatus(IntEnum):
     """No running attempt has the secret."""
     OUT_OF_ORDER = 2
     FULL = 3
+    CANCELLED = 4
+    """As `DONE`, but the invocation was cancelled after the writer's step had begun."""
 
 
 class WriteAnswer(Message, frozen=True):
     """The answer to SubmitWrite."""
 
     status: WriteStatus
+
+
+class Activity(IntEnum):
+    """What readers learn of an open invocation."""
+
+    RUNNING = 0
+    """Also while it waits for its turn, or is suspended."""
+    RETRYING = 1
+    PAUSED = 2
 
 
 class ReadStream(Message, frozen=True):
@@ -49,6 +64,8 @@ class ReadStream(Message, frozen=True):
     mark: int | None
     start: int
     wait: bool
+    activity: Activity | None = None
+    """Any other one is news."""
 
 
 class ReadStatus(IntEnum):
@@ -75,3 +92,5 @@ class StreamPage(Message, frozen=True):
     """The invocation has ended, and this is the last page."""
     outcome: Outcome | None = None
     """On the last page, unless it is large."""
+    activity: Activity = Activity.RUNNING
+    is_incomplete: bool = False

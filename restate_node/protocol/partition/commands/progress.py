@@ -32,7 +32,10 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     stop,
     update,
 )
-from restate_node.protocol.partition.invocations.passages import keep_whole_drafts
+from restate_node.protocol.partition.invocations.passages import (
+    keep_uncommitted_drafts,
+    keep_whole_drafts,
+)
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.invocation_table import (
@@ -101,6 +104,8 @@ def _add(
             keep_whole_drafts(machine, invocation, entry, record.entries)
         return _add_completion(machine, invocation, record, entry, notifications)
     index = record.entries
+    if type(record) is MarkedRecord and entry.kind == MessageType.SET_STATE_COMMAND:
+        keep_uncommitted_drafts(machine, invocation, index)
     machine.put(write_entry(invocation, index, entry, machine.now_ms))
     record = replace(record, entries=index + 1, commands=record.commands + 1)
     record, completions = perform(machine, invocation, record, entry, proposed.callee)

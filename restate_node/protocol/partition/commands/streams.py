@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, assert_never
 
 from restate_node.protocol.partition.invocations import passages
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
-from restate_node.types.wal import DropDrafts, WriteStream
+from restate_node.types.execution.streams import Amendment
+from restate_node.types.wal import AmendStream, DropDrafts, WriteStream
 
 
 def write_stream(machine: Machine, command: WriteStream) -> None:
@@ -23,6 +24,32 @@ def write_stream(machine: Machine, command: WriteStream) -> None:
     passages.add(machine, invocation, write)
 
 
+def amend_stream(machine: Machine, command: AmendStream) -> None:
+    """Apply an amendment, unless it is of a former run."""
+    if not _is_current(machine, command):
+        return
+    invocation = command.invocation
+    match command.amendment:
+        case Amendment.RETRACT:
+            kept = stream_table.kept_of_step(machine.rows, invocation, command.part, command.step)
+            passages.take_back(machine, invocation, kept | _named_drafts(machine, command))
+        case Amendment.KEEP_AT_COMMIT:
+            for key, draft in _named_drafts(machine, command).items():
+                new_key = stream_table.uncommitted_key(invocation, draft)
+                machine.put(stream_table.write_passage(key, None))
+                machine.put(stream_table.write_passage(new_key, draft))
+        case Amendment.INCOMPLETE:
+            passages.mark_incomplete(machine, invocation)
+        case _:
+            assert_never(command.amendment)
+
+
+def _named_drafts(machine: Machine, command: AmendStream) -> dict[bytes, stream_table.Passage]:
+    drafts = stream_table.whole_drafts(machine.rows, command.invocation)
+    name = command.part, command.step
+    return {key: draft for key, draft in drafts.items() if (draft.part, draft.step) == name}
+
+
 def drop_drafts(machine: Machine, command: DropDrafts) -> None:
     """Take back what earlier attempts have left."""
     if _is_current(machine, command):
@@ -30,9 +57,13 @@ def drop_drafts(machine: Machine, command: DropDrafts) -> None:
         passages.take_back(machine, invocation, stream_table.drafts(machine.rows, invocation))
 
 
-def _is_current(machine: Machine, command: WriteStream | DropDrafts) -> bool:
+def _is_current(machine: Machine, command: WriteStream | AmendStream | DropDrafts) -> bool:
     record = read_invocation(machine.rows, command.invocation)
     return record is not None and record.stage is Stage.INVOKED and record.run == command.run
 
 
-COMMANDS: Final[Commands] = {WriteStream: write_stream, DropDrafts: drop_drafts}
+COMMANDS: Final[Commands] = {
+    WriteStream: write_stream,
+    AmendStream: amend_stream,
+    DropDrafts: drop_drafts,
+}

@@ -9,6 +9,8 @@ does. So a step with a result has its whole passage, and that passage is kept in
 A passage has the number of its step. If its writer does not know that, the next result keeps it.
 That may be the result of another step, while its own may still fail. When that step writes to its
 part again, it replaces the passage.
+
+A session has no steps. Its next attempt continues from its last commit, so a commit keeps its text.
 """
 
 from __future__ import annotations
@@ -69,15 +71,42 @@ def keep_whole_drafts(
     has_numbers = any(draft.step_number is not None for draft in drafts.values())
     number = _number_of_step(machine, invocation, result, entry) if has_numbers else None
     for key, draft in drafts.items():
-        if draft.step_number not in (None, number):
-            continue
-        head = table.read_head(machine.rows, invocation)
-        grown = replace(head, kept_bytes=head.kept_bytes + draft.size_bytes)
-        machine.put(
-            table.write_passage(key, None),
-            table.write_passage(table.kept_key(invocation, draft), replace(draft, entry=entry)),
-            table.write_head(invocation, grown),
-        )
+        if draft.step_number in (None, number):
+            _keep(machine, invocation, key, replace(draft, entry=entry))
+
+
+def keep_uncommitted_drafts(machine: Machine, invocation: RawInvocationId, entry: int) -> None:
+    """The invocation changes its state, at this index of the journal."""
+    for key, draft in table.uncommitted_drafts(machine.rows, invocation).items():
+        _keep(machine, invocation, key, replace(draft, entry=entry))
+
+
+def _keep(machine: Machine, invocation: RawInvocationId, key: bytes, draft: Passage) -> None:
+    head = table.read_head(machine.rows, invocation)
+    machine.put(
+        table.write_passage(key, None),
+        table.write_passage(table.kept_key(invocation, draft), draft),
+        table.write_head(invocation, replace(head, kept_bytes=head.kept_bytes + draft.size_bytes)),
+    )
+
+
+def mark_incomplete(machine: Machine, invocation: RawInvocationId) -> None:
+    """Text is missing. This uses up the number of a row, so that it is news to readers."""
+    head = table.read_head(machine.rows, invocation)
+    _mark(machine, invocation)
+    machine.put(
+        table.write_incomplete(invocation),
+        table.write_head(invocation, replace(head, length=head.length + 1)),
+    )
+    machine.effects.append(StreamGrew(invocation))
+
+
+def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) -> int:
+    """How many steps begin within so many entries of the journal."""
+    head = table.read_head(rows, invocation)
+    later = sum(1 for _ in _steps(rows, invocation, range(head.entries, entries)))
+    excess = sum(1 for _ in _steps(rows, invocation, range(entries, head.entries)))
+    return head.steps + later - excess
 
 
 def _number_of_step(
@@ -85,19 +114,19 @@ def _number_of_step(
 ) -> int | None:
     """How many steps precede that of the result, in a journal with so many entries."""
     head, codec = table.read_head(machine.rows, invocation), machine.codec
-    steps = head.steps + sum(1 for _ in _steps(machine, invocation, range(head.entries, entries)))
+    steps = count_steps(machine.rows, invocation, entries)
     machine.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
     identity = codec.notification_id(result)
-    for count, step in enumerate(_steps(machine, invocation, reversed(range(entries))), 1):
+    for count, step in enumerate(_steps(machine.rows, invocation, reversed(range(entries))), 1):
         if identity in [CompletionId(one) for one in codec.completions(step)]:
             return steps - count
     return None
 
 
 def _steps(
-    machine: Machine, invocation: RawInvocationId, indexes: Iterable[int]
+    rows: TableReader, invocation: RawInvocationId, indexes: Iterable[int]
 ) -> Iterator[Entry]:
-    entries = (read_entry(machine.rows, invocation, index) for index in indexes)
+    entries = (read_entry(rows, invocation, index) for index in indexes)
     return (one for one in entries if one is not None and one.kind == MessageType.RUN_COMMAND)
 
 
@@ -173,7 +202,9 @@ def _kept_rows(
         if (position := bisect_left(results, (passage.entry, 0))) < len(results)
         and (passage.step_number is None or results[position][0] == passage.entry)
     }
-    if not kept:
+    if results and table.is_incomplete(rows, invocation):
+        yield table.write_incomplete(invocation)
+    elif not kept:
         return
     length = table.read_head(rows, invocation).length
     yield table.write_head(invocation, StreamHead(length, _size_of(kept.values())))

@@ -3,7 +3,9 @@
     sm | invocation | c | number u32                 chunks, or a reset          StreamRow
     sm | invocation | d | writer                     a draft                     Passage
     sm | invocation | e | first u32                  a draft that is whole       Passage
+    sm | invocation | f | first u32                  the same, of a session      Passage
     sm | invocation | h                                                          StreamHead
+    sm | invocation | i                              text is missing
     sm | invocation | k | part 0 step 0 first u32    a passage that is kept      Passage
 
 Invariant: an invocation with these rows has a `MarkedRecord`. So other calls never read them.
@@ -31,6 +33,8 @@ from restate_node.types.texts.decoding import UNDECODABLE
 STREAM: Final = b"sm"
 
 _ROW, _DRAFT, _WHOLE, _HEAD, _KEPT = b"c", b"d", b"e", b"h", b"k"
+_UNCOMMITTED, _INCOMPLETE = b"f", b"i"
+"""Since format 6."""
 _NUMBER: Final = struct.Struct(">I")
 _Record = TypeVar("_Record")
 
@@ -74,6 +78,14 @@ def write_head(invocation: RawInvocationId, head: StreamHead) -> Mutation:
     return Mutation(STREAM + invocation + _HEAD, _encode(head))
 
 
+def is_incomplete(tables: TableReader, invocation: RawInvocationId) -> bool:
+    return tables.get(STREAM + invocation + _INCOMPLETE) is not None
+
+
+def write_incomplete(invocation: RawInvocationId) -> Mutation:
+    return Mutation(STREAM + invocation + _INCOMPLETE, _encode(True))
+
+
 # ---------------------------------------------------------------- rows
 
 
@@ -110,6 +122,10 @@ def whole_key(invocation: RawInvocationId, passage: Passage) -> bytes:
     return STREAM + invocation + _WHOLE + _NUMBER.pack(passage.first)
 
 
+def uncommitted_key(invocation: RawInvocationId, passage: Passage) -> bytes:
+    return STREAM + invocation + _UNCOMMITTED + _NUMBER.pack(passage.first)
+
+
 def kept_key(invocation: RawInvocationId, passage: Passage) -> bytes:
     return _step_prefix(invocation, passage.part, passage.step) + _NUMBER.pack(passage.first)
 
@@ -133,6 +149,11 @@ def drafts(tables: TableReader, invocation: RawInvocationId) -> dict[bytes, Pass
 def whole_drafts(tables: TableReader, invocation: RawInvocationId) -> dict[bytes, Passage]:
     """The drafts that only wait for the result of their step."""
     return _by_key(rows_of(tables, STREAM + invocation + _WHOLE))
+
+
+def uncommitted_drafts(tables: TableReader, invocation: RawInvocationId) -> dict[bytes, Passage]:
+    """The drafts that only wait for a commit of their session."""
+    return _by_key(rows_of(tables, STREAM + invocation + _UNCOMMITTED))
 
 
 def kept_passages(tables: TableReader, invocation: RawInvocationId) -> dict[bytes, Passage]:

@@ -13,13 +13,14 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
-from restate_node.cluster.stream_reader import NO_NEWS, OPENING, RESPONSE_HEADERS, next_events
+from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
 from restate_node.roles.admin.rest.exchange import RequestRefused
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import parse_id_text
-from restate_node.types.execution.streams import RESUME_HEADER
+from restate_node.types.execution.stream_encoding import ResponseEncoder
+from restate_node.types.execution.streams import HEARTBEAT, RESUME_HEADER
 
 WAIT_S_MAX: Final = 2.0
 """An open page delays the stop of its node no longer."""
@@ -38,7 +39,9 @@ class StreamEvents:
         """With 204 a browser stops connecting."""
         given, last_id = request.query_params.get("id", ""), request.headers.get(RESUME_HEADER, "")
         try:
-            reading = StreamReading(parse_id_text(given), self.fingerprint, last_id)
+            reading = StreamReading(
+                parse_id_text(given), self.fingerprint, last_id, wants_status=True
+            )
             if reading.has_ended or not self.cluster_format.has(Feature.STREAMS):
                 return Response(status_code=204)
             first = await next_events(self.calls, reading)
@@ -48,15 +51,18 @@ class StreamEvents:
             raise RequestRefused(missing.status, str(missing)) from None
         except Unanswered as error:
             raise RequestRefused(503, str(error)) from None
-        return StreamingResponse(self._events(request, reading, first), headers=RESPONSE_HEADERS)
+        encoder = ResponseEncoder(request.headers.get("accept-encoding", ""), first)
+        body = self._events(request, reading, first, encoder)
+        return StreamingResponse(body, headers=encoder.headers)
 
     async def _events(
-        self, request: Request, reading: StreamReading, first: bytes
+        self, request: Request, reading: StreamReading, first: bytes, encoder: ResponseEncoder
     ) -> AsyncIterator[bytes]:
-        yield OPENING + first
+        yield encoder.encode(OPENING + first)
         while not reading.has_ended and self.is_ready() and not await request.is_disconnected():
             try:
                 events = await asyncio.wait_for(next_events(self.calls, reading), WAIT_S_MAX)
             except (TimeoutError, Unanswered):
-                events = NO_NEWS
-            yield events
+                events = HEARTBEAT
+            yield encoder.encode(events)
+        yield encoder.finish()

@@ -47,6 +47,7 @@ from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.log.records import cut
 from restate_node.types.partitions import Partition
 from restate_node.types.texts.moments import moment_text
+from restate_node.wire.metadata_keys import STREAM_SIGNING_KEY
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
@@ -103,6 +104,7 @@ class Round:
         series = await self._continue(former)
         await self._refresh(MetadataKind.SCHEMA)
         await self._refresh_rules()
+        signing_key = (former and former.stream_signing_key) or await self._read_signing_key()
         continued = former if former is not None and former.series == series else None
         schemas, books = (continued.schemas, continued.rule_books) if continued else (None, None)
         schemas = await self._schemas.upload(self._number, schemas, again=renews_metadata)
@@ -122,6 +124,7 @@ class Round:
             rule_books=books,
             steps=self._steps(times),
             record_bytes=self._record_bytes,
+            stream_signing_key=signing_key,
         )
         await self._context.history.write_increment(increment)
         return Written(increment, now_s)
@@ -222,6 +225,15 @@ class Round:
         if self.shortfall is None:
             with suppress(MetadataError, CodecError):
                 await self._context.worker.rules.read()
+
+    async def _read_signing_key(self) -> bytes | None:
+        """It never changes. After a failure, the next round reads it."""
+        if self.shortfall is None:
+            with suppress(MetadataError):
+                client = self._context.worker.metadata
+                found = await client.get(STREAM_SIGNING_KEY, timeout_s=ANSWER_S_MAX)
+                return None if found is None else found.data
+        return None
 
     def _fall_short(self, what: str, error: Exception) -> None:
         self.shortfall = f"{what}: {str(error) or 'no answer'}"

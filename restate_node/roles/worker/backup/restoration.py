@@ -62,6 +62,7 @@ class Restored:
     stores: list[RestoredStore] = field(default_factory=list[RestoredStore])
     schema: bytes | None = None
     rule_book: bytes | None = None
+    stream_signing_key: bytes | None = None
     outlook: Outlook = field(default_factory=Outlook)
     rows: int = 0
     """Those of the full backup. All were read."""
@@ -160,6 +161,7 @@ class _Restoration:
         rule_book, _ = versions_from(window.rule_books.values(), window.at_ms)
         if rule_book is not None:
             result.rule_book = await self._read_version(rule_book)
+        result.stream_signing_key = window.base.end.stream_signing_key
         result.records, result.rows, result.hashes = former.records, former.rows, former.hashes
         result.damages += [f"a damaged file was not needed: {one}" for one in former.spool.damages]
         return result

@@ -405,6 +405,8 @@ class Attempt:
                 entries += map(self._proposed, event.entries)
                 self._acknowledge += event.acknowledge
                 self.awaiting = None
+                if event.has_lost_text:
+                    self._run.mark_stream_incomplete()
             elif isinstance(event, said.AttemptEnded):
                 end = Completed()
                 self._is_completed = True

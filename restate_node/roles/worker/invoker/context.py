@@ -36,10 +36,16 @@ from restate_node.types.execution.large_values import Piece, SendingRun
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.partitions import KeyRange, PartitionTable
-from restate_node.types.wal import AnnounceTimeout, AttemptProgress, DropDrafts, WriteStream
+from restate_node.types.wal import (
+    AmendStream,
+    AnnounceTimeout,
+    AttemptProgress,
+    DropDrafts,
+    WriteStream,
+)
 from restate_node.workers.pool import WorkerPool
 
-RunReport: TypeAlias = AttemptProgress | WriteStream | DropDrafts | AnnounceTimeout
+RunReport: TypeAlias = AttemptProgress | WriteStream | AmendStream | DropDrafts | AnnounceTimeout
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +117,10 @@ class Run(Protocol):
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:
         """Begin the exchange. Raises ServiceUnreachable."""
+        ...
+
+    def mark_stream_incomplete(self) -> None:
+        """The service cannot write to the stream. Idempotent."""
         ...
 
     def joins_thread(self, destination: Destination) -> None:

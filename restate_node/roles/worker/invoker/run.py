@@ -38,12 +38,12 @@ from restate_node.protocol.invocation.retry import (
     RetryPolicy,
     next_step,
 )
-from restate_node.protocol.invocation.stream_writers import StreamWriters
 from restate_node.protocol.partition.effects import Stored
 from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, MarkedRecord
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
+from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
 from restate_node.roles.worker.invoker.events import paused
@@ -73,10 +73,9 @@ from restate_node.types.execution.attempts import (
 )
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece, SendingRun
-from restate_node.types.execution.stream_rows import StreamWrite
-from restate_node.types.execution.streams import STREAM_HEADER
+from restate_node.types.execution.streams import SECRET_PREFIX, STREAM_HEADER
 from restate_node.types.execution.targets import Target
-from restate_node.types.messages.streams import WriteStatus
+from restate_node.types.messages.streams import SubmitWrite, WriteStatus
 from restate_node.types.wal import (
     AnnounceTimeout,
     AttemptProgress,
@@ -89,7 +88,6 @@ from restate_node.types.wal import (
     Paused,
     RunEnd,
     Suspended,
-    WriteStream,
 )
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.waiting_line import Redirect
@@ -115,8 +113,8 @@ class InvocationRun:
 
     _secret = ""
     """In the address at which the newest attempt writes to the stream."""
-    _writers: StreamWriters | None = None
-    """Those of that attempt, if it has any."""
+    _stream: AttemptStream | None = None
+    """That of this attempt, once it writes."""
     _dispatcher: Dispatcher | None = None
     _worker: ProcessId | None = None
     """That of the last attempt, if it can hold leases."""
@@ -290,30 +288,34 @@ class InvocationRun:
 
     # ------------------------------------------------------------ the stream
 
-    def write_stream(
-        self, secret: str, write: StreamWrite, answer: Callable[[WriteStatus], None]
-    ) -> None:
+    def write_stream(self, request: SubmitWrite, answer: Callable[[WriteStatus], None]) -> None:
         """Write it in order with the reports, if it is of the running attempt. Raises
         RecordTooLarge.
         """
-        if self.attempt is None or not compare_digest(secret.encode(), self._secret.encode()):
+        is_known = compare_digest(request.secret.encode(), self._secret.encode())
+        if self.attempt is None or not is_known:
             answer(WriteStatus.STALE)
             return
         self.attempt.note_activity()
-        if self._writers is None:
-            kept_bytes = stream_table.read_head(self._context.store, self.invocation).kept_bytes
-            self._writers = StreamWriters(kept_bytes)
-        if (status := self._writers.answer_to(write)) is not None:
-            answer(status)
-            return
-        command = WriteStream(self.invocation, self.number, write, self._writers.replaces(write))
-        self._context.log.report(command, partial(answer, WriteStatus.DONE))
-        self._writers.written(write)
+        self._open_stream().write(request, answer)
+
+    def mark_stream_incomplete(self) -> None:
+        """See `Run`."""
+        self._open_stream().mark_incomplete()
+
+    @property
+    def is_retrying(self) -> bool:
+        """Whether an attempt has failed, and no later one writes or has got further."""
+        return self.last_failure is not None and (self.attempt is None or self._stream is None)
+
+    def _open_stream(self) -> AttemptStream:
+        self._stream = self._stream or AttemptStream(self.invocation, self.number, self._context)
+        return self._stream
 
     def _drop_drafts(self) -> None:
         """The writes of this run's last attempt may not be applied yet."""
-        if self._writers is not None or stream_table.drafts(self._context.store, self.invocation):
-            self._writers = None
+        if self._stream is not None or stream_table.drafts(self._context.store, self.invocation):
+            self._stream = None
             self._context.log.report(DropDrafts(self.invocation, self.number), lambda: None)
 
     # ------------------------------------------------------------ attempts
@@ -334,7 +336,7 @@ class InvocationRun:
         self._target = record.target
         if record.events and self._failures is None:
             self._failures = Failures(self.invocation, record, self._context)
-        if self._writers is not None or type(record) is MarkedRecord:
+        if self._stream is not None or type(record) is MarkedRecord:
             self._drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
         if isinstance(destination, AttemptFailure):
@@ -390,7 +392,7 @@ class InvocationRun:
     ) -> AttemptResult:
         services = self._context.services
         began_s = self._observer.attempt_began()
-        secret = self._secret = services.secret_bytes(SECRET_BYTES).hex()
+        secret = self._secret = SECRET_PREFIX + services.secret_bytes(SECRET_BYTES).hex()
         address = f"{services.stream_addresses}{id_text(self.invocation)}/{secret}"
         headers = (*self._trace_headers(destination), (STREAM_HEADER, address))
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
@@ -549,6 +551,7 @@ class InvocationRun:
                     self._note(events, None)
                 await self._wait_for_retry()
             case PauseInvocation():
+                self._drop_drafts()
                 self._note((*events, paused(failure)), Paused())
             case Kill():
                 code = failure.code if failure.code in HTTP_ERRORS else ATTEMPT_FAILED

@@ -139,7 +139,7 @@ class LeaderRequests:
         self._loop = asyncio.get_running_loop()
         self._submissions = Submissions()
         self.unknown = UnknownInvocations(store)
-        self.readers = StreamReaders(store)
+        self.readers = StreamReaders(store, invoker)
         self._patches_waiting = 0
 
     async def sweep(self) -> None:
@@ -433,7 +433,7 @@ class LeaderRequests:
             answer(WriteStatus.STALE)
             return
         try:
-            run.write_stream(request.secret, request.write, answer)
+            run.write_stream(request, answer)
         except RecordTooLarge as error:
             raise RpcFailure(RpcCode.FORBIDDEN, f"too large for the log: {error}") from None
 

@@ -1,7 +1,7 @@
 """Answers the readers of streams at the leader of a partition.
 
     ReadStream ─▶ news? ─yes─▶ a page
-                    └─no─▶ StreamGrew, Ended, or `ROUND_S` ─▶ a page, which may be empty
+                    └─no─▶ StreamGrew, Ended, another activity, or `ROUND_S` ─▶ a page, maybe empty
 
 A reader has one request at a time, so a slow one costs the leader nothing.
 """
@@ -16,17 +16,25 @@ from typing import Final
 
 from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation.stream_reading import MARK_BITS
-from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.effects import Effect, RunInvocation, StopRun, Stored
+from restate_node.protocol.partition.flow.tree import read_ticket
+from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.rows.journal_table import POINT_READS_MAX
-from restate_node.protocol.partition.rows.stream_table import decode_row, read_head, row_key
+from restate_node.protocol.partition.rows.stream_table import (
+    decode_row,
+    is_incomplete,
+    read_head,
+    row_key,
+)
 from restate_node.protocol.partition.rows.value_table import large_value_in
+from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.types.execution.invocations import Outcome, RawInvocationId, Success
 from restate_node.types.execution.stream_rows import Chunks, StreamRow, size_of
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.streams import ReadStatus, ReadStream, StreamPage
+from restate_node.types.messages.streams import Activity, ReadStatus, ReadStream, StreamPage
 
 ROUND_S: Final = 15.0
 """Shorter than a round of `PartitionCalls`, and than the time that proxies allow for silence."""
@@ -40,8 +48,9 @@ OUTPUT_BYTES_MAX: Final = 256 * 1024
 class StreamReaders:
     """The readers of one term."""
 
-    def __init__(self, store: PartitionStore) -> None:
+    def __init__(self, store: PartitionStore, invoker: Invoker) -> None:
         self._store = store
+        self._invoker = invoker
         self._timeouts = Timeouts(asyncio.get_running_loop())
         self._count = 0
         self.waiting: dict[RawInvocationId, dict[Reply, tuple[ReadStream, Callable[[], None]]]] = {}
@@ -60,13 +69,24 @@ class StreamReaders:
         rows, stop = self._rows(request.invocation, request.start, length)
         has_ended = record.stage is Stage.COMPLETED and stop == length
         outcome = self._small(record.outcome) if has_ended else None
-        service = record.target.service
-        return StreamPage(ReadStatus.FOUND, service, mark, rows, stop, length, has_ended, outcome)
+        return StreamPage(
+            ReadStatus.FOUND,
+            record.target.service,
+            mark,
+            rows,
+            stop,
+            length,
+            has_ended,
+            outcome,
+            self._activity(request.invocation, record),
+            is_incomplete(self._store, request.invocation),
+        )
 
     def answer(self, request: ReadStream, page: StreamPage, reply: Reply) -> None:
         """Reply with the page, or later with one that has news."""
         if page.status is ReadStatus.FOUND:
             has_news = page.stop > request.start or page.has_ended
+            has_news |= request.activity not in (None, page.activity)
         else:
             has_news = request.mark is not None
         if has_news or not request.wait:
@@ -74,7 +94,7 @@ class StreamReaders:
         elif self._count >= WAITING_MAX:
             reply(RpcFailure(RpcCode.OVERLOADED, "too many readers wait for streams; retry"))
         else:
-            expire = partial(self._expire, request.invocation, reply, page)
+            expire = partial(self._expire, request.invocation, reply)
             self.waiting.setdefault(request.invocation, {})[reply] = request, expire
             self._count += 1
             self._timeouts.set(ROUND_S, expire)
@@ -87,11 +107,36 @@ class StreamReaders:
                 page = pages[request] = self.page(request, ended)
             reply(page)
 
+    def applied(self, effects: list[Effect]) -> None:
+        """Wake the readers whose invocation now has another activity."""
+        for effect in effects:
+            if isinstance(effect, (Stored, RunInvocation, StopRun)):
+                self._check_activity(effect.invocation)
+
     def close(self, reason: str) -> None:
         """The term is over: readers get an error, and ask the next leader."""
         for invocation in list(self.waiting):
             for reply, _ in self._take(invocation):
                 reply(RpcFailure(RpcCode.CONNECTION_LOST, reason))
+
+    def _check_activity(self, invocation: RawInvocationId) -> None:
+        if (readers := self.waiting.get(invocation)) is None:
+            return
+        known = {request.activity for request, _ in readers.values()} - {None}
+        record = read_invocation(self._store, invocation) if known else None
+        if record is not None and known != {self._activity(invocation, record)}:
+            self.wake(invocation)
+
+    def _activity(self, invocation: RawInvocationId, record: InvocationRecord) -> Activity:
+        if record.stage is Stage.PAUSED:
+            return Activity.PAUSED
+        if record.stage is Stage.READY:
+            ticket = read_ticket(self._store, invocation)
+            is_retrying = ticket is not None and ticket.phase is Phase.BACKING_OFF
+        else:
+            run = self._invoker.find(invocation) if record.stage is Stage.INVOKED else None
+            is_retrying = run is not None and run.is_retrying
+        return Activity.RETRYING if is_retrying else Activity.RUNNING
 
     def _take(self, invocation: RawInvocationId) -> list[tuple[Reply, ReadStream]]:
         readers = self.waiting.pop(invocation, {})
@@ -100,13 +145,13 @@ class StreamReaders:
             self._timeouts.cancel(expire)
         return [(reply, request) for reply, (request, _) in readers.items()]
 
-    def _expire(self, invocation: RawInvocationId, reply: Reply, page: StreamPage) -> None:
+    def _expire(self, invocation: RawInvocationId, reply: Reply) -> None:
         readers = self.waiting[invocation]
         request, _ = readers.pop(reply)
         self._count -= 1
         if not readers:
             del self.waiting[invocation]
-        reply(page if page.status is ReadStatus.FOUND else self.page(request))
+        reply(self.page(request))
 
     def _rows(
         self, invocation: RawInvocationId, start: int, length: int

@@ -171,6 +171,8 @@ class LeaderWork:
                 self._observer.ended(effect)
             else:
                 self._react(cast("RareEffect", effect))
+        if self.requests.readers.waiting:
+            self.requests.readers.applied(effects)
         self._timers.applied()
         self.requests.unknown.applied()
         if not self._is_behind:

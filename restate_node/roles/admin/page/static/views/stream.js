@@ -1,6 +1,7 @@
-// The stream of an invocation, live. A browser has few connections, so a hidden tab uses none.
+// The stream of an invocation, live.
 
 import { h, redraw } from "../dom.js";
+import { StreamClient } from "../stream_client.js";
 import { card, muted, pre } from "../widgets.js";
 
 const CHARACTERS_MAX = 200_000;
@@ -8,60 +9,18 @@ const PARTS_MAX = 100;
 
 export class Stream {
   #address;
-  #source = null;
-  #parts = new Map();
-  #lastId = "";
+  #client = null;
   #frame = null;
-  #hasEnded = false;
   #isClosed = false;
 
   constructor(id) {
     this.#address = `api/stream?${new URLSearchParams({ id })}`;
-    document.addEventListener("visibilitychange", this.#disconnect);
   }
 
-  /** Connects, unless it is connected. The view calls it with each load. */
+  /** Connects once. The view calls it with each load. */
   follow() {
-    if (this.#source?.readyState === EventSource.CLOSED) this.#disconnect();
-    if (this.#source || this.#hasEnded || this.#isClosed || document.hidden) return;
-    this.#source = new EventSource(this.#address);
-    this.#lastId = "";
-    this.#on("chunk", ({ part, data }) => {
-      const text = typeof data === "string" ? data : `${JSON.stringify(data)}\n`;
-      this.#parts.set(part, ((this.#parts.get(part) ?? "") + text).slice(-CHARACTERS_MAX));
-    });
-    this.#on("reset", ({ part }) => this.#parts.delete(part));
-    this.#on("end", () => {
-      this.#hasEnded = true;
-      this.#disconnect();
-    });
-  }
-
-  close() {
-    this.#isClosed = true;
-    this.#disconnect();
-    document.removeEventListener("visibilitychange", this.#disconnect);
-  }
-
-  render() {
-    if (!this.#parts.size) return null;
-    const part = ([name, text]) =>
-      h(
-        ".body",
-        { key: name },
-        h("small", name, text.length === CHARACTERS_MAX && muted(" (only its end)")),
-        pre(text),
-      );
-    const about = this.#parts.size > PARTS_MAX ? `The last ${PARTS_MAX} parts` : null;
-    return card("Stream", about, [...this.#parts].slice(-PARTS_MAX).map(part));
-  }
-
-  /** A new source begins with the first event, so the old text stays until that comes. */
-  #on(kind, take) {
-    this.#source.addEventListener(kind, (event) => {
-      if (!this.#lastId) this.#parts.clear();
-      this.#lastId = event.lastEventId;
-      take(JSON.parse(event.data));
+    if (this.#isClosed) return;
+    this.#client ??= new StreamClient(this.#address, () => {
       this.#frame ??= requestAnimationFrame(() => {
         this.#frame = null;
         redraw();
@@ -69,8 +28,30 @@ export class Stream {
     });
   }
 
-  #disconnect = () => {
-    this.#source?.close();
-    this.#source = null;
-  };
+  close() {
+    this.#isClosed = true;
+    this.#client?.close();
+  }
+
+  render() {
+    const client = this.#client;
+    const names = [...(client?.parts.keys() ?? [])];
+    if (!names.length && !client?.incomplete) return null;
+    const part = (name) => {
+      const text = client.text(name);
+      return h(
+        ".body",
+        { key: name },
+        h("small", name, text.length > CHARACTERS_MAX && muted(" (only its end)")),
+        pre(text.slice(-CHARACTERS_MAX)),
+      );
+    };
+    const notes = [
+      names.length > PARTS_MAX && `The last ${PARTS_MAX} parts.`,
+      client.incomplete && "Text is missing: the log of the service says why.",
+      client.status === "retrying" && "The next attempt replaces unfinished text.",
+      client.connection === "reconnecting" && "Reconnecting…",
+    ];
+    return card("Stream", notes.filter(Boolean).join(" ") || null, names.slice(-PARTS_MAX).map(part));
+  }
 }

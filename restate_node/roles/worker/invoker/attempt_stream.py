@@ -1,0 +1,72 @@
+"""Puts the writes of one attempt into the log, in one order with its reports.
+
+Drives `protocol.invocation.stream_writers`, for the run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from restate_node.protocol.invocation.stream_writers import StreamWriters
+from restate_node.protocol.partition.invocations.passages import count_steps
+from restate_node.protocol.partition.rows.journal_table import read_notification
+from restate_node.protocol.partition.rows.stream_table import read_head
+from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
+from restate_node.types.execution.stream_rows import StreamWrite
+from restate_node.types.execution.streams import Amendment
+from restate_node.types.messages.streams import SubmitWrite, WriteStatus
+from restate_node.types.wal import AmendStream, WriteStream
+
+
+class AttemptStream:
+    """Only an attempt that writes has one."""
+
+    def __init__(self, invocation: RawInvocationId, run: int, context: RunContext) -> None:
+        self._invocation = invocation
+        self._run = run
+        self._context = context
+        self._writers = StreamWriters(read_head(context.store, invocation).kept_bytes)
+        self._cancellation: int | None = None
+        """Its index in the journal."""
+        self._is_incomplete = False
+
+    def write(self, request: SubmitWrite, answer: Callable[[WriteStatus], None]) -> None:
+        """Answer when the log has the write. Raises RecordTooLarge."""
+        write = request.write
+        if (status := self._writers.answer_to(write)) is not None:
+            if status is WriteStatus.FULL:
+                self.mark_incomplete()
+            answer(status)
+            return
+        is_cancelled = self._is_cancelled(write) and request.is_cancellable
+        status = WriteStatus.CANCELLED if is_cancelled else WriteStatus.DONE
+        command = WriteStream(self._invocation, self._run, write, self._writers.replaces(write))
+        self._context.log.report(command, partial(answer, status))
+        self._writers.written(write)
+        if request.amendment is Amendment.INCOMPLETE:
+            self.mark_incomplete()
+        elif request.amendment is not None:
+            self._amend(request.amendment, write.part, write.step)
+
+    def mark_incomplete(self) -> None:
+        """Tell readers that text is missing. Idempotent."""
+        if not self._is_incomplete:
+            self._is_incomplete = True
+            self._amend(Amendment.INCOMPLETE)
+
+    def _amend(self, amendment: Amendment, part: str = "", step: str = "") -> None:
+        if self._context.services.cluster_format.has(Feature.STREAM_AMENDMENTS):
+            command = AmendStream(self._invocation, self._run, amendment, part, step)
+            self._context.log.report(command, lambda: None)
+
+    def _is_cancelled(self, write: StreamWrite) -> bool:
+        store = self._context.store
+        index = read_notification(store, self._invocation, SignalIndex(CANCEL_SIGNAL))
+        if index is not None and index != self._cancellation:
+            self._cancellation = index
+            self._writers.cancel(count_steps(store, self._invocation, index))
+        return self._writers.is_cancelled(write)
