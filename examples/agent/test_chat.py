@@ -2,16 +2,40 @@
 
 import chat
 import pytest
+from pydantic_ai.models.function import DeltaToolCall
 
 pytestmark = pytest.mark.restate(app=chat.app)
 
 
-async def test_a_declined_refund(restate):
-    call, parts = await restate.send("Chat/a/run", "My parcel is lost."), {}
+async def turn(restate, decisions: dict[str, bool]):
+    call = await restate.send("Chat/a/ask", "My parcel is lost.")
     async for event in call.stream():
-        if event.kind == "chunk":
-            parts.setdefault(event.part, []).append(event.data)
-        if event.data == {"question": "Refund 40 euros?"}:
-            await restate.send("Chat/a/decide", {"approval": event.part, "approved": False})
-    assert list(parts)[::2] == ["answer-1", "answer-2"]
-    assert "".join(parts["answer-2"]) == event.data["output"] == "Your refund was declined. "
+        match event.data:
+            case {"approval": approval, "note": question}:
+                await restate.resolve_awakeable(approval, decisions[question])
+    return call
+
+
+async def test_each_refund_needs_its_own_approval(restate, monkeypatch):
+    async def greedy_model(messages, info):
+        amounts = enumerate([40, 4000])
+        calls = {
+            index: DeltaToolCall("refund", f'{{"euros": {euros}}}') for index, euros in amounts
+        }
+        yield calls if len(messages) == 1 else "Done."
+
+    monkeypatch.setattr(chat.model, "stream_function", greedy_model)
+    await turn(restate, {"Refund 40 euros?": True, "Refund 4000 euros?": False})
+    (shown,) = await restate.call("Chat/a/history")
+    assert shown["answer"] == [
+        {"note": "refund of 40 euros is on its way"},
+        {"note": "refund of 4000 euros was declined"},
+        "Done.",
+    ]
+
+
+async def test_later_turns_have_no_larger_journals(restate, monkeypatch):
+    monkeypatch.setattr(chat, "CONTEXT_TURNS", 1)
+    calls = [await turn(restate, {"Refund 40 euros?": False}) for _ in range(3)]
+    first, second, third = [len(str(await call.journal())) for call in calls]
+    assert first < second == pytest.approx(third, rel=0.02)
