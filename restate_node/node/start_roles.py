@@ -251,7 +251,7 @@ def services_of(node: BareNode, calls: PartitionCalls) -> Services:
         pool=node.workers,
         distance=calls.distance,
         slots=slots,
-        stream_addresses=node.address.ingress().rstrip("/") + ADDRESSES,
+        stream_addresses=lambda: node.address.ingress().rstrip("/") + ADDRESSES,
         secret_bytes=node.ports.secret_bytes,
         portions=Portions(node.ports.loop_processor_s),
         meters=node.ports.meters,

@@ -380,7 +380,7 @@ class Worker:
             ),
             meters=self.meters,
             tracer=world.tracer,
-            stream_addresses="http://ingress/restate/streams/",
+            stream_addresses=lambda: "http://ingress/restate/streams/",
             secret_bytes=bytes,
         )
 

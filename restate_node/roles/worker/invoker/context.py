@@ -70,7 +70,7 @@ class Services:
     """The part of `transport` that reaches workers."""
     distance: Callable[[int], Distance] = field(default=lambda _: Distance.REMOTE, kw_only=True)
     """How far away the leader for a partition key is."""
-    stream_addresses: str = field(kw_only=True)
+    stream_addresses: Callable[[], str] = field(kw_only=True)
     """The beginning of the addresses at which attempts write to their streams."""
     secret_bytes: Callable[[int], bytes] = field(kw_only=True)
     cluster_format: ClusterFormat = ALL_FEATURES

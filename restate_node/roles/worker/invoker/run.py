@@ -393,7 +393,7 @@ class InvocationRun:
         services = self._context.services
         began_s = self._observer.attempt_began()
         secret = self._secret = SECRET_PREFIX + services.secret_bytes(SECRET_BYTES).hex()
-        address = f"{services.stream_addresses}{id_text(self.invocation)}/{secret}"
+        address = f"{services.stream_addresses()}{id_text(self.invocation)}/{secret}"
         headers = (*self._trace_headers(destination), (STREAM_HEADER, address))
         head = destination.head(self.invocation, record.target.key, headers, dispatch)
         self.deployment = destination.deployment.id
