@@ -23,7 +23,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 UV_INSTALL := $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long sim chaos bench protos config screenshots dist audit clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long sim chaos bench protos config docs screenshots dist audit clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -80,10 +80,10 @@ check-rules: style
 	$(if $(CHANGED),$(BIN)/pyright $(CHANGED))
 	@$(call quietly,$(PYTEST) tests/tidy)
 
-test-slow: $(VENV)/installed-dev ## tests that take more than a few seconds
+test-slow: $(VENV)/installed-docs ## tests that take more than a few seconds
 	$(BIN)/pytest -m slow $(ARGS)
 
-test-long: $(VENV)/installed-dev ## slow tests, seeds, mutants and chaos; resumes: make test-long SEEDS=200 MINUTES=30
+test-long: $(VENV)/installed-docs ## slow tests, seeds, mutants and chaos; resumes: make test-long SEEDS=200 MINUTES=30
 	@exec $(BIN)/python -m tests.long_run --seeds $(SEEDS) --minutes $(MINUTES) $(ARGS)
 
 sim: $(VENV)/installed-dev ## all simulators, two seeds at a time: make sim SEEDS=200
@@ -112,6 +112,10 @@ config: $(VENV)/installed ## write the example file and the generated pages of t
 	$(BIN)/python -m restate_node.node.config.files
 	$(BIN)/python docs/generate.py
 	$(BIN)/python docs/dashboard.py
+
+docs: $(VENV)/installed-docs ## build the documentation site into build/docs/site
+	$(BIN)/python docs/build_site.py
+	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site"
 
 lock: $(VENV)/installed-dev ## write constraints.txt again; ARGS=--upgrade takes the newest versions
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --all-extras --no-annotate --no-header \
@@ -160,3 +164,7 @@ $(VENV)/installed-dev: pyproject.toml constraints.txt | $(VENV)/created
 	$(UV_INSTALL) --editable '.[dev]' || $(PIP_INSTALL) --editable '.[dev]'
 	@$(BIN)/python -m compileall -q restate_node
 	@touch $@ $(VENV)/installed
+
+$(VENV)/installed-docs: $(VENV)/installed-dev
+	$(UV_INSTALL) --editable '.[docs]' || $(PIP_INSTALL) --editable '.[docs]'
+	@touch $@

@@ -39,7 +39,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.15" # runs workers, while make chooses an older one for the node
-      - run: make dist
+      - run: make dist docs
       - run: make test-slow ARGS=tests/promises/test_three_sizes.py
         env:
           WORKER_PYTHON: python3.15

@@ -18,9 +18,11 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from tests.process.node_processes import HOST, eventually
+from tests.testing.test_testing_page import FILE
+from tests.tidy.sources import ROOT
 
 SHOWN_WITHIN_S: Final = 60.0
 BLOCK: Final = re.compile(r"^```(sh|text)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -51,6 +53,26 @@ class Paste:
         """Whether the output is what the page shows."""
         lines = (_line_pattern(line) for line in self.shown.splitlines())
         return re.fullmatch("".join(lines) + r"\s*", printed) is not None
+
+
+def manual_page(name: str) -> str:
+    """The text of a page in `docs`."""
+    return (ROOT / "docs" / f"{name}.md").read_text("utf-8")
+
+
+def page_module(page: str, file: str, **replaced: object) -> dict[str, Any]:
+    """The globals of a file that a page shows, with other values for some of them."""
+    names: dict[str, Any] = {}
+    code = dict(FILE.findall(manual_page(page)))[file]
+    exec(compile(code, file, "exec", dont_inherit=True), names)
+    assert replaced.keys() <= names.keys()
+    names.update(replaced)
+    return names
+
+
+def application(page: str, file: str, **replaced: object) -> Any:
+    """The `app` of such a file."""
+    return page_module(page, file, **replaced)["app"]
 
 
 def section(page: str, title: str) -> str:

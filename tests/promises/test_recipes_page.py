@@ -6,29 +6,18 @@ import asyncio
 import json
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from tests.promises.pages import application, manual_page
 from tests.promises.test_typescript_page import node_js
-from tests.testing.test_testing_page import FILE
-from tests.tidy.sources import ROOT
 
-PAGE = (ROOT / "docs" / "recipes.md").read_text("utf-8")
-
-
-def recipe(name: str, **replaced: object) -> Any:
-    """The application of a file of the page, with other functions for its steps."""
-    names: dict[str, Any] = {}
-    exec(compile(dict(FILE.findall(PAGE))[name], name, "exec", dont_inherit=True), names)
-    assert replaced.keys() <= names.keys()
-    names.update(replaced)
-    return names["app"]
+PAGE = manual_page("recipes")
 
 
 async def test_progress_shows_while_the_workflow_runs(restate) -> None:
     """Goal: a page sees the middle and each kind of end. How: read in virtual time."""
-    await restate.register(recipe("progress.py"))
+    await restate.register(application("recipes", "progress.py"))
     whole, cancelled = [await restate.send(f"Export/{key}/run", 10) for key in "ab"]
     async for event in cancelled.stream():
         if event.data == 30:
@@ -42,7 +31,7 @@ async def test_progress_shows_while_the_workflow_runs(restate) -> None:
 @pytest.mark.restate(time="real")
 async def test_the_script_follows_to_the_end(restate, tmp_path: Path) -> None:
     """Goal: the JavaScript works with the ingress. How: Node.js runs it."""
-    await restate.register(recipe("progress.py"))
+    await restate.register(application("recipes", "progress.py"))
     (follow,) = re.findall(r"```js\n(.*?)```", PAGE, re.DOTALL)
     url = f"{restate.ingress_url.rstrip('/')}/restate/workflow/Export/a/stream"
     script = f"{follow} follow('{url}', (progress) => console.log(JSON.stringify(progress)))"
@@ -63,7 +52,7 @@ async def test_debouncing_acts_once_for_a_burst(restate) -> None:
     async def index(name: str, text: str) -> None:
         indexed.append(f"{name}={text}")
 
-    await restate.register(recipe("debounce.py", index=index))
+    await restate.register(application("recipes", "debounce.py", index=index))
     await restate.call("Document/b/changed", "only")
     for text, pause_s in (("1", 3), ("2", 3), ("3", 8), ("4", 8)):
         await restate.call("Document/a/changed", text)
@@ -82,7 +71,7 @@ async def test_batches_end_by_size_or_by_time(restate) -> None:
     async def insert(items: list[dict[str, int]]) -> None:
         batches.append([item["n"] for item in items])
 
-    await restate.register(recipe("batch.py", insert=insert, ITEMS_MAX=4))
+    await restate.register(application("recipes", "batch.py", insert=insert, ITEMS_MAX=4))
     for number, pause_s in enumerate((0, 0, 0, 7, 5, 0, 0)):
         await restate.call("Batcher/a/add", {"n": number})
         await asyncio.sleep(pause_s)

@@ -1,0 +1,109 @@
+"""The recipes of docs/transactions.md. The slow test needs PostgreSQL, and the extra `docs`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
+
+import pytest
+import restate as sdk
+
+from tests.embedding.embedded_nodes import end_node
+from tests.promises.pages import FILE, application, manual_page, page_module, section
+
+PAGE = manual_page("transactions")
+PROGRAM = Path(__file__).with_name("transactions_program.py")
+COUNTS = "SELECT (SELECT count(*) FROM shop_order), (SELECT count(*) FROM shop_shipment)"
+SCENARIOS = [
+    # name, exit code, orders and shipments afterwards
+    ("roll-back", 0, "0|0"),
+    ("die-after-order", -signal.SIGKILL, "1|0"),
+    ("die-after-step", -signal.SIGKILL, "1|1"),
+    ("recover", 0, "1|1"),
+    ("order", 0, "2|2"),
+    ("race", 0, "2|3"),
+]
+
+
+@pytest.fixture
+def postgres(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """An empty server on a unix socket, which the environment names."""
+    debian = map(str, Path("/usr/lib/postgresql").glob("*/bin"))
+    monkeypatch.setenv("PATH", os.pathsep.join([*debian, os.environ["PATH"]]))
+    user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses root.
+    with TemporaryDirectory() as directory:
+        if user:
+            shutil.chown(directory, user)
+        monkeypatch.setenv("PGHOST", directory)
+        monkeypatch.setenv("PGUSER", "shop")
+        monkeypatch.setenv("PGDATABASE", "postgres")
+        monkeypatch.setenv("DATABASE_URL", "postgresql+psycopg://")
+
+        def pg_ctl(*arguments: str) -> None:
+            command = ["pg_ctl", "-D", "data", *arguments]
+            subprocess.run(command, cwd=directory, user=user, check=True)
+
+        pg_ctl("init", "-o", "--no-sync --auth=trust --username=shop --encoding=UTF8 --no-locale")
+        pg_ctl("start", "-o", f"-h '' -k {directory}")
+        yield
+        pg_ctl("stop", "--mode=immediate")
+
+
+def query(sql: str) -> str:
+    return subprocess.check_output(["psql", "-XAtc", sql], text=True).strip()
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.usefixtures("postgres")
+@pytest.mark.parametrize("orm", ["SQLAlchemy", "Django"])
+def test_each_order_gets_one_shipment(tmp_path: Path, orm: str) -> None:
+    """Goal: nothing is lost or doubled. How: roll back, kill right after each commit, and race."""
+    package = tmp_path / "shop" if orm == "Django" else tmp_path
+    package.mkdir(exist_ok=True)
+    for name, code in FILE.findall(section(PAGE, orm) + section(PAGE, "The shared part")):
+        if orm == "Django":
+            code = code.replace("from models", "from shop.models")
+        (package / name).write_text(code, "utf-8")
+    try:
+        for scenario, code, counts in SCENARIOS:
+            command = [sys.executable, PROGRAM, orm, scenario]
+            ended = subprocess.call(command, cwd=tmp_path, timeout=120)
+            assert (ended, query(COUNTS)) == (code, counts), scenario
+        assert query("SELECT count(*) FROM shop_pendingcall") == "0"
+    finally:
+        asyncio.run(end_node(tmp_path / "restate-data"))
+
+
+async def test_the_relay_outlasts_an_outage(restate, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: it is never paused, and reaches objects and workflows, in batches. How: a table in
+    memory, which fails more often than the default policy allows.
+    """
+    calls = {"a": ["Signup", "run", None, "ada"], "b": ["Account", "deposit", 7, "ada"]}
+    failures = [ConnectionError] * 75
+
+    def read_outbox(limit: int) -> list:
+        if failures:
+            raise failures.pop()
+        return [[row, json.dumps(call)] for row, call in calls.items()][:limit]
+
+    models = SimpleNamespace(
+        commit_once=None, read_outbox=read_outbox, delete_sent=lambda ids: [*map(calls.pop, ids)]
+    )
+    monkeypatch.setitem(sys.modules, "models", models)
+    durable = page_module("transactions", "durable.py", BATCH_ROWS=1)
+    await restate.register(sdk.app([durable["outbox"]]))
+    await restate.register(application("service-types", "kinds.py"))
+    await restate.call("Outbox/all/relay")
+    await asyncio.sleep(1)
+    assert (calls, await restate.call("Account/ada/balance")) == ({}, 507)
+    assert await restate.call("Signup/ada/status") == "complete"
