@@ -55,18 +55,28 @@ def embedded(
     concurrency: int | None = None,
     stop_timeout_s: float = STOP_TIMEOUT_S,
 ) -> Embedding:
-    """Run the handlers of `app`, which `restate.app` returns, on a node that keeps its data in
-    `directory`. The first process that needs the node starts it, and it ends after the last one.
+    """Run handlers on a node that is a child process of this program.
 
         async with restate_node.embedded(app, "restate-data") as node:
             await node.client.workflow_send(run, "4711", order)
 
-    Without asyncio, use `with`, or `start()`. With `None` for `app`, the process only makes calls.
+    The first process that needs the node starts it, and it ends after the last one.
 
-    The node opens no TCP port, except on loopback `page` for the web page and the admin API, and
-    `ingress` for HTTP clients. `config` has other options of a node: the path of a TOML file, or
-    its content as a mapping. `version` names the code, `concurrency` limits the attempts of this
-    process, and its running steps get `stop_timeout_s` at its end. Raises EmbeddingError.
+    Args:
+        app: What `restate.app` returns, or `None` for a process that only makes calls.
+        directory: Where the node keeps its data.
+        page: A loopback port for the web UI and the admin API.
+        ingress: A loopback port for calls over HTTP.
+        config: Further options of the node: the path of a TOML file, or its content as a mapping.
+        version: The name of this code, such as its commit. By default, a digest of the source tree.
+        concurrency: The most attempts that this process runs at once.
+        stop_timeout_s: The grace period of running steps when the process ends.
+
+    Returns:
+        A context manager that yields the node. Without asyncio, use `with`, or its `start()`.
+
+    Raises:
+        ConfigurationError: An argument is wrong, or the installation lacks the extra `node`.
     """
     if (reason := Extra.NODE.why_missing("an embedded node")) is not None:
         raise ConfigurationError(reason)
@@ -110,17 +120,29 @@ def connect(
     lazy: bool = False,
     request_timeout_s: float | None = None,
 ) -> Embedding:
-    """Run the handlers of `app` for a cluster, as a worker of the application `name`. This process
-    dials the workers' port of a node, and needs no port itself.
+    """Run handlers as a worker of a cluster. This process needs no port.
 
         async with restate_node.connect(app, "https://restate.internal:9072", name="shop") as node:
             await node.client.workflow_send(run, "4711", order)
 
-    The block and the other arguments are those of `embedded`. `address` may be a list, or a name
-    with several addresses. `token_file` is read again when it changes, and `ca_file` has the
-    CA of the nodes' certificates. With `lazy`, the block begins at once, and connects in the
-    background. `request_timeout_s` bounds how long a request waits for an unreachable cluster.
-    Raises EmbeddingError.
+    Args:
+        app: What `restate.app` returns, or `None` for a process that only makes calls.
+        address: The workers' port of any node. It may be a list, or a name with several addresses.
+        name: The application that owns the services. Required with an `app`.
+        version: As for `embedded`.
+        token: The token for authentication.
+        token_file: A file with that token, which is read again when it changes.
+        ca_file: The CA of the nodes' certificates, if the system does not trust it.
+        concurrency: As for `embedded`.
+        stop_timeout_s: As for `embedded`.
+        lazy: Begin the block at once, and connect in the background.
+        request_timeout_s: How long a request waits for an unreachable cluster.
+
+    Returns:
+        The same context manager as `embedded`.
+
+    Raises:
+        ConfigurationError: An argument is wrong.
     """
     if request_timeout_s is not None and (
         type(request_timeout_s) not in (int, float) or not 0 < request_timeout_s < math.inf
@@ -198,7 +220,13 @@ def _portable(config: Any) -> Any:
 
 
 class Embedding:
-    """A context manager, with or without `async`. Entering it raises EmbeddingError."""
+    """What `embedded` and `connect` return. `async with` yields an `EmbeddedNode`, and `with` a
+    `BlockingNode`.
+
+    Raises:
+        ConfigurationError: On entering, if the node refuses this process.
+        NotSentError: On entering, if no node can be started or reached.
+    """
 
     def __init__(self, opening: Opening) -> None:
         self._opening = opening
@@ -237,6 +265,12 @@ class Embedding:
     def start(self) -> BlockingNode:
         """Enter the blocking form until the program ends, or until `close` of the result. Its
         handlers replace those of an earlier start, as when the cell of a notebook runs again.
+
+        Returns:
+            The node, for any thread.
+
+        Raises:
+            EmbeddingError: As on entering the block.
         """
         check_server()
         outlast_uvicorn()

@@ -54,7 +54,14 @@ class BlockingNode:
         return self.thread().node.pid
 
     def idle(self, timeout_s: float | None = None) -> None:
-        """See `EmbeddedNode`. Raises TimeoutError."""
+        """See `EmbeddedNode`.
+
+        Args:
+            timeout_s: The longest wait.
+
+        Raises:
+            TimeoutError: Some invocations are still open.
+        """
         self._run(lambda node: asyncio.wait_for(node.idle(), timeout_s), needs_handlers=True)
 
     def result(self, invocation_id: str, timeout_s: float | None = None) -> Any:

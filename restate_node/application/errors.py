@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class EmbeddingError(Exception):
-    """The base of the next three. The message is one line that says what to change."""
+    """The base of the errors of `embedded` and `connect`. Its message says what to change."""
 
 
 class ConfigurationError(EmbeddingError):

@@ -41,8 +41,14 @@ REPEATABLE: Final = ("GET", "HEAD", "PUT")
 
 
 class EmbeddedNode:
-    """All calls outlast the loss of a node. They raise EmbeddingError if there is no other, or for
-    a wrong argument, and `restate.HttpError` for any other refusal.
+    """The client of an embedded node or of a cluster. Its requests outlast the loss of a node. All
+    methods share these exceptions.
+
+    Raises:
+        ConfigurationError: An argument is wrong.
+        NotSentError: No node can be reached.
+        OutcomeUnknownError: The request was sent, but not answered.
+        restate.HttpError: The node has refused the request, or the call has failed.
     """
 
     def __init__(self, link: KeptLink, ingress: LinkedIngress, client: RestateClient) -> None:
@@ -65,8 +71,18 @@ class EmbeddedNode:
         IngressAnswer(answer.status, answer.body).checked()
 
     async def result(self, invocation_id: str, timeout_s: float | None = None) -> Any:
-        """Wait for the result of a sent call: its JSON value, or bytes if it is no JSON. Raises
-        `restate.HttpError` if the call has failed. After TimeoutError, the call goes on.
+        """Wait for the result of a sent call.
+
+        Args:
+            invocation_id: The `invocation_id` of what a send has returned.
+            timeout_s: The longest wait. With 0, only an existing result is returned.
+
+        Returns:
+            Its JSON value, or bytes if it is no JSON.
+
+        Raises:
+            restate.HttpError: The call has failed, or with 404, is not retained.
+            TimeoutError: It has not ended in time, and goes on.
         """
         path = f"/restate/invocation/{_segment(invocation_id)}"
         if timeout_s is not None and timeout_s <= 0:
@@ -85,15 +101,32 @@ class EmbeddedNode:
             return value
 
     async def request(self, method: str, path: str, document: object = None) -> Any:
-        """Use a route of the ingress that the SDK's client lacks, such as
-        `/restate/awakeables/ID/resolve`. Sends and returns JSON, or None for no body.
+        """Use a route of the ingress that the SDK's client lacks.
+
+        Args:
+            method: The HTTP method.
+            path: Such as `/restate/awakeables/ID/resolve`.
+            document: A JSON value, or `None` for no body.
+
+        Returns:
+            The decoded JSON, or `None` for an empty response.
         """
         body = _json(document)
         headers = {"content-type": JSON} if body else {}
         return _document(await self._ingress.request(method, path, headers, body))
 
     async def admin(self, method: str, path: str, body: object = None) -> Any:
-        """Use any route of the admin API. Sends and returns JSON, or None for no body."""
+        """Use any route of the admin API. After a lost connection, only reads and `PUT` are
+        retried.
+
+        Args:
+            method: The HTTP method.
+            path: Such as `/query`.
+            body: A JSON value, or `None` for no body.
+
+        Returns:
+            The decoded JSON, or `None` for an empty response.
+        """
         method, path = method.upper(), f"/{path.removeprefix('/')}"
         may_repeat = method in REPEATABLE or path == "/query"
         return _document(await self._admin(method, path, body, may_repeat=may_repeat))
@@ -112,7 +145,18 @@ class EmbeddedNode:
         status: Status | None = None,
         limit: int = LISTED_DEFAULT,
     ) -> list[InvocationInfo]:
-        """The newest invocations that match all arguments."""
+        """List invocations.
+
+        Args:
+            service: The name of their service.
+            handler: The name of their handler.
+            key: The key of their object or workflow.
+            status: As in `restatectl invocations list`: a cancelled or killed call is `stopped`.
+            limit: The most to return.
+
+        Returns:
+            The newest ones that match all arguments.
+        """
         given = {"service": service, "handler": handler, "key": key, "status": status}
         query = {name: value for name, value in given.items() if value is not None}
         answer = await self._admin("GET", f"/invocations?{urlencode(query | {'limit': limit})}")
@@ -121,20 +165,41 @@ class EmbeddedNode:
     def stream(
         self, invocation_id: str, *, after: str | None = None, status: bool = False
     ) -> AsyncGenerator[StreamEvent]:
-        """The events of an invocation's stream, up to its `end`. `after` is the id of the last
-        event that the reader has. `status` adds events of that kind.
+        """Read an invocation's stream.
+
+        Args:
+            invocation_id: The `invocation_id` of what a send has returned.
+            after: The id of the last event that the reader has.
+            status: Whether to add `status` events.
+
+        Yields:
+            Its events, up to `end`.
         """
         path = f"/restate/invocation/{_segment(invocation_id)}/stream"
         return read_stream(self._link, f"{path}?status=true" if status else path, after or "")
 
     async def relay(self, invocation_id: str, headers: Mapping[str, str]) -> StreamRelay:
-        """The response to a browser that asks for an invocation's stream, with these headers."""
+        """Pass an invocation's stream on to a browser.
+
+        Args:
+            invocation_id: The `invocation_id` of what a send has returned.
+            headers: Those of the browser's request.
+
+        Returns:
+            The status, the headers and the body of the response.
+        """
         path = f"/restate/invocation/{_segment(invocation_id)}/stream?status=true"
         return await open_relay(self._link, path, headers)
 
     async def cancel(self, invocation_id: str) -> bool:
-        """Cancel an invocation, whose handler may then compensate. False if it has ended, is
-        unknown, or was cancelled before: a second cancellation would cut that compensation off.
+        """Cancel an invocation, whose handler may then compensate. It is never cancelled twice,
+        which would interrupt that compensation.
+
+        Args:
+            invocation_id: The `invocation_id` of what a send has returned.
+
+        Returns:
+            False if it has ended, is unknown, or was cancelled before.
         """
         subjects = [{"id": _segment(invocation_id)}]
         part = {"action": "cancel", "batch": secrets.randbits(BATCH_BITS), "subjects": subjects}
@@ -160,6 +225,17 @@ class EmbeddedNode:
     ) -> None:
         """Create or update the schedule with this name, so each start of a program may do it. One
         that an operator has paused stays paused.
+
+        Args:
+            name: Identifies the schedule.
+            handler: The handler to call.
+            cron: A cron expression. Give this or `every`.
+            every: An interval of at least a second.
+            key: The key of the handler's object or workflow.
+            arg: The handler's argument.
+            time_zone: That of `cron`, as a name or a `ZoneInfo`. By default UTC.
+            overlap: If the previous run has not ended: `skip`, `queue`, `allow` or `cancel`.
+            catch_up: Which missed runs are made up for: `none`, `last` or `all`.
         """
         if arg is not None and getattr(self.client, "journal_codec", None) is not None:
             raise ConfigurationError(
@@ -175,7 +251,14 @@ class EmbeddedNode:
         _blamed(answer).checked()
 
     async def unschedule(self, name: str) -> bool:
-        """Remove a schedule. False if there is none with this name."""
+        """Remove a schedule.
+
+        Args:
+            name: As given to `schedule`.
+
+        Returns:
+            False if there is none with this name.
+        """
         answer = await self._admin("DELETE", f"/schedules/{_segment(name)}")
         return answer.status_code != 404 and bool(_blamed(answer).checked())
 

@@ -54,6 +54,7 @@ class Application:
 
     @property
     def is_up(self) -> bool:
+        """False between `crash` and `start`."""
         return self._service is not None
 
     @property

@@ -126,7 +126,24 @@ class Client:
         scope: str | None = None,
         limit_key: str | None = None,
     ) -> Any:
-        """Run a handler and return its result. Raises HandlerFailed, NotRegistered."""
+        """Run a handler, and wait for it.
+
+        Args:
+            target: `Service/handler`, or `Service/key/handler` for an object or a workflow.
+            argument: A JSON value, a model, or bytes.
+            idempotency_key: Calls with the same key are one invocation.
+            headers: What the handler finds in `ctx.request().headers`.
+            scope: The scope, such as a tenant.
+            limit_key: The key for flow control within the scope.
+
+        Returns:
+            Its result.
+
+        Raises:
+            HandlerFailed: The invocation has ended with a terminal error.
+            NotRegistered: There is no such handler.
+            Stuck: It is paused, or waits for something that cannot happen.
+        """
         made, payloads = await self._make(
             target, argument, None, idempotency_key, headers, scope=scope, limit_key=limit_key
         )
@@ -147,7 +164,17 @@ class Client:
         scope: str | None = None,
         limit_key: str | None = None,
     ) -> Invocation:
-        """Run a handler, at once or later, without waiting. Raises NotRegistered."""
+        """Start a handler without waiting. The other arguments are those of `call`.
+
+        Args:
+            delay: The time until it starts, as a duration or in seconds.
+
+        Returns:
+            The invocation.
+
+        Raises:
+            NotRegistered: There is no such handler.
+        """
         made, payloads = await self._make(
             target, argument, delay, idempotency_key, headers, scope=scope, limit_key=limit_key
         )
@@ -199,7 +226,18 @@ class Client:
         per: Period = "second",
         burst: int = 1,
     ) -> None:
-        """Create or replace a rule. Raises NotPossible for a malformed pattern or limit."""
+        """Create or replace a rule.
+
+        Args:
+            pattern: The scopes and limit keys that it limits, such as `stripe/*`.
+            concurrency: The most calls that run at once.
+            rate: The most starts in each period.
+            per: That period.
+            burst: The most starts at once after an idle time.
+
+        Raises:
+            NotPossible: The pattern or a limit is malformed.
+        """
         rated = None if rate is None else {"count": rate, "per": per, "burst": burst}
         put = _checked(PutRule, pattern=pattern, limits={"concurrency": concurrency, "rate": rated})
         await self._ask(lambda node: _flow(node).put([put]))
@@ -388,11 +426,22 @@ class Invocation:
         return id_text(self.raw_id)
 
     async def attach(self) -> Any:
-        """Wait for the result. Raises HandlerFailed, NotFound."""
+        """Wait for the result, and return it.
+
+        Raises:
+            HandlerFailed: The invocation has ended with a terminal error.
+            NotFound: The invocation is not retained.
+        """
         return self._result(await self.client.attach_to(self.raw_id, wait=True))
 
     async def output(self) -> Any:
-        """The result. Raises NotEnded if there is none yet, HandlerFailed, NotFound."""
+        """Return the result without waiting.
+
+        Raises:
+            NotEnded: There is none yet.
+            HandlerFailed: The invocation has ended with a terminal error.
+            NotFound: The invocation is not retained.
+        """
         return self._result(await self.client.attach_to(self.raw_id, wait=False))
 
     async def status(self) -> InvocationStatus:
@@ -413,7 +462,7 @@ class Invocation:
     def stream(
         self, *, after: str | None = None, status: bool = False
     ) -> AsyncGenerator[StreamEvent]:
-        """See `Client.stream`."""
+        """See `Cluster.stream`."""
         return self.client.stream(self.id, after=after, status=status)
 
     async def journal(self) -> list[dict[str, Any]]:
@@ -435,9 +484,11 @@ class Invocation:
         await self.client.control(self.raw_id, Control.KILL)
 
     async def pause(self) -> None:
+        """Make no further attempt until `resume`. Raises NotFound, NotPossible."""
         await self.client.control(self.raw_id, Control.PAUSE)
 
     async def resume(self) -> None:
+        """Continue a paused invocation, or retry now. Raises NotFound, NotPossible."""
         await self.client.control(self.raw_id, Control.RESUME)
 
     async def purge(self) -> None:

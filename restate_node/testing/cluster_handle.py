@@ -179,9 +179,16 @@ class Cluster(Client):
     # ------------------------------------------------------------ applications
 
     async def register(self, application: AsgiApplication) -> Application:
-        """Register an application: `restate.app(…)` of the SDK for Python, or the ASGI application
-        of another SDK. If its handlers are already registered, they get new revisions. Raises
-        NotRegistered.
+        """Register an application. Handlers that are already registered get new revisions.
+
+        Args:
+            application: What `restate.app` returns, or the ASGI application of another SDK.
+
+        Returns:
+            A handle that crashes and starts it.
+
+        Raises:
+            NotRegistered: The cluster has rejected it.
         """
         if (warning := python_sdk.prepare()) is not None:
             logging.getLogger(__name__).warning(warning)
@@ -203,16 +210,28 @@ class Cluster(Client):
         return placed
 
     async def register_url(self, uri: str, *, use_http_11: bool = False) -> None:
-        """Register services at an address, or an AWS Lambda function by its ARN. Only in real time.
-        Raises NotRegistered.
+        """Register an HTTP deployment. Only in real time.
+
+        Args:
+            uri: Its address, or the ARN of an AWS Lambda function.
+            use_http_11: Whether it lacks HTTP/2.
+
+        Raises:
+            NotRegistered: The cluster has rejected it.
         """
         if self._time is not None:
             raise NotPossible("there are no sockets in virtual time: register an ASGI application")
         await self._register(uri, use_http_11=use_http_11)
 
     async def replay(self, path: str | PathLike[str]) -> None:
-        """Replay the journals of `restatectl invocations export` against the registered code. No
-        step runs. Raises DoesNotFit, and NotPossible for a file that cannot be replayed.
+        """Replay journals against the registered code. No step runs.
+
+        Args:
+            path: A file from `restatectl invocations export`.
+
+        Raises:
+            DoesNotFit: The code departs from a journal.
+            NotPossible: The file cannot be replayed.
         """
         timeout_s = None if self._time is None else REPLAY_S_MAX  # A breakpoint may take long.
         lines: list[str] = []

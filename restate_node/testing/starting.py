@@ -72,11 +72,25 @@ async def cluster(
     failures_max: int | None = None,
     all_tracebacks: bool = False,
 ) -> AsyncGenerator[Cluster]:
-    """Start a cluster with these applications. It ends after the block.
+    """Run a cluster within `async with`. Time is virtual within `run`, and otherwise real.
 
-    On the event loop of `run`, time is virtual and the seed is that of the run. On other loops time
-    is real, and `seed` only determines the random numbers of the nodes. The other arguments are
-    those of the marker `restate`.
+    Args:
+        *applications: What `restate.app` returns. Each is registered.
+        nodes: 1, 3 or 5.
+        partitions: The number of partitions.
+        options: Those of each node.
+        seed: For the random numbers of the nodes in real time. Within `run`, its seed applies.
+        payloads: The form of arguments and results, `json` or `typed`. By default both work.
+        failures_max: So many failures of a handler in a row raise `Stuck`.
+        all_tracebacks: Whether the SDK logs each failed attempt.
+
+    Yields:
+        The running cluster.
+
+    Raises:
+        NotPossible: An argument is wrong.
+        StartFailed: The cluster did not start.
+        NotRegistered: It has rejected an application.
     """
     chosen = ClusterOptions(
         nodes, partitions, options or NodeOptions(), payloads, failures_max, all_tracebacks
@@ -102,8 +116,14 @@ async def started(
 
 
 def run(test: Callable[[], Coroutine[Any, Any, T]], *, seed: int = 0) -> T:
-    """Run a coroutine function in virtual time, as `asyncio.run` does in real time. It must not
-    need sockets, threads or signals, because there are none. The same seed gives the same run.
+    """Run a coroutine function in virtual time, as `asyncio.run` does in real time.
+
+    Args:
+        test: The function. It must not need sockets, threads or signals.
+        seed: The same seed gives the same run.
+
+    Returns:
+        What `test` returns.
     """
 
     async def main(loop: SimLoop) -> T:

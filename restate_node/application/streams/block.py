@@ -49,9 +49,19 @@ _destinations: Final = WeakKeyDictionary[Any, StreamDestination]()
 
 
 def stream(ctx: Any, part: str) -> StreamBlock:
-    """Write to this part of the invocation's stream, within `async with`, or within `with` in a
-    `def` step. If the step is retried, readers lose the text of the earlier attempt. On Restate's
-    own server nothing is written.
+    """Write to the invocation's stream. If the step is retried, readers lose the text of the
+    earlier attempt. On Restate's own server nothing is written.
+
+    Args:
+        ctx: The handler's context.
+        part: The name under which readers get the text.
+
+    Returns:
+        A context manager. `async with` yields a `StreamWriter`, and `with` in a `def` step a
+            `BlockingStreamWriter`.
+
+    Raises:
+        restate.TerminalError: The name is empty, too long or not printable.
     """
     if not is_name(part):
         limit = f"1 to {NAME_CHARACTERS_MAX} printable characters"
@@ -66,8 +76,14 @@ class StreamWriter:
         self._block = block
 
     async def write(self, chunk: object) -> None:
-        """Add text, or any value that the SDK can serialize. Raises TerminalError if the step is
-        cancelled, and StreamError. What cannot be written is dropped with a warning.
+        """Add a chunk. What cannot be written is dropped with a warning.
+
+        Args:
+            chunk: Text, or any value that the SDK can serialize.
+
+        Raises:
+            restate.TerminalError: The step is cancelled.
+            StreamError: This attempt can no longer write.
         """
         if (opened := self._block.opened) is not None:
             await self._block.on_own_loop(opened.prepare_write(chunk))
