@@ -25,12 +25,12 @@ from tests.streams.readers import text_of
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-WITHIN_S = 120
+WITHIN_S = 60
 PACKAGES = (
     "langchain",
     "langchain-openai",
     "openai-agents",
-    "pydantic-ai-harness>=0.68",
+    "pydantic-ai-harness==0.75.0",  # `restate.agents` of SDK 1.5.5 fails with the newest.
     "pydantic-ai-slim[openai]",
 )
 HANDLERS = ("Chat/openai", "Chat/pydantic", "Chat/langchain", "Chat/openai_agents")
