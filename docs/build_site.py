@@ -4,7 +4,7 @@
 
 The pages keep their paths, so their links work in the repository and on the site. A source file
 that a page links to becomes a page. The navigation is the index of the manual, and a comment
-`api: MODULE NAME… *` becomes the docstrings of those names, and of the rest of `__all__`.
+`api: MODULE NAME… *` becomes the docstrings of those names, and of its other classes.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def _docstrings(comment: re.Match[str]) -> str:
     module = comment[1]
     names = comment[2].split()
     if names[-1] == "*":
-        names[-1:] = import_module(module).__all__
+        names[-1:] = [name for name in import_module(module).__all__ if name[0].isupper()]
     return "\n\n".join(f"::: {module}.{name}" for name in dict.fromkeys(names))
 
 

@@ -25,7 +25,9 @@ plugins:
             heading_level: 3
             show_root_heading: true
             show_root_full_path: false
+            show_if_no_docstring: true
             show_source: false
+            line_length: 80
             separate_signature: true
             show_signature_annotations: true
             docstring_section_style: list
@@ -34,4 +36,4 @@ plugins:
             filters: # Only the package itself calls these.
               - "!^_"
               - "!^(activity|asked|attach_to|begin|control|explain_stuck|of|rows|run|serdes)$"
-              - "!^(start_all|thread|traffic|waited_for|watch_failures)$"
+              - "!^(encode|raw_id|start_all|thread|traffic|waited_for|watch_failures)$"

@@ -1,4 +1,4 @@
-"""The recipes of docs/transactions.md. The slow test needs PostgreSQL, and the extra `docs`."""
+"""The recipes of docs/transactions.md. The slow tests need PostgreSQL, and the extra `docs`."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ import restate as sdk
 
 from tests.embedding.embedded_nodes import end_node
 from tests.promises.pages import FILE, application, manual_page, page_module, section
+from tests.testing.test_testing_page import ALONE, run
 
 PAGE = manual_page("transactions")
 PROGRAM = Path(__file__).with_name("transactions_program.py")
@@ -82,6 +83,15 @@ def test_each_order_gets_one_shipment(tmp_path: Path, orm: str) -> None:
         assert query("SELECT count(*) FROM shop_pendingcall") == "0"
     finally:
         asyncio.run(end_node(tmp_path / "restate-data"))
+
+
+@pytest.mark.slow
+def test_the_test_of_the_page_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: both recipes work in virtual time. How: run pytest on the files, with SQLite."""
+    for name, code in FILE.findall(PAGE.replace(section(PAGE, "Django"), "")):
+        (tmp_path / name).write_text(code, "utf-8")
+    monkeypatch.setenv("DATABASE_URL", "sqlite://")
+    assert "1 passed" in run(tmp_path, "-m", "pytest", "-q", *ALONE)
 
 
 async def test_the_relay_outlasts_an_outage(restate, monkeypatch: pytest.MonkeyPatch) -> None:
