@@ -96,6 +96,7 @@ class Attempts:
         self._changes = Waiters()
         self._longest_steps_s: dict[str, float] = {}
         self.is_ending = handlers.offer.is_leaving
+        self._ending = asyncio.Lock()
         self._end_s = 0.0
 
     @property
@@ -189,9 +190,13 @@ class Attempts:
         """Take no further invocation, and give the running ones the stop timeout. Afterwards only
         those `in_threads` are left.
         """
-        if not self.is_ending:
-            self.is_ending = True
-            self._end_s = self._now_s() + self._handlers.offer.stop_timeout_s
+        async with self._ending:
+            if not self.is_ending:
+                self.is_ending = True
+                self._end_s = self._now_s() + self._handlers.offer.stop_timeout_s
+                await self._end_steps()
+
+    async def _end_steps(self) -> None:
         await wait_at_most(self._end_s - self._now_s(), self._until_empty())
         for execution in self.runner.executions.values():
             execution.cancel_steps()

@@ -1,6 +1,7 @@
 """Follows the threads and tasks that attempts start on a loop, and no others.
 
     run_in_executor   gives their work to the threads of steps, and notes whose it is
+    anyio's threads   are noted, too: Starlette and Pydantic AI run blocking code there
     the task factory  lets `SystemExit` fail one attempt, instead of ending the loop
 
 A context variable says which attempt the caller belongs to.
@@ -10,16 +11,20 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import sys
 import traceback
 from collections.abc import Callable, Coroutine, Generator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import partial
-from typing import Any
+from functools import cache, partial
+from typing import Any, Final
 
 from restate_node.application.node_log import logger
 from restate_node.application.steps.attempt import CURRENT, Attempt
+from restate_node.import_hook import after_import
 from restate_node.runtime.sdk_hooks import OWN_TASKS
+
+_ANYIO: Final = "anyio._backends._asyncio"
 
 
 class HandlerExit(RuntimeError):
@@ -43,6 +48,7 @@ class LoopHooks:
     def __init__(self, loop: Any) -> None:
         self._loop = loop
         self._users = 0
+        _follow_anyio()
         self._run_in_executor = loop.run_in_executor
         self._new_task = loop.get_task_factory()
         loop.run_in_executor = self._run_counted
@@ -71,9 +77,10 @@ class LoopHooks:
             self._loop.set_task_factory(self._new_task)
 
     def _run_counted(self, executor: Any, func: Callable[..., Any], *arguments: Any) -> Any:
-        attempt, is_thread = CURRENT.get(), isinstance(executor, ThreadPoolExecutor | None)
-        if attempt is None or not (is_thread and _is_alive(attempt)):
+        if (attempt := CURRENT.get()) is None or not _is_alive(attempt):
             return self._run_in_executor(executor, func, *arguments)
+        if not isinstance(executor, ThreadPoolExecutor | None):  # It may pickle the work.
+            return attempt.run_in_thread(executor, partial(func, *arguments))
         return attempt.run_in_thread(executor, partial(_call_guarded, func, *arguments))
 
     def _new_guarded_task(self, loop: Any, coroutine: Any, **named: Any) -> Any:
@@ -118,6 +125,38 @@ class _Guarded(Coroutine[Any, Any, Any]):
     def _replaced(self, error: SystemExit) -> BaseException:
         fail_unless_signalled(self._attempt, error)
         return asyncio.CancelledError()
+
+
+@cache
+def _follow_anyio() -> None:
+    def hook() -> None:
+        backend: Any = getattr(sys.modules[_ANYIO], "AsyncIOBackend", None)
+        if hasattr(backend, "run_sync_in_worker_thread"):
+            followed = partial(_run_in_anyio, backend.run_sync_in_worker_thread)
+            backend.run_sync_in_worker_thread = staticmethod(followed)
+
+    after_import(_ANYIO, hook)
+
+
+async def _run_in_anyio(
+    run: Callable[..., Any], function: Callable[..., Any], *rest: Any, **named: Any
+) -> Any:
+    if (attempt := CURRENT.get()) is None or not _is_alive(attempt):
+        return await run(function, *rest, **named)
+    attempt.follow_thread(thread := Future[None]())
+
+    def followed(*arguments: Any) -> Any:
+        if not thread.set_running_or_notify_cancel():
+            return None
+        try:
+            return function(*arguments)
+        finally:
+            thread.set_result(None)
+
+    try:
+        return await run(followed, *rest, **named)
+    finally:
+        thread.cancel()
 
 
 def _is_alive(attempt: Attempt) -> bool:

@@ -153,6 +153,13 @@ def serdes_of(application: object, service: str, handler: str) -> Serdes | None:
     return None if formats is None else Serdes(formats.input_serde, formats.output_serde)
 
 
+def terminal_failure(error: Any) -> tuple[int, str] | None:
+    """Status and message, if that is all of a `TerminalError`."""
+    is_terminal = isinstance(error, getattr(sys.modules.get("restate"), "TerminalError", ()))
+    has_more = getattr(error, "metadata", None)
+    return (error.status_code, str(error.message)) if is_terminal and not has_more else None
+
+
 def terminal_error(message: str, status: int) -> Exception:
     """An error after which the SDK does not retry."""
     return import_module("restate").TerminalError(message, status)

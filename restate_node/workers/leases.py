@@ -35,7 +35,7 @@ from restate_node.types.messages.workers import (
     WorkersHere,
 )
 from restate_node.types.texts.decoding import UNDECODABLE
-from restate_node.types.workers.link import CANCELLED, RELEASED
+from restate_node.types.workers.link import RELEASED
 from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.worker import Worker
@@ -151,18 +151,11 @@ class Leases:
         return (self._presence.alive.value | {self.me}) - fenced
 
     def release(
-        self,
-        holder: LeaseHolder,
-        invocation: str,
-        leader: Dispatch,
-        *,
-        is_cancellation: bool = False,
+        self, holder: LeaseHolder, invocation: str, leader: Dispatch, note: str = ""
     ) -> None:
         """Let a worker of the table stop the steps of the invocation. The message may be lost."""
         node = self.table.value.nodes[holder.process]
-        message = ReleaseLease(
-            holder.process, invocation, leader.partition, leader.epoch, is_cancellation
-        )
+        message = ReleaseLease(holder.process, invocation, leader.partition, leader.epoch, note)
         self._fabric.notify(node, message)
 
     def _on_fence(self, _: Peer, request: FenceAttempts, reply: Reply) -> None:
@@ -176,8 +169,8 @@ class Leases:
             return
         worker = self._local.holders.get(request.process)
         if worker and worker.process and (lease := worker.process.leases.get(request.invocation)):
-            if request.is_cancellation:
-                lease.note(CANCELLED)
+            if request.note:
+                lease.note(request.note)
             else:
                 lease.abort(RELEASED)
 

@@ -10,6 +10,7 @@ from collections import Counter
 from datetime import timedelta
 from functools import partial
 
+import anyio.to_thread
 import pytest
 import restate
 
@@ -30,7 +31,10 @@ def gate():
     event.set()
 
 
-async def test_a_cancellation_waits_for_the_thread(directory, gate):
+@pytest.mark.parametrize(
+    "offload", [None, pytest.param(anyio.to_thread.run_sync, marks=pytest.mark.slow)]
+)
+async def test_a_cancellation_waits_for_the_thread(directory, gate, offload):
     """Goal: the step can ask, and the compensation and the next call follow it. How: a ledger."""
     seats, events = restate.VirtualObject("Seat"), []
 
@@ -44,7 +48,11 @@ async def test_a_cancellation_waits_for_the_thread(directory, gate):
     @seats.handler()
     async def plan(ctx):
         try:
-            await ctx.run_typed("book", book)
+            await ctx.run_typed(
+                "book",
+                partial(offload, book) if offload else book,
+                restate.RunOptions(type_hint=str),
+            )
         except restate.TerminalError:
             await ctx.run_typed("release", lambda: events.append("released"))
 
@@ -148,7 +156,7 @@ def poll(file):
     begun.set()
     stopping.wait()
     threading.Event().wait(1)
-    return file.read()
+    return file.read() + " " * 900_000
 
 @export.handler()
 async def run(ctx):
@@ -174,15 +182,21 @@ elif sys.argv[2] == "blocking":
         node.client.service_send(run, None, idempotency_key="k")
         begun.wait()
     go_on()
+elif sys.argv[2] == "start":
+    block.start().client.service_send(run, None, idempotency_key="k")
+    begun.wait()
+    timer = threading.Timer(2, stopping.set)
+    timer.daemon = True
+    timer.start()
 else:
     stopping.set()
     with block as node:
-        print(node.client.service_call(run, None, idempotency_key="k"))
+        print(node.client.service_call(run, None, idempotency_key="k").strip())
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("form", ["async", "blocking"])
+@pytest.mark.parametrize("form", ["async", "blocking", "start"])
 def test_a_thread_outlasts_its_block(directory, form):
     """Goal: the block ends, the step stays leased, and its result is stored. How: the step waits
     for a line after the block, and a second program fetches the result.

@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 import restate_node
 from restate_node.application.steps import runner
 from restate_node.protocol.workers.leases import LEASE_S
+from restate_node.roles.worker.leader import step_results
 from restate_node.runtime.simulated.hosts import Death, current_incarnation
 from tests.streams.readers import all_of, text_of
 from tests.waiting import until
@@ -156,6 +157,7 @@ async def test_a_result_waits_within_a_bound(lab, monkeypatch, bytes_max, starts
         return await lab.step(ctx, "short", 2)
 
     monkeypatch.setattr(runner, "RESULTS_BYTES_MAX", bytes_max)
+    monkeypatch.setattr(step_results, "ENTRIES_SEARCHED_MAX", 0)
     await lab.open(handler)
     invocation = await lab.send()
     await lab.begun()
@@ -225,6 +227,90 @@ async def test_a_cancellation_passes_the_lock_of_a_handler(lab):
     await asyncio.sleep(1)
     await lab.operate(invocation, "cancel")
     await until(lambda: lab.events == ["long cancelled"], 3)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+@in_lab
+async def test_other_code_waits_for_the_running_step(lab, is_refused):
+    """Goal: and gets its outcome. How: pause as the step begins, and resume on a new version."""
+
+    async def charge() -> str:
+        lab.starts["charge"] += 1
+        await asyncio.sleep(4)
+        if is_refused:
+            raise restate.TerminalError("refused", 402)
+        return "paid"
+
+    async def handler(ctx):
+        try:
+            lab.events.append(await ctx.run_typed("charge", charge))
+        except restate.TerminalError as error:
+            lab.events.append(error.status_code)
+
+    await lab.open(handler, ())
+    invocation = await lab.send()
+    await lab.begun()
+    await lab.operate(invocation, "pause")
+    await lab.add_worker(version="v2")
+    await lab.operate(invocation, "resume?deployment=latest")
+    await until(lambda: lab.events == [402 if is_refused else "paid"])
+    assert lab.starts == {"charge": 1}
+
+
+@in_lab
+async def test_a_cancelled_step_stays_cancelled(lab):
+    """Goal: also if no attempt had joined it. How: the handler awaits it a second time."""
+
+    async def handler(ctx):
+        step = lab.step(ctx, "book", 100)
+        for _ in range(2):
+            try:
+                await restate.select(step=step)
+            except restate.TerminalError:
+                lab.events.append("caught")
+
+    await lab.open(handler)
+    invocation = await lab.send()
+    await lab.begun()
+    for action in ("pause", "cancel"):
+        await lab.operate(invocation, action)
+    await until(lambda: lab.events == ["book cancelled", "caught", "caught"], 5)
+
+
+@in_lab
+async def test_the_first_step_wins_after_an_outage(lab):
+    """Goal: results keep their order. How: both steps of a `select` end while no node runs."""
+
+    async def handler(ctx):
+        return await restate.select(slow=lab.step(ctx, "slow", 3), quick=lab.step(ctx, "quick", 2))
+
+    await lab.open(handler, ())
+    call = lab.call()
+    await lab.begun(2)
+    lab.world.kill("node-1")
+    await until(lambda: len(lab.events) == 2)
+    await lab.world.cluster(1)
+    assert await call == ["quick", "quick"]
+
+
+@in_lab
+async def test_a_running_step_keeps_the_slot_of_its_scope(lab):
+    """Goal: a limit bounds steps. How: the neighbours fail until their backoff is long."""
+
+    async def handler(ctx):
+        key = ctx.key()
+        await restate.gather(lab.step(ctx, key, 9), lab.step(ctx, f"ask {key}", 0, failures=3))
+
+    await lab.open(handler)
+    node, rule = lab.caller.node, {"pattern": "x", "limits": {"concurrency": 1}}
+    await lab.caller.run(node.admin("PUT", "/limits/rules", [rule]))
+    await asyncio.sleep(2)
+    calls = [lab.caller.run(node.request("POST", "/restate/scope/x/call/Job/a/run"))]
+    await lab.begun()
+    calls.append(lab.caller.run(node.request("POST", "/restate/scope/x/call/Job/b/run")))
+    await until(lambda: "b" in lab.starts)
+    assert "a ended" in lab.events
+    await asyncio.gather(*calls)
 
 
 @in_lab

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
@@ -18,6 +18,7 @@ from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.step_host import StepCall
 
 STOP_POLL_S: Final = 0.05
+ORDERED_MAX: Final = 64
 
 
 class AttemptOwner(Protocol):
@@ -61,6 +62,12 @@ class Attempt:
             job.result.add_done_callback(job.withdraw)
         execution.add_job(job, CURRENT_STEP.get())
         return job.result
+
+    def follow_thread(self, thread: Future[Any]) -> None:
+        """A library runs work of this attempt in a thread of its own."""
+        job = Job(thread.result, self.execution.job_ended)
+        job.follow(thread)
+        self.execution.add_job(job, CURRENT_STEP.get())
 
     def carrier_for_step(self, carrier: Carrier) -> Carrier:
         """What the calling code writes to the stream with."""
@@ -164,6 +171,9 @@ class Attempt:
             self.execution.forget(step)
         elif step.output is not None:
             await step.output.flush(self.execution.stream_address)
+        elif not step.is_running:  # The first that has ended must win a `select`.
+            for _ in range(min(list(self.execution.steps).index(step.position), ORDERED_MAX)):
+                await asyncio.sleep(0)
         await step.ended()
 
 

@@ -13,6 +13,7 @@ from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
+from restate_node.runtime.python_sdk import terminal_failure
 from restate_node.runtime.step_host import StepCall
 from restate_node.types.workers.link import BUSY, LEFT
 
@@ -31,6 +32,8 @@ class Execution:
     """See `StepHost.begin` for both."""
     is_leased = False
     """The node sends the next attempt here."""
+    is_moved = False
+    """Its next attempt runs other code, and waits until these steps have ended."""
     is_released = False
 
     def __init__(
@@ -41,7 +44,9 @@ class Execution:
         self.handler = handler
         self._on_change = on_change
         self.steps: dict[int, StepTask] = {}
-        """By position: those that run, and those whose outcome the journal may lack."""
+        """By position: those that run, and those whose outcome the journal may lack. Those that
+        have ended without an attempt are in the order of their ends.
+        """
         self.running: dict[StepTask, None] = {}
         self.jobs: dict[Job, StepTask | None] = {}
         """Also those from outside of steps, and from sessions."""
@@ -55,7 +60,9 @@ class Execution:
 
     @property
     def has_results(self) -> bool:
-        return any(step.result is not None for step in self.steps.values())
+        return any(
+            step.result is not None or terminal_failure(step.error) for step in self.steps.values()
+        )
 
     @property
     def has_thread(self) -> bool:
@@ -120,7 +127,9 @@ class Execution:
 
     def _step_ended(self, step: StepTask) -> None:
         del self.running[step]
-        if step.result is None and step.error is None:
+        if step.result is None and step.error is None and not step.is_unwanted:
             self.forget(step)
+        elif self.stream is None and self.steps.get(step.position) is step:
+            self.steps[step.position] = self.steps.pop(step.position)
         if self.stream is None:
             self._on_change(self)

@@ -17,6 +17,7 @@ from restate_node.application.errors import EmbeddingError
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.step import StepTask
 from restate_node.runtime.link.requests import LinkResponse
+from restate_node.runtime.python_sdk import terminal_failure
 from restate_node.types.workers.link import NOT_NOW, RESULT, STEP_HEADER, FinishedStep
 
 DELAY_S: Final = 0.25
@@ -56,15 +57,26 @@ class LateResults:
                 for execution in due:
                     for step in list(execution.steps.values()):
                         await self._store(execution, step)
+                    if execution.is_moved and not (execution.is_working or execution in self._due):
+                        execution.drop_steps()
+                        self._on_stored(execution)
         finally:
             self._has_task = False
 
     async def _store(self, execution: Execution, step: StepTask) -> None:
-        if execution.stream or execution.seed is None or step.result is None or step.output:
+        if execution.stream or execution.seed is None or step.output:
             return
-        whose = FinishedStep(execution.invocation, execution.seed, step.position, step.name)
+        if (failure := terminal_failure(step.error)) is not None:
+            code, value = failure[0], failure[1].encode(errors="replace")
+        elif step.result is not None:
+            code, value = (
+                None,
+                execution.codec.encode(step.result) if execution.codec else step.result,
+            )
+        else:
+            return
+        whose = FinishedStep(execution.invocation, execution.seed, step.position, step.name, code)
         headers, status = [(STEP_HEADER, json.dumps(asdict(whose)))], NOT_NOW
-        value = execution.codec.encode(step.result) if execution.codec else step.result
         with suppress(EmbeddingError):
             status = (await self._link.ask("POST", RESULT, headers, value)).status
         if status == NOT_NOW:

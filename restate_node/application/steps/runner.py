@@ -23,7 +23,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.step_host import StepCall
-from restate_node.types.workers.link import CANCELLED, LEFT, RELEASED, TIMED_OUT
+from restate_node.types.workers.link import CANCELLED, LEFT, MOVED, RELEASED, TIMED_OUT
 
 RESULTS_BYTES_MAX: Final = 256 * 1024 * 1024
 """For the results that wait for an attempt. Beyond it, the oldest are dropped."""
@@ -52,6 +52,7 @@ class StepRunner:
             self.executions[invocation] = execution
         else:
             self._idle_bytes -= self._idle.pop(execution, 0)
+            execution.is_moved = False
             if execution.stream is not None:
                 execution.stream.on_end = None
                 execution.stream.abort(LEFT)
@@ -67,9 +68,7 @@ class StepRunner:
         else:
             self._leases.setdefault(execution, {})[lease] = None
             lease.on_end = partial(self._lease_ended, execution, lease)
-            lease.on_note = lambda note: (
-                execution.note_cancellation() if note == CANCELLED else None
-            )
+            lease.on_note = partial(self._noted, execution)
 
     def release(self, execution: Execution) -> None:
         """Stop its steps, and end its lease at once. Idempotent."""
@@ -107,6 +106,13 @@ class StepRunner:
             execution.cancel_steps()
         execution.hand_back()
         self._settle(execution)
+
+    def _noted(self, execution: Execution, note: str) -> None:
+        if note == CANCELLED:
+            execution.note_cancellation()
+        elif note == MOVED and execution.stream is None:
+            execution.is_moved = True
+            self._late_results.store_soon(execution)
 
     def _lease_ended(self, execution: Execution, lease: LinkStream) -> None:
         self._leases.get(execution, {}).pop(lease, None)

@@ -93,8 +93,8 @@ class ReleaseLease(msgspec.Struct, frozen=True, array_like=True):
     partition: int
     epoch: int
     """A former leader may not know the invocation yet."""
-    is_cancellation: bool = False
-    """The lease stays, and only the steps from before the cancellation stop."""
+    note: str = ""
+    """`CANCELLED` or `MOVED`, if the lease must stay for now."""
 
 
 class StoreStepResult(msgspec.Struct, frozen=True, array_like=True):
@@ -103,7 +103,7 @@ class StoreStepResult(msgspec.Struct, frozen=True, array_like=True):
     partition: PartitionId
     invocation: RawInvocationId
     uri: str
-    """That of the worker. The invocation MUST be pinned to it."""
+    """That of the worker. That deployment MUST have the service."""
     step: FinishedStep
     value: bytes
 

@@ -81,6 +81,8 @@ BUSY: Final = "busy"
 """The reason of a reset with which a process hands an attempt back. None of its steps runs."""
 CANCELLED: Final = "cancelled"
 """A note on a `LEASE`: the journal has a cancellation."""
+MOVED: Final = "moved"
+"""A note on a `LEASE`: no further attempt comes here, so end it after the running steps."""
 WAITING: Final = "waiting"
 """A note: the process has read the head of an attempt, which waits before it begins."""
 
@@ -167,6 +169,8 @@ class FinishedStep:
     seed: int
     position: int
     name: str
+    failure_code: int | None = None
+    """With it, the body is the message of a terminal failure."""
 
 
 def why_no_name(name: object) -> str | None:

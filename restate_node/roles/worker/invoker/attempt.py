@@ -234,10 +234,10 @@ class Attempt:
             return await self._listen(session, exchange)
         except ServiceError as error:
             if error.cause is not FailureCause.DECLINED:
-                self._report_held()
+                self.report_held()
             return self._why(error)
         except (CommandRefused, RecordTooLarge, ValueDeleted) as error:
-            self._report_held()
+            self.report_held()
             return _failure_of(error)
         finally:
             self._session = None
@@ -436,16 +436,16 @@ class Attempt:
             if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > PARSED_BYTES_MAX:
                 return False
         if entries and not self._held:
-            self._context.timeouts.set(HELD_S, self._report_held)
+            self._context.timeouts.set(HELD_S, self.report_held)
         self._held += entries
         return True
 
     def _take_held(self) -> list[ProposedEntry]:
-        self._context.timeouts.cancel(self._report_held)
+        self._context.timeouts.cancel(self.report_held)
         held, self._held = self._held, []
         return held
 
-    def _report_held(self) -> None:
+    def report_held(self) -> None:
         if held := self._take_held():
             self._report(tuple(held), None)
 

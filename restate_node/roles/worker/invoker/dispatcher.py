@@ -34,6 +34,7 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.messages.workers import HolderState
+from restate_node.types.workers.link import MOVED
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.pool import WorkerPool
 from restate_node.workers.waiting_line import Redirect
@@ -59,6 +60,7 @@ class Dispatcher:
         self._leases = leases
         self._context = context
         self._is_inherited = is_inherited
+        self._has_timed_out = False
         self._has_waited = False
         self.follows_unseen_crash = False
         """If so, the log must show that an attempt has begun, before that can end this node."""
@@ -75,6 +77,7 @@ class Dispatcher:
                     return unseen_crash(suspicion)
                 holder, destination = await self._holder(record)
         except TimeoutError:
+            self._has_timed_out = True
             return _blocked(usual)
         self.dispatch = replace(
             self._leases.dispatch,
@@ -143,7 +146,7 @@ class Dispatcher:
         while (holder := leases.holder_of(self._invocation, record.target.service)) is not None:
             destination = destinations.at(holder.uri, record.target, record.pinned)
             if destination is None:  # An operator has moved the invocation to other code.
-                leases.release(holder, self._invocation)
+                leases.release(holder, self._invocation, "" if self._has_timed_out else MOVED)
             elif holder.state is HolderState.CONNECTED:
                 return holder.process, destination
             await wait_at_most(POLL_S, leases.table.changed(leases.table.revision))
@@ -176,5 +179,5 @@ async def _unless_moving(
 
 
 def _blocked(destination: Destination) -> AttemptFailure:
-    text = f"a worker of {destination.shown_uri} is alive and keeps its lease, but does not answer"
+    text = f"a worker of {destination.shown_uri} is alive and keeps its lease, but takes no attempt"
     return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ABORTED)

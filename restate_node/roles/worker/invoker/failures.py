@@ -14,14 +14,14 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from restate_node.protocol.invocation.headway import Course, Headway
-from restate_node.protocol.invocation.retry import counted, is_limited, recovered
+from restate_node.protocol.invocation.retry import RetryPolicy, counted, is_limited, recovered
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocations.journal_events import (
     failure_counts,
     last_transient_error,
 )
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
-from restate_node.roles.worker.invoker.context import RunContext
+from restate_node.roles.worker.invoker.context import RunContext, Services
 from restate_node.roles.worker.invoker.events import (
     TEXT_MAX,
     failure_of_event,
@@ -120,4 +120,22 @@ def _gist(failure: AttemptFailure) -> object:
         failure.message[:TEXT_MAX],
         failure.related_command_index,
         failure.suspicion,
+    )
+
+
+def retry_policy(record: InvocationRecord, services: Services) -> RetryPolicy:
+    """That of the invocation's handler."""
+    target, pinned = record.target, record.pinned
+    where = None if pinned is None else pinned.deployment
+    schema, defaults = services.schema.value, services.defaults.value
+    handler = schema.handler(target.service, target.handler, defaults, where)
+    if handler is None and pinned is None:
+        handler = schema.accepted_handler(target.service, target.handler, defaults)
+    retry = defaults.retry if handler is None else handler.retry
+    return RetryPolicy(
+        retry.initial_interval_ms,
+        retry.exponentiation_factor,
+        retry.interval_max_ms,
+        retry.attempts_max,
+        retry.on_attempts_max,
     )

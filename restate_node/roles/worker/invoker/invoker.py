@@ -109,6 +109,15 @@ class Invoker:
             run and run.waits_for_lease
         )
 
+    def prepare_pause(self, invocation: RawInvocationId) -> None:
+        """A pause follows in the log. The journal needs the running steps before that, so that it
+        can take their results.
+        """
+        run = self._runs.get(invocation)
+        if run is not None and run.attempt is not None and run.attempt.worker is not None:
+            run.attempt.report_held()
+            run.attempt.suspend()
+
     def begun(self) -> list[InvocationRun]:
         """The runs that have a task. The others wait for their turn."""
         return list(self._runs.values())

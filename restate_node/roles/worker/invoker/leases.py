@@ -31,6 +31,7 @@ from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import HolderState, LeaseHolder
 from restate_node.types.partitions import Partition
+from restate_node.types.workers.link import CANCELLED
 from restate_node.workers.leases import Leases
 from restate_node.workers.link_exchange import ProcessId
 
@@ -107,10 +108,10 @@ class TermLeases:
             await self.table.changed(self.table.revision)
         return False
 
-    def release(self, holder: LeaseHolder, invocation: RawInvocationId) -> None:
-        """Let the worker stop its steps. The table shows when it has got that."""
+    def release(self, holder: LeaseHolder, invocation: RawInvocationId, note: str) -> None:
+        """See `ReleaseLease`. The table shows when the lease has ended."""
         self.unreleased.pop(invocation, None)
-        self._leases.release(holder, id_text(invocation), self.dispatch)
+        self._leases.release(holder, id_text(invocation), self.dispatch, note)
 
     async def sweep(self, process_of: Callable[[RawInvocationId], str | None]) -> None:
         """Release the leases of invocations that have ended, or that run on another worker."""
@@ -141,7 +142,7 @@ class TermLeases:
             if has_ended or process_of(invocation) not in (None, holder.process):
                 self._leases.release(holder, text, self.dispatch)
             elif read_notification(self._store, invocation, SignalIndex(CANCEL_SIGNAL)) is not None:
-                self._leases.release(holder, text, self.dispatch, is_cancellation=True)
+                self._leases.release(holder, text, self.dispatch, CANCELLED)
 
     async def _fence(self) -> None:
         async with self._fencing:

@@ -35,7 +35,6 @@ from restate_node.protocol.invocation.retry import (
     NextStep,
     PauseInvocation,
     RetryAfter,
-    RetryPolicy,
     next_step,
 )
 from restate_node.protocol.partition.effects import Stored
@@ -47,7 +46,7 @@ from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
 from restate_node.roles.worker.invoker.events import paused
-from restate_node.roles.worker.invoker.failures import Failures
+from restate_node.roles.worker.invoker.failures import Failures, retry_policy
 from restate_node.roles.worker.invoker.hooks import hook_of, with_hook
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal
@@ -524,7 +523,11 @@ class InvocationRun:
         if failure.suspicion and counts.against_policy:  # It may have been counted in advance.
             limited = True
         step = next_step(
-            self._policy(record), counts.against_policy, failure, jitter, limited=limited
+            retry_policy(record, self._context.services),
+            counts.against_policy,
+            failure,
+            jitter,
+            limited=limited,
         )
         self._observer.attempt_failed(is_retried=isinstance(step, RetryAfter))
         target = record.target
@@ -541,8 +544,10 @@ class InvocationRun:
         if isinstance(step, RetryAfter):
             now_ms, failing = self._context.clock.unix_ms(), self._context.services.failing
             failing.failed(self.invocation, self._called(target), failure, now_ms, step.delay_ms)
+        leases = self._context.leases  # A step that runs on keeps the slots of its scope.
+        may_free = target.scope and not (leases and self.invocation in leases.unreleased)
         match step:
-            case RetryAfter(delay_ms) if target.scope and delay_ms > SLOT_KEPT_MS_MAX:
+            case RetryAfter(delay_ms) if may_free and delay_ms > SLOT_KEPT_MS_MAX:
                 until_ms = min(self._context.clock.unix_ms() + delay_ms, sys.maxsize)
                 self._note(events, BackingOff(until_ms, self.retry_count, counts.attempts))
             case RetryAfter(delay_ms):
@@ -559,23 +564,6 @@ class InvocationRun:
 
     def _note(self, events: tuple[JournalEvent, ...], end: RunEnd | None) -> None:
         self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))
-
-    def _policy(self, record: InvocationRecord) -> RetryPolicy:
-        target, pinned = record.target, record.pinned
-        where = None if pinned is None else pinned.deployment
-        services = self._context.services
-        schema, defaults = services.schema.value, services.defaults.value
-        handler = schema.handler(target.service, target.handler, defaults, where)
-        if handler is None and pinned is None:
-            handler = schema.accepted_handler(target.service, target.handler, defaults)
-        retry = defaults.retry if handler is None else handler.retry
-        return RetryPolicy(
-            retry.initial_interval_ms,
-            retry.exponentiation_factor,
-            retry.interval_max_ms,
-            retry.attempts_max,
-            retry.on_attempts_max,
-        )
 
     async def _wait_for_retry(self) -> None:
         self._go_on = asyncio.Event()

@@ -354,6 +354,8 @@ class LeaderRequests:
         """Write an operation on an invocation; reply when it is applied. Raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
+        if request.control is Control.PAUSE:
+            self._invoker.prepare_pause(request.invocation)
         ticket, committed = self._ticket(reply)
         fields = (
             ticket,

@@ -8,12 +8,14 @@ from typing import Final
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.protocol.partition.rows.journal_table import read_entry
 from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.protocol.schema_registration import deployment_at
 from restate_node.roles.worker.invoker.context import Services
-from restate_node.types.execution.invocations import Success
+from restate_node.types.execution.invocations import Failure, Success
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK
 from restate_node.types.messages.workers import StoreStepResult
 
+FAILURE_CODES: Final = range(1 << 16)
 ENTRIES_SEARCHED_MAX: Final = 2048
 """In one turn of the loop. A later step leaves its result to the next attempt."""
 
@@ -21,13 +23,13 @@ ENTRIES_SEARCHED_MAX: Final = 2048
 def completion_for(
     request: StoreStepResult, store: TableReader, services: Services
 ) -> Entry | None:
-    """The entry with the result. None unless the journal has this step, from the worker's code."""
+    """The entry with the result. None unless the journal has this step."""
     invocation, step = request.invocation, request.step
     record = read_invocation(store, invocation)
-    if record is None or record.pinned is None or record.random_seed != step.seed:
+    if record is None or record.random_seed != step.seed:
         return None
-    deployment = services.schema.value.deployment(record.pinned.deployment)
-    if deployment is None or deployment.uri != request.uri:
+    deployment = deployment_at(services.schema.value, request.uri)
+    if deployment is None or record.target.service not in deployment.services:
         return None
     if MARK in request.value or not 0 <= step.position < record.entries:
         return None
@@ -37,6 +39,9 @@ def completion_for(
     command = next(islice(commands, step.position, None), None)
     if command is None or (found := services.frames.step_of(command)).name != step.name:
         return None
-    return services.journal.completion(
-        MessageType.RUN_COMPLETION, found.completion, Success(request.value)
-    )
+    outcome = Success(request.value)
+    if step.failure_code is not None:
+        if step.failure_code not in FAILURE_CODES:
+            return None
+        outcome = Failure(step.failure_code, request.value.decode(errors="replace"))
+    return services.journal.completion(MessageType.RUN_COMPLETION, found.completion, outcome)
