@@ -21,6 +21,11 @@ INTERVAL_S: Final = 0.05
 DELAYED_S: Final = 0.1
 HAND_BACK_S: Final = 0.5
 """Before the leader stores the beginning of the step, which ties the call to this version."""
+MOVING_HAND_BACK_S: Final = 5.0
+"""In a queue that moves. Handing back costs a replay, which an overloaded process cannot afford."""
+QUICK_S: Final = 0.5
+UNSTORED_S: Final = 5.0
+"""An older attempt counts as waiting for the world; the second if it has results to store."""
 
 
 class Backpressure:
@@ -32,7 +37,8 @@ class Backpressure:
         self._loop = asyncio.get_running_loop()
         self.limits: dict[str, int] = {}
         """Those that differ from `FIRST_LIMIT`."""
-        self._open = defaultdict[str, dict[Execution, None]](dict)
+        self._open = defaultdict[str, dict[Execution, float]](dict)
+        """The attempts of each handler, with their beginnings."""
         self._due: dict[str, None] = {}
 
     def follow(self, execution: Execution) -> None:
@@ -41,7 +47,7 @@ class Backpressure:
         if execution.stream is None:
             attempts.pop(execution, None)
         else:
-            attempts[execution] = None
+            attempts.setdefault(execution, self._loop.time())
         if len(attempts) > FIRST_LIMIT // 2 or execution.handler in self.limits:
             self.check_soon(execution.handler)
 
@@ -63,15 +69,17 @@ class Backpressure:
         """Set its limit. Returns the attempts to hand back."""
         threads, attempts = self._threads, self._open[handler]
         delayed = self._waiting(handler, DELAYED_S)
-        load = HandlerLoad(
-            len(attempts), len(delayed), threads.busy[handler], threads.free(handler)
-        )
+        now_s = self._loop.time()
+        waiting = sum(_waits_for_world(one, now_s - since_s) for one, since_s in attempts.items())
+        busy, free = threads.busy[handler], threads.free(handler)
+        load = HandlerLoad(len(attempts), len(delayed), busy, free, waiting)
         former = self.limits.pop(handler, FIRST_LIMIT)
         if (limit := next_limit(former, load)) != FIRST_LIMIT:
             self.limits[handler] = limit
         if limit != former or threads.has_queue(handler) or len(attempts) >= limit:
             self.check_soon(handler)
-        return list(filter(_has_not_begun, self._waiting(handler, HAND_BACK_S))) if delayed else []
+        wait_s = MOVING_HAND_BACK_S if threads.ended.pop(handler, 0) else HAND_BACK_S
+        return list(filter(_has_not_begun, self._waiting(handler, wait_s))) if delayed else []
 
     def _waiting(self, handler: str, seconds: float) -> list[Execution]:
         if not self._threads.has_queue(handler):
@@ -79,6 +87,14 @@ class Backpressure:
         since_s = self._loop.time() - seconds
         with_jobs = (one for one in self._open[handler] if one.jobs)
         return [one for one in with_jobs if one.queued_s is not None and one.queued_s <= since_s]
+
+
+def _waits_for_world(execution: Execution, age_s: float) -> bool:
+    if execution.jobs:
+        return execution.has_thread
+    if any(step.is_async for step in execution.running):
+        return True
+    return age_s > (UNSTORED_S if execution.steps else QUICK_S)
 
 
 def _has_not_begun(execution: Execution) -> bool:

@@ -83,9 +83,10 @@ class StepThreads:
         self._size = size
         self._pool = _LastingPool(sys.maxsize, NAME)
         self.busy = Counter[str]()
+        self.ended = Counter[str]()
         self._busy_count = 0
         self._queues: dict[str, OrderedDict[Job, None]] = {}
-        """Both by handler. No queue is empty."""
+        """All by handler. No queue is empty."""
 
     def submit(self, handler: str, job: Job) -> None:
         if handler not in self._queues and (self._busy_count < self._size or self.free(handler)):
@@ -126,6 +127,7 @@ class StepThreads:
     def _ended(self, handler: str, _: Job) -> None:
         self.busy[handler] -= 1
         self._busy_count -= 1
+        self.ended[handler] += 1
         self._start_queued()
 
     def _start_queued(self) -> None:

@@ -1,7 +1,9 @@
 """Decides how many attempts of a handler a worker without `concurrency=` takes.
 
 Nothing tells in advance whether a handler needs threads. So its limit works like a congestion
-window: it doubles while threads are free, and falls to what can run when steps wait for one.
+window: it doubles while threads are free, and falls to what can run when steps wait for one. Only
+attempts that wait for the world raise it above `FIRST_LIMIT`: more of those that wait for the
+processor or for the node would cost memory, and gain nothing.
 
 Driven by `application.steps.backpressure` and `application.steps.threads`. Applications import
 this module, so it MUST need only the standard library.
@@ -22,6 +24,8 @@ class HandlerLoad(NamedTuple):
     """The attempts that have waited for a thread for a while."""
     busy_threads: int
     free_threads: int
+    waiting: int
+    """The attempts that wait for a running step, a call or a timer."""
 
 
 def free_threads(size: int, busy: int, own: int, handlers: int) -> int:
@@ -36,5 +40,6 @@ def next_limit(limit: int, load: HandlerLoad) -> int:
     if load.delayed:
         return max(1, min(limit, load.attempts - load.delayed))
     grown = 2 * limit if load.free_threads > load.busy_threads else limit + load.free_threads
-    ceiling = 2 << load.attempts.bit_length()  # It seldom changes, and so seldom needs a message.
+    # A power of two seldom changes, and so seldom needs a message.
+    ceiling = 2 << load.waiting.bit_length()
     return min(grown, max(FIRST_LIMIT, ceiling))
