@@ -83,6 +83,7 @@ class Reconciler:
 
     async def _reroute(self, name: str) -> None:
         """Make the changes that are due."""
+        registry = self._context.registry
         changes: list[tuple[Application, str, str]] = []
 
         def decide(schema: Schema) -> Registered | RegistrationRefusal:
@@ -95,7 +96,7 @@ class Reconciler:
             return route(schema, found, *change)
 
         try:
-            while await self._context.registry.change(decide) and changes:
+            while not registry.has(decide) and await registry.change(decide) and changes:
                 _report(*changes[0])
         except (RegistryRefused, MetadataError, CodecError) as error:
             logger.warning("current version not changed", application=name, reason=str(error))

@@ -34,6 +34,7 @@ from restate_node.types.partitions import PartitionTable
 from restate_node.wire.service_pieces import with_values
 
 ROWS_MAX: Final = 64
+COUNTS_AT_ONCE: Final = 32
 SMALL_BYTES_MAX: Final = 2 * 1024 * 1024
 """Larger journals are in memory one at a time."""
 ENTRY_BYTES: Final = 128
@@ -104,7 +105,8 @@ class StoredInvocations:
     ) -> Counter[tuple[str, str, str | None]]:
         """The number of open invocations for each service, handler and pinned deployment."""
         counts = Counter[tuple[str, str, str | None]]()
-        for partition in self.partitions:
+
+        async def count(partition: PartitionId) -> None:
             first = replace(
                 _listing(partition, statuses), columns=_COUNTED, reading=Reading.COUNTED
             )
@@ -116,6 +118,10 @@ class StoredInvocations:
                         counts[service, handler, pinned] += number[0] if number else 1
                 following = replace(first, reading=Reading.BY_KEY, after=page.after)
                 request = None if page.after is None else following
+
+        partitions = self.partitions
+        for start in range(0, len(partitions), COUNTS_AT_ONCE):
+            await asyncio.gather(*map(count, partitions[start : start + COUNTS_AT_ONCE]))
         return counts
 
     async def paused_by(
