@@ -16,6 +16,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import NamedTuple, TypeAlias
 
 from restate_node.protocol.workers.rollout import OVERFLOW_S
@@ -137,6 +138,9 @@ class WaitingLine:
         self._claim_enough()
         if redirect is not None and not opened.done():
             self._unshared[opened] = self._waiters[opened]
+            if head.dispatch is not None and head.dispatch.has_waited:  # It has, for a thread.
+                self._unshared[opened] = self._waiters[opened]._replace(since_s=-inf)
+                self._unshared.move_to_end(opened, last=False)
         try:
             return await opened
         except asyncio.CancelledError:

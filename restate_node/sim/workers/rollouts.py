@@ -1,6 +1,6 @@
 """Rolling updates of a second application under load, on a healthy cluster.
 
-    a good version ─▶ one that crash-loops ─▶ another good one ─▶ its undo
+    a canary ─▶ its version ─▶ one that crash-loops ─▶ another good one ─▶ its undo
 
 K7  no call waits for more than two seconds beside a healthy worker that has room and may run it
 
@@ -35,6 +35,7 @@ CALL_PAUSE_SECONDS: Final = 0.5
 """One worker cannot carry this load."""
 SLEEP_SECONDS: Final = (0.0, 0.0, 3.0)
 READY_SECONDS: Final = (0.3, 1.0, 5.0)
+CANARY_SECONDS: Final = 6.0
 WAIT_SECONDS_MAX: Final = 2.0
 SAMPLE_SECONDS: Final = 0.1
 _SERVICES: Final = ({"name": "Quotes", "ty": "SERVICE", "handlers": [{"name": "get"}]},)
@@ -104,6 +105,8 @@ class Rollouts:
         await asyncio.sleep(1)  # All nodes hear of them.
         watching = asyncio.ensure_future(self._watch())
         calling = self.world.loop.spawn(caller.life, self._keep_calling(caller))
+        self._healthy.append(await self._start("v2"))
+        await asyncio.sleep(CANARY_SECONDS)
         await self._roll("v2")
         await self._crash_loop("v3")
         await self._roll("v4")
@@ -120,7 +123,7 @@ class Rollouts:
         return pod
 
     async def _roll(self, version: str) -> None:
-        for old in list(self._healthy):
+        for old in [pod for pod in self._healthy if pod.version != version]:
             self._healthy.append(await self._start(version))
             await asyncio.sleep(self.rng.choice(READY_SECONDS))
             self._healthy.remove(old)
