@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +12,7 @@ from types import ModuleType
 import pytest
 
 import restate_node
+from restate_node.node.embedded.running_code import read_code_file
 from tests.embedding.embedded_nodes import END_S_MAX
 from tests.process.node_processes import ctl
 from tests.waiting import until
@@ -130,3 +132,12 @@ async def test_a_release_unblocks_a_schedule(directory: Path) -> None:
             else:
                 await until(lambda: len(events) > 1, END_S_MAX)
                 assert not await node.invocations(status="paused")
+
+
+def test_the_order_of_versions_from_0_5_0_stays() -> None:
+    """Goal: an old worker takes nothing over after the upgrade. How: the file after a rollback."""
+    labels = (("blue", 3), (None, 0), ("green", 2))
+    versions = [{"code": {"label": label}, "current_at": at} for label, at in labels]
+    history = read_code_file(json.dumps({"history": {"versions": versions}}).encode()).history
+    assert (history.order, history.current) == (("blue", "green"), "blue")
+    assert read_code_file(b"{").history.order == ()

@@ -113,6 +113,8 @@ def test_a_worker_from_its_start_to_its_end(tmp_path: Path) -> None:
             assert (listed["application"], listed["version"], listed["slots"]) == ("shop", "v1", 2)
             assert f":{first.pid} " in node.ctl("workers", "list", "--extra").out
             assert node.ctl_json("workers", "use", "shop", "v1")["version"] == "v1"
+            assert node.ctl_json("workers", "pin", "shop", "v1")["workers"] == 1
+            assert node.ctl_json("workers", "unpin", "shop") == {"application": "shop"}
             assert node.ctl_json("sql", "select slots from workers") == [{"slots": 2}]
             assert node.ctl_json("deployments", "check", "connect://shop/v1")["misfits"] == []
             assert json.loads(http(f"{node.ingress}/Shop/fork", b"1")[1]) == -signal.SIGTERM

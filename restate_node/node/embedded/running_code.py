@@ -59,6 +59,18 @@ class _CodeFile(msgspec.Struct):
     """A digest of each service of each version."""
 
 
+def read_code_file(content: bytes) -> _CodeFile:
+    """Of a file from 0.5.0, the order of the named versions counts. A damaged one is empty."""
+    try:
+        stored = msgspec.json.decode(content, type=_CodeFile)
+        former = msgspec.json.decode(content)["history"].get("versions", ())
+        named = {one["code"]["label"]: one["current_at"] for one in former if one["code"]["label"]}
+    except (*UNDECODABLE, KeyError, TypeError):
+        return _CodeFile()
+    promotions = {name: epoch for name, epoch in named.items() if epoch}
+    return _CodeFile(History(tuple(named), promotions)) if named else stored
+
+
 @dataclass(frozen=True, slots=True)
 class _Process:
     """One that can run handlers. See `Offer` for `program` and `since`."""
@@ -84,12 +96,7 @@ class RunningCode:
         self._availability = Availability()
         self._choosing = asyncio.Lock()
         self._choices = 0
-        try:
-            self._stored = msgspec.json.decode(
-                node.ports.disk.read_file(CODE_FILE) or b"", type=_CodeFile
-            )
-        except UNDECODABLE:
-            self._stored = _CodeFile()
+        self._stored = read_code_file(node.ports.disk.read_file(CODE_FILE) or b"")
 
     async def add(
         self, connection: WorkerConnection, offer: Offer, origin: WorkerOrigin
