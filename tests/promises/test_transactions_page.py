@@ -95,8 +95,8 @@ def test_the_test_of_the_page_passes(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 async def test_the_relay_outlasts_an_outage(restate, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: it is never paused, and reaches objects and workflows, in batches. How: a table in
-    memory, which fails more often than the default policy allows.
+    """Goal: it is never paused, reaches objects and workflows, and keeps a row that it cannot send.
+    How: a table in memory, which fails more often than the default policy allows.
     """
     calls = {"a": ["Signup", "run", None, "ada"], "b": ["Account", "deposit", 7, "ada"]}
     failures = [ConnectionError] * 75
@@ -117,3 +117,7 @@ async def test_the_relay_outlasts_an_outage(restate, monkeypatch: pytest.MonkeyP
     await asyncio.sleep(1)
     assert (calls, await restate.call("Account/ada/balance")) == ({}, 507)
     assert await restate.call("Signup/ada/status") == "complete"
+    calls["c"] = ["Unknown", "handler", None, None]
+    await restate.send("Outbox/all/relay")
+    await asyncio.sleep(5)
+    assert list(calls) == ["c"]

@@ -52,7 +52,8 @@ def delete_rows(ids: list) -> None:
 async def sweep(ctx: restate.Context) -> None:
     rows = await ctx.run_typed("read", read_rows)
     for key, service, handler, argument in rows:
-        ctx.generic_send(service, handler, argument.encode(), idempotency_key=key)
+        sent = ctx.generic_send(service, handler, argument.encode(), idempotency_key=key)
+        await sent.invocation_id()  # Keep the row until the node has accepted its call.
     if rows:
         await ctx.run_typed("delete", delete_rows, ids=[row[0] for row in rows])
     if len(rows) == BATCH_ROWS:
