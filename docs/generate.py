@@ -105,7 +105,7 @@ error: N2 (node-2) and N3 (node-3) are down: no call succeeds. Start them again.
 
 - The command needs one node that answers, and neither a leader nor a metadata majority. That node
   asks the others. `restatectl` then asks the silent ones itself. All this takes less than 5 s.
-- The same findings end `restatectl status`, and appear at the top of the [web page](page.md).
+- The same findings end `restatectl status`, and appear at the top of the [web UI](page.md).
 - Each admin node makes a diagnosis every 5 s. It counts the findings in a metric for
   [alerts](monitoring.md#alerts). It logs `finding began` when it sees one for the second time, and
   later `finding ended`.

@@ -1,4 +1,4 @@
-"""Reads the manual that comes with the package, for `restatectl docs` and the web page.
+"""Reads the manual that comes with the package, for `restatectl docs` and the web UI.
 
 In a clone `restate_node/manual` is a link to `docs`, and a build copies the pages. A *topic* is a
 page (`backup`), one of its sections (`backup/restoring`), or a section that only one page has.
@@ -21,6 +21,30 @@ MERGED: Final = {
     "start-errors": "errors",
 }
 """Former pages, and the page that has each as a section of the same name."""
+MOVED: Final = {
+    "access/changing-tokens": "access/rotating-tokens",
+    "access/tokens-of-an-identity-provider": "access/jwt-and-oidc",
+    "backup/how-the-cluster-proves-its-backup": "backup/backup-verification",
+    "changing-code/go-back": "changing-code/roll-back",
+    "embedded/what-it-cannot-do": "embedded/limitations",
+    "embedded/what-the-block-gets": "embedded/methods-of-the-node",
+    "invocations/act-on-many": "invocations/bulk-operations",
+    "limits/calls-at-a-time": "limits/concurrency",
+    "limits/times": "limits/timeouts-and-retention",
+    "operations/health": "operations/health-and-readiness-checks",
+    "operations/overload": "operations/overload-and-backpressure",
+    "operations/stopping-a-node": "operations/graceful-shutdown",
+    "repair/a-damaged-log-store": "repair/a-corrupted-log-store",
+    "repair/a-damaged-partition-store": "repair/a-corrupted-partition-store",
+    "security/private-authorities": "security/private-cas",
+    "security/tls": "security/tls-and-mtls",
+    "upgrading/a-cluster": "upgrading/a-rolling-upgrade",
+    "upgrading/going-back": "upgrading/downgrading",
+    "workers/seeing-them": "workers/monitoring-workers",
+    "workers/sharing-the-work": "workers/load-balancing-and-failover",
+    "workers/who-may-serve": "workers/authentication-of-workers",
+}
+"""Released topics whose heading has changed, or whose short form is no longer unique."""
 _HEADING_OR_CODE: Final = re.compile(r"^ *```.*?^ *```$|^(#+) ([^\n]+)", re.MULTILINE | re.DOTALL)
 _PAGE_LINK: Final = re.compile(r"\]\(([a-z-]+)\.md(?:#([\w-]+))?\)")
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)
@@ -67,14 +91,16 @@ def topics() -> dict[str, Section]:
 
 def find(wanted: str) -> tuple[str, str]:
     """A topic's full name and its text, whose links name topics. Also accepts the form of a link,
-    `docs/backup.md#restoring`, and the name of a former page. Raises UnknownTopic.
+    `docs/backup.md#restoring`, and the former name of a topic. Raises UnknownTopic.
     """
     known = topics()
     name = wanted.removeprefix("docs/").replace(".md", "").replace("#", "/")
     page, _, section = name.partition("/")
     if page in MERGED:
         name = f"{MERGED[page]}/{section or page}"
-    matches = [name] if name in known else [one for one in known if one.endswith(f"/{name}")]
+    targets = {one: one for one in known} | MOVED
+    names = [name] if name in targets else [one for one in targets if one.endswith(f"/{name}")]
+    matches = sorted({targets[one] for one in names})
     if len(matches) != 1:
         similar = matches or [one for one in known if name in one] or get_close_matches(name, known)
         problem = "several pages have the section" if matches else "the manual has no topic"

@@ -5,13 +5,16 @@ from __future__ import annotations
 import ast
 import json
 import re
+from collections import Counter
+from pathlib import Path
 
 import pytest
 
 from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.roles.admin.page.files import STATIC
-from restate_node.runtime.manual import MERGED, find, page_files, sections, topics
+from restate_node.runtime.manual import MERGED, MOVED, find, page_files, sections, topics
 from tests.ctl.ctl_operable import Ctl, ctl
+from tests.process.released import unpack_release
 from tests.tidy.sources import ROOT, of_package
 
 assert ctl  # a fixture
@@ -69,6 +72,23 @@ def test_a_former_page_leads_to_its_section() -> None:
         assert former not in page_files()
         assert find(former)[0] == f"{page}/{former}"
     assert find("docs/failures.md#hooks")[0] == "invocations/hooks"
+
+
+def test_released_topics_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: new and renamed headings break no topic. How: ask for each of the release, also by its
+    section alone if that was unique.
+    """
+    current = topics()
+    released_manual = unpack_release(tmp_path, "0.5.0", ["docs"]) / "docs"
+    monkeypatch.setattr("restate_node.runtime.manual.MANUAL", released_manual)
+    released = topics()
+    monkeypatch.setattr("restate_node.runtime.manual.topics", lambda: current)
+    uses = Counter(topic.rpartition("/")[2] for topic in released)
+    for topic in released:
+        section = topic.rpartition("/")[2]
+        assert find(topic)[0] == MOVED.get(topic, topic)
+        if uses[section] == 1:
+            assert find(section) == find(topic)
 
 
 def test_pages_are_listed_and_suggested(ctl: Ctl) -> None:

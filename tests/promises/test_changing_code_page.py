@@ -78,5 +78,5 @@ def names_in(text: str) -> set[str]:
 
 def test_the_tables_are_complete() -> None:
     """Goal: the page names all causes and kinds of handlers. How: compare with the enums."""
-    assert names_in(section(PAGE, "Check new code")) >= {*MisfitCause, *Doubt}
+    assert names_in(section(PAGE, "Results of a check")) >= {*MisfitCause, *Doubt}
     assert all(f"`{kind.name.lower()}`" in section(PAGE, "The journal file") for kind in TargetKind)

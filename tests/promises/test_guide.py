@@ -125,3 +125,11 @@ async def test_a_fan_out_keeps_its_order_and_limit(restate) -> None:
         [f"{photo}-200", f"{photo}-800"] for photo in photos
     ]
     assert (restate.time.now() - before).seconds == 2
+
+
+async def test_a_reader_gets_the_words(restate) -> None:
+    """Goal: the stream has the text of the result. How: read it to its end."""
+    await restate.register(application("streams", "answers.py"))
+    sent = await restate.send("Chat/answer", "hi")
+    *words, end = [event.data async for event in sent.stream()]
+    assert "".join(words) == end["output"] == "You said hi"

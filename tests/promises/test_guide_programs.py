@@ -8,18 +8,22 @@ from pathlib import Path
 
 import pytest
 
+from restate_node.runtime.manual import topics
 from tests.embedding.embedded_nodes import end_node
 from tests.ports import free_ports
-from tests.promises.pages import FILE, manual_page, pastes, perform, terminal, with_ports
+from tests.promises.pages import FILE, pastes, perform, terminal, with_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("page", ["tutorial", "background-jobs"])
-def test_a_reader_sees_what_the_page_shows(tmp_path: Path, page: str) -> None:
+@pytest.mark.parametrize(
+    "topic", ["tutorial", "background-jobs", "embedded/in-fastapi", "workers/a-first-worker"]
+)
+def test_a_reader_sees_what_the_page_shows(tmp_path: Path, topic: str) -> None:
     """Goal: the page works as written. How: save each file, and paste the commands after it."""
-    node, admin, ingress, workers = free_ports(4)
-    text = with_ports(manual_page(page), {"9070": admin, "8080": ingress, "9072": workers})
+    node, admin, ingress, workers, web = free_ports(5)
+    ports = {"9070": admin, "8080": ingress, "9072": workers, "8000": web}
+    text = with_ports(topics()[topic].text, ports)
     variables = {
         "RESTATE_BIND_PORT": str(node),
         "RESTATE_ADMIN__BIND_PORT": str(admin),

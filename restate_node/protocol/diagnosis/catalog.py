@@ -110,7 +110,7 @@ class Code(Enum):
     )
     REPLICA_DAMAGED = (
         "The store of a replica is damaged, or ahead of its log.",
-        "The node [builds it again](repair.md#a-damaged-partition-store) by itself if there is "
+        "The node [builds it again](repair.md#a-corrupted-partition-store) by itself if there is "
         "a source. Check the disk.",
     )
     REPLICA_PARKED = (
@@ -121,7 +121,8 @@ class Code(Enum):
     )
     LOG_STORE_DAMAGED = (
         "A log server has found records that it cannot read.",
-        "It [restores them](repair.md#a-damaged-log-store) from other log servers. Check the disk.",
+        "It [restores them](repair.md#a-corrupted-log-store) from other log servers. "
+        "Check the disk.",
     )
     METADATA_STOPPED = (
         "The metadata store has no leader, although all nodes answer.",
@@ -247,7 +248,8 @@ class Code(Enum):
     )
     BACKLOG_GROWS = (
         "Accepted calls wait for their turn, and their number has not fallen for a minute.",
-        "Give the service more capacity, or send less; see [Overload](operations.md#overload). "
+        "Give the service more capacity, or send less; "
+        "see [Overload](operations.md#overload-and-backpressure). "
         "With `worker.disable-scheduler` no handler runs.",
     )
     SCHEDULE_MISSES_RUNS = (
@@ -283,7 +285,7 @@ class Code(Enum):
         "log then says why it [takes over the logs of a leader](backup.md#uploads).",
     )
     BACKUP_UNVERIFIED = (
-        "The last [verification](backup.md#how-the-cluster-proves-its-backup) has found a problem, "
+        "The last [verification](backup.md#backup-verification) has found a problem, "
         "or none has ended for one and a half times `backup.verify-interval`.",
         "After damage, the cluster takes a full backup and verifies again. Damage that concerns "
         "only earlier times is a note, and its files expire with the retention.",
