@@ -35,6 +35,7 @@ from restate_node.protocol.invocation.retry import (
     NextStep,
     PauseInvocation,
     RetryAfter,
+    RetryPolicy,
     next_step,
 )
 from restate_node.protocol.partition.effects import Stored
@@ -523,11 +524,7 @@ class InvocationRun:
         if failure.suspicion and counts.against_policy:  # It may have been counted in advance.
             limited = True
         step = next_step(
-            retry_policy(record, self._context.services),
-            counts.against_policy,
-            failure,
-            jitter,
-            limited=limited,
+            self._policy(record), counts.against_policy, failure, jitter, limited=limited
         )
         self._observer.attempt_failed(is_retried=isinstance(step, RetryAfter))
         target = record.target
@@ -564,6 +561,10 @@ class InvocationRun:
 
     def _note(self, events: tuple[JournalEvent, ...], end: RunEnd | None) -> None:
         self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))
+
+    def _policy(self, record: InvocationRecord) -> RetryPolicy:
+        """`testing.waits` observes this method."""
+        return retry_policy(record, self._context.services)
 
     async def _wait_for_retry(self) -> None:
         self._go_on = asyncio.Event()
