@@ -141,7 +141,8 @@ def _follow_anyio() -> None:
 async def _run_in_anyio(
     run: Callable[..., Any], function: Callable[..., Any], *rest: Any, **named: Any
 ) -> Any:
-    if (attempt := CURRENT.get()) is None or not _is_alive(attempt):
+    attempt = CURRENT.get()  # The thread of a step may run a loop of its own.
+    if attempt is None or attempt.loop is not asyncio.get_running_loop() or not _is_alive(attempt):
         return await run(function, *rest, **named)
     attempt.follow_thread(thread := Future[None]())
 

@@ -51,7 +51,7 @@ _NEEDS: Final = {
         "invoke_handler": "ctx",
         "RetryableError.__init__": "status_code",
         "ServerTeardownEvent.is_set": "",
-        _CONTEXT + "__init__": "invocation random_seed request_finished_event run_coros_to_execute",
+        _CONTEXT + "__init__": "invocation random_seed run_coros_to_execute",
         _CONTEXT + "enter": "invoke_handler SdkInternalBaseException DisconnectedException",
         _CONTEXT + "sleep": "delta",
         _CONTEXT + "do_raw_call": "service handler input_param send_delay",
@@ -408,6 +408,8 @@ async def _wait(context: Any, target: Any) -> None:
             except WaitsChanged:
                 pass
         attempt.poller = attempt.poller or _SdkPoller(context, attempt)
+        if attempt.host and not attempt.steps.keys() >= set(_handles(target)):
+            attempt.host.note_other_wait()
         await attempt.poller.waits.wait(target)
     except asyncio.CancelledError:
         attempt.abandoned += tuple(_handles(target))
@@ -457,7 +459,7 @@ async def _outlast_steps(context: Any, attempt: HookedAttempt) -> None:
     """The node learns of the attempt's end at once, and the handler only after its steps."""
     if attempt.host is not None:
         await context.take_and_send_output()
-        await attempt.host.outlast_steps(context.request_finished_event.set)
+        await attempt.host.outlast_steps()
 
 
 def _sleep(context: Any, delta: timedelta, *arguments: Any, **named: Any) -> Any:

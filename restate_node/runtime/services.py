@@ -92,6 +92,8 @@ class Dispatch(msgspec.Struct, frozen=True):
     """It needs a worker that runs no other suspect."""
     has_waited: bool = False
     """It has had its turn once, so it goes to the front of the queue."""
+    is_cancelled: bool = False
+    """It probably needs no thread, so it does not wait behind its handler's backlog."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):

@@ -48,8 +48,12 @@ class StepHost(Protocol):
         """The invocation is cancelled. Stop the running steps, and wait for their ends."""
         ...
 
-    async def outlast_steps(self, on_release: Callable[[], None]) -> None:
-        """Wait for the steps that this attempt has started. `on_release` runs if none is needed."""
+    def note_other_wait(self) -> None:
+        """The handler waits for several things, and not only for steps."""
+        ...
+
+    async def outlast_steps(self) -> None:
+        """Wait for the steps that this attempt has started, for as long as they are needed."""
         ...
 
     async def outlast_threads(self) -> None:

@@ -159,7 +159,7 @@ class WorkerPool:
         return {
             wanted.path.removeprefix(INVOKE)
             for wanted, line in self._lines.items()
-            if line and wanted.needs_slot and (wanted.uri, wanted.service) == (uri, service)
+            if line and wanted.path and (wanted.uri, wanted.service) == (uri, service)
         }
 
     def waiting_suspects(self, uri: str) -> int:
@@ -208,7 +208,9 @@ class WorkerPool:
         self._overflow_timer = asyncio.get_running_loop().call_later(OVERFLOW_TICK_S, check)
 
     def _overflow(self) -> None:
-        for wanted, line in [one for one in self._lines.items() if one[1].may_overflow]:
+        for wanted, line in [
+            one for one in self._lines.items() if one[0].path and one[1].may_overflow
+        ]:
             service, _, handler = wanted.path.removeprefix(INVOKE).partition("/")
             uri = self.versions.overflow(wanted.uri, service, handler)
             previous = None if uri is None else wanted._replace(uri=uri)
@@ -300,7 +302,8 @@ def _wanted_by(address: EndpointAddress, head: RequestHead) -> Wanted:
         return Wanted(address.uri, service, needs_slot=False)
     if (dispatch := head.dispatch) is None:
         return Wanted(address.uri, service, True, head.path)
-    return Wanted(address.uri, service, True, head.path, dispatch.holder, dispatch.is_isolated)
+    path = "" if dispatch.is_cancelled else head.path
+    return Wanted(address.uri, service, True, path, dispatch.holder, dispatch.is_isolated)
 
 
 def _cause_without_workers(wanted: Wanted) -> FailureCause | None:

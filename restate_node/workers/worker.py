@@ -24,7 +24,7 @@ class Wanted(NamedTuple):
     needs_slot: bool
     """Only attempts do. Discoveries and the replays of a check run no step."""
     path: str = ""
-    """That of an attempt's handler."""
+    """That of an attempt's handler. Cancelled invocations have none, and so their own limit."""
     holder: str = ""
     is_isolated: bool = False
     """See `Dispatch` for both."""

@@ -141,6 +141,62 @@ async def test_the_retry_joins_a_thread_that_has_timed_out(directory, gate, is_a
     assert runs == [1] and incidents == [("timed-out", "recognize")]
 
 
+@pytest.mark.slow
+async def test_calls_end_while_all_threads_are_busy(directory, gate):
+    """Goal: by a timeout, a cancellation, and a kill whose `finally` stops the thread. How: fill
+    the threads with steps that wait.
+    """
+    jobs, events = restate.Service("Jobs"), Counter()
+
+    def work(stop: threading.Event) -> None:
+        events["begun"] += 1
+        while not (stop.is_set() or gate.wait(0.05)):
+            pass
+        events["stopped"] += 1
+
+    @jobs.handler()
+    async def run(ctx, has_timeout: bool):
+        step = ctx.run_typed("work", work, stop=(stop := threading.Event()))
+        try:
+            return await (
+                restate.select(done=step, late=ctx.sleep(2 * SECOND)) if has_timeout else step
+            )
+        finally:
+            stop.set()
+
+    async with restate_node.embedded(restate.app([jobs]), directory, version="1") as node:
+        sent = [await node.client.service_send(run, False) for _ in range(THREADS_MIN)]
+        await until(lambda: events["begun"] == THREADS_MIN)
+        assert await asyncio.wait_for(node.client.service_call(run, True), WAIT_S) == ["late", None]
+        queued = await node.client.service_send(run, False)
+        await until(partial(node.invocations, status="ready"))
+        await node.cancel(queued.invocation_id)
+        await until(partial(node.invocations, status="stopped"))
+        await node.admin("PATCH", f"/invocations/{sent[0].invocation_id}/kill")
+        await until(lambda: events == {"begun": THREADS_MIN, "stopped": 1})
+        gate.set()
+
+
+@pytest.mark.slow
+async def test_a_loop_within_a_step_keeps_no_slot(directory):
+    """Goal: the next call runs. How: that loop ends before a thread of anyio does."""
+    jobs = restate.Service("Jobs")
+
+    async def inner() -> None:
+        with anyio.move_on_after(0.05):
+            await anyio.to_thread.run_sync(threading.Event().wait, 0.3, abandon_on_cancel=True)
+
+    @jobs.handler()
+    async def run(ctx):
+        return await ctx.run_typed("inner", lambda: asyncio.run(inner()) or "done")
+
+    async with restate_node.embedded(
+        restate.app([jobs]), directory, version="1", concurrency=1
+    ) as node:
+        for _ in range(2):
+            assert await asyncio.wait_for(node.client.service_call(run, None), WAIT_S) == "done"
+
+
 def output_of(program: str, directory, *arguments: str) -> list[str]:
     (file := directory.with_name("main.py")).write_text(program)
     command = [sys.executable, file, directory, *arguments]

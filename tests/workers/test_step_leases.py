@@ -295,13 +295,14 @@ async def test_the_first_step_wins_after_an_outage(lab):
 
 @in_lab
 async def test_a_running_step_keeps_the_slot_of_its_scope(lab):
-    """Goal: a limit bounds steps. How: the neighbours fail until their backoff is long."""
+    """Goal: a limit bounds steps, and only those. How: its neighbour fails, and backs off."""
 
     async def handler(ctx):
         key = ctx.key()
-        await restate.gather(lab.step(ctx, key, 9), lab.step(ctx, f"ask {key}", 0, failures=3))
+        await restate.gather(lab.step(ctx, key, 4), lab.step(ctx, f"ask {key}", 0, failures=1))
 
-    await lab.open(handler)
+    policy = restate.InvocationRetryPolicy(initial_interval=10 * SECOND)
+    await lab.open(handler, invocation_retry_policy=policy)
     node, rule = lab.caller.node, {"pattern": "x", "limits": {"concurrency": 1}}
     await lab.caller.run(node.admin("PUT", "/limits/rules", [rule]))
     await asyncio.sleep(2)
@@ -309,7 +310,7 @@ async def test_a_running_step_keeps_the_slot_of_its_scope(lab):
     await lab.begun()
     calls.append(lab.caller.run(node.request("POST", "/restate/scope/x/call/Job/b/run")))
     await until(lambda: "b" in lab.starts)
-    assert "a ended" in lab.events
+    assert lab.events == ["a ended"]
     await asyncio.gather(*calls)
 
 

@@ -8,6 +8,7 @@ from concurrent.futures import Executor, Future
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
+from restate_node.application.node_log import logger
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.output import StepOutput
 from restate_node.application.steps.step import CURRENT_STEP, StepTask
@@ -18,6 +19,8 @@ from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.step_host import StepCall
 
 STOP_POLL_S: Final = 0.05
+STOP_WARNING_S: Final = 10.0
+SLOW_STOP: Final = "the cancellation of %s waits for a step: let it ask restate_node.should_stop()"
 ORDERED_MAX: Final = 64
 
 
@@ -45,7 +48,8 @@ class Attempt:
         self.stream = stream
         self.execution = execution
         self._owner = owner
-        self._now_s = asyncio.get_running_loop().time
+        self.loop = asyncio.get_running_loop()
+        self._now_s = self.loop.time
         self._started: dict[StepTask, None] = {}
         """They may use what its handler has opened."""
 
@@ -129,16 +133,19 @@ class Attempt:
         steps = [one for one in self.execution.running if one.cancellations < self._cancellations]
         for step in steps:
             step.stop()
-        for step in steps:
-            await step.ended()
+        warning = self.loop.call_later(
+            STOP_WARNING_S, logger.warning, SLOW_STOP, self.execution.invocation
+        )
+        try:
+            await self._outlast(steps)
+        finally:
+            warning.cancel()
 
-    async def outlast_steps(self, on_release: Callable[[], None]) -> None:
-        if self._started and self.execution.is_released:
-            on_release()
-        elif self._started:
-            self.execution.at_release.append(on_release)
-        for step in list(self._started):
-            await step.ended()
+    async def outlast_steps(self) -> None:
+        await self._outlast(list(self._started))
+
+    def note_other_wait(self) -> None:
+        self.execution.has_other_waits = True
 
     async def outlast_threads(self) -> None:
         for step in list(self._started):
@@ -154,6 +161,14 @@ class Attempt:
         return self.execution.is_released if step is None else step.is_unwanted
 
     # ------------------------------------------------------------ inside
+
+    async def _outlast(self, steps: list[StepTask]) -> None:
+        """After a kill the handler goes on at once: its `finally` may be what ends a thread."""
+        released = self.loop.create_future()
+        self.execution.at_release.append(released.cancel)
+        for step in steps:
+            if step.is_running and not self.execution.is_released:
+                await asyncio.wait([step.ended(), released], return_when=asyncio.FIRST_COMPLETED)
 
     async def _hand_back_soon(self) -> None:
         """Hand the attempt back, unless other steps still run."""

@@ -99,5 +99,5 @@ def _waits_for_world(execution: Execution, age_s: float) -> bool:
 
 def _has_not_begun(execution: Execution) -> bool:
     """Whether it has only `def` steps that wait for a thread."""
-    steps = execution.steps.values()
+    steps = () if execution.has_other_waits else execution.steps.values()
     return execution.is_leased and bool(steps) and not any(step.has_begun for step in steps)

@@ -32,6 +32,8 @@ class Execution:
     """See `StepHost.begin` for both."""
     is_leased = False
     """The node sends the next attempt here."""
+    has_other_waits = False
+    """Its handler waits for a timer or a call beside steps."""
     is_moved = False
     """Its next attempt runs other code, and waits until these steps have ended."""
     is_released = False
@@ -52,7 +54,7 @@ class Execution:
         """Also those from outside of steps, and from sessions."""
         self.handlers: dict[asyncio.Task[Any], None] = {}
         """The tasks of its attempts. Those of ended ones wait for the steps they have begun."""
-        self.at_release: list[Callable[[], None]] = []
+        self.at_release: list[Callable[[], object]] = []
 
     @property
     def is_working(self) -> bool:

@@ -56,7 +56,8 @@ class LateResults:
                 due, self._due = self._due, {}
                 for execution in due:
                     for step in list(execution.steps.values()):
-                        await self._store(execution, step)
+                        with suppress(Exception):  # The next attempt reports the codec's error.
+                            await self._store(execution, step)
                     if execution.is_moved and not (execution.is_working or execution in self._due):
                         execution.drop_steps()
                         self._on_stored(execution)

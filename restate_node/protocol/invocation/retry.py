@@ -172,3 +172,14 @@ def _pause_ms(policy: RetryPolicy, attempts: int) -> float:
     if (attempts - 1) * log(policy.factor) >= log(longest / first):
         return longest
     return min(first * policy.factor ** (attempts - 1), longest)
+
+
+def describe_next(step: NextStep) -> str:
+    """Describe the step after a failed attempt, for the log."""
+    match step:
+        case RetryAfter(delay_ms):
+            return f"retry in {delay_ms / 1000:.1f} s"
+        case PauseInvocation():
+            return "the invocation is paused"
+        case Kill():
+            return "the invocation has failed"

@@ -84,6 +84,7 @@ class Dispatcher:
             holder=holder,
             is_suspect=suspicion > 0,
             has_waited=self._has_waited,
+            is_cancelled=not self._has_waited and self._leases.is_cancelled(self._invocation),
         )
         self._has_waited = False
         return destination

@@ -28,6 +28,7 @@ from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
 from restate_node.types.monitoring import metrics
 
 NEAR_RUNS_MAX: Final = 256
@@ -149,6 +150,8 @@ class Invoker:
         run = self._runs.get(effect.invocation)
         if run is not None and run.number == effect.run:
             run.stored(effect)
+            if not effect.is_report and run.waits_for_worker:
+                self._requeue_if_cancelled(run, effect)
 
     def go_on(self, invocation: RawInvocationId, number: int) -> None:
         """Try again now."""
@@ -157,6 +160,15 @@ class Invoker:
             run.go_on()
 
     # ------------------------------------------------------------ inside
+
+    def _requeue_if_cancelled(self, run: InvocationRun, effect: Stored) -> None:
+        """See `Dispatch.is_cancelled`. The new run keeps the slot."""
+        arrived = map(self._context.services.journal.notification_id, effect.notifications)
+        if SignalIndex(CANCEL_SIGNAL) in arrived:
+            task, holder = self._tasks[run.invocation]
+            task.cancel()
+            self._start(run.invocation, run.number, holder, is_inherited=False)
+            self._slots.release((holder,))
 
     def _process_of(self, invocation: RawInvocationId) -> str | None:
         run = self._runs.get(invocation)

@@ -81,6 +81,9 @@ class TermLeases:
         process, _ = self.unreleased.get(invocation, ("", 0))
         return table.living(process) or table.holder_of(id_text(invocation), self._uris(service))
 
+    def is_cancelled(self, invocation: RawInvocationId) -> bool:
+        return read_notification(self._store, invocation, SignalIndex(CANCEL_SIGNAL)) is not None
+
     def is_held(self, invocation: RawInvocationId, service: str) -> bool:
         """Whether a worker has reported a lease on it."""
         return self.table.value.holder_of(id_text(invocation), self._uris(service)) is not None
@@ -141,7 +144,7 @@ class TermLeases:
         for holder in self.table.value.leases.get(text, ()):
             if has_ended or process_of(invocation) not in (None, holder.process):
                 self._leases.release(holder, text, self.dispatch)
-            elif read_notification(self._store, invocation, SignalIndex(CANCEL_SIGNAL)) is not None:
+            elif self.is_cancelled(invocation):
                 self._leases.release(holder, text, self.dispatch, CANCELLED)
 
     async def _fence(self) -> None:

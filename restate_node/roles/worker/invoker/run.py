@@ -32,10 +32,10 @@ from restate_node.protocol.invocation.interruptions import (
 )
 from restate_node.protocol.invocation.retry import (
     Kill,
-    NextStep,
     PauseInvocation,
     RetryAfter,
     RetryPolicy,
+    describe_next,
     next_step,
 )
 from restate_node.protocol.partition.effects import Stored
@@ -64,6 +64,7 @@ from restate_node.runtime.services import (
     RequestHead,
     ServiceError,
 )
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
@@ -360,6 +361,7 @@ class InvocationRun:
             self._dispatcher
             or self.is_inherited
             or record.events
+            or (record.entries > record.commands and leases.is_cancelled(self.invocation))
             or leases.may_have(self.invocation)
         ):
             chosen = await self._dispatcher_for(leases).choose(record, destination, self._suspicion)
@@ -536,22 +538,14 @@ class InvocationRun:
             error_code=failure.error_code.value,
             reason=failure.message[:500],
             attempts=counts.attempts,
-            then=_shown(step),
+            then=describe_next(step),
         )
         if isinstance(step, RetryAfter):
             now_ms, failing = self._context.clock.unix_ms(), self._context.services.failing
             failing.failed(self.invocation, self._called(target), failure, now_ms, step.delay_ms)
-        leases = self._context.leases  # A step that runs on keeps the slots of its scope.
-        may_free = target.scope and not (leases and self.invocation in leases.unreleased)
         match step:
-            case RetryAfter(delay_ms) if may_free and delay_ms > SLOT_KEPT_MS_MAX:
-                until_ms = min(self._context.clock.unix_ms() + delay_ms, sys.maxsize)
-                self._note(events, BackingOff(until_ms, self.retry_count, counts.attempts))
             case RetryAfter(delay_ms):
-                self.next_retry_ms = self._context.clock.unix_ms() + delay_ms
-                if events:
-                    self._note(events, None)
-                await self._wait_for_retry()
+                await self._back_off(target, delay_ms, events, counts.attempts)
             case PauseInvocation():
                 self._drop_drafts()
                 self._note((*events, paused(failure)), Paused())
@@ -566,23 +560,26 @@ class InvocationRun:
         """`testing.waits` observes this method."""
         return retry_policy(record, self._context.services)
 
-    async def _wait_for_retry(self) -> None:
+    async def _back_off(
+        self, target: Target, delay_ms: int, events: tuple[JournalEvent, ...], attempts: int
+    ) -> None:
+        """Wait for the retry. In a scope, end the run for a long wait, once no step runs on."""
+        now_ms, leases = self._context.clock.unix_ms, self._context.leases
+        until_ms = min(now_ms() + delay_ms, sys.maxsize)
+        is_leased = leases is not None and self.invocation in leases.unreleased
         self._go_on = asyncio.Event()
-        assert self.next_retry_ms is not None, "it is known when to try again"
-        try:
-            async with asyncio.timeout((self.next_retry_ms - self._context.clock.unix_ms()) / 1000):
-                await self._go_on.wait()
-        except TimeoutError:
-            pass
+        while not self._go_on.is_set():
+            is_long = target.scope and delay_ms > SLOT_KEPT_MS_MAX
+            if is_long and not is_leased:
+                self._note(events, BackingOff(until_ms, self.retry_count, attempts))
+                return
+            self.next_retry_ms = until_ms
+            if events:
+                self._note(events, None)
+            pause_ms = SLOT_KEPT_MS_MAX if is_long else delay_ms
+            await wait_at_most(pause_ms / 1000, self._go_on.wait())
+            if not is_long:
+                break
+            events, delay_ms = (), until_ms - now_ms()
+            is_leased = leases is not None and leases.is_held(self.invocation, target.service)
         await self.all_stored()
-
-
-def _shown(step: NextStep) -> str:
-    """Describe the step after a failed attempt, for the log."""
-    match step:
-        case RetryAfter(delay_ms):
-            return f"retry in {delay_ms / 1000:.1f} s"
-        case PauseInvocation():
-            return "the invocation is paused"
-        case Kill():
-            return "the invocation has failed"
