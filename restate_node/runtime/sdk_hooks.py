@@ -77,10 +77,6 @@ OWN_TASKS: Final = (
 )
 """The SDK's most frequent tasks that run no handler and no step."""
 _UNNUMBERED: Final[tuple[Any, str]] = None, ""
-_UNORDERED: Final = (
-    "%s:%d: this asyncio task has waited for something outside of the journal, while another task "
-    "uses ctx. A replay may swap their results: move that wait into a step, or use restate.gather"
-)
 _SERIALIZED: Final = SimpleNamespace(serialize=bytes)
 
 Function: TypeAlias = Callable[..., Any]
@@ -381,14 +377,19 @@ def _leave_steps(attempt: HookedAttempt, error: BaseException) -> None:
     ):
         return
     if not _is_timeout(error):
-        _warn_once(
-            "a handler has raised %s beside a running step, and has left its `with` blocks: "
-            "open what a step uses within the step",
-            type(error).__name__,
-        )
+        _warn_of_blocks(type(error).__name__)
         return
     for handle in filter(attempt.steps.__contains__, attempt.abandoned):
         attempt.host.cancel_step(attempt.steps[handle][0])
+
+
+@cache
+def _warn_of_blocks(error: str) -> None:
+    logger.warning(
+        "a handler has raised %s beside a running step, and has left its `with` blocks: open what "
+        "a step uses within the step",
+        error,
+    )
 
 
 def _is_timeout(error: BaseException) -> bool:
@@ -490,7 +491,7 @@ def _await_future(future: Any) -> Any:
     if attempt is not None and attempt.task is not None:
         if attempt.is_polling and attempt.has_positions and _has_other_waits(attempt):
             caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
-            _warn_once(_UNORDERED, caller.f_code.co_filename, caller.f_lineno)
+            _warn_of_order(caller.f_code.co_filename, caller.f_lineno)
         if attempt.poller is None and asyncio.current_task() is not attempt.task:
             attempt.poller = _SdkPoller(attempt.context, attempt)
         if attempt.poller is not None:
@@ -506,8 +507,14 @@ def _has_other_waits(attempt: HookedAttempt) -> bool:
 
 
 @cache
-def _warn_once(text: str, *values: object) -> None:
-    logger.warning(text, *values)
+def _warn_of_order(file: str, line: int) -> None:
+    logger.warning(
+        "%s:%d: this asyncio task has waited for something outside of the journal, while another "
+        "task uses ctx. A replay may swap their results: move that wait into a step, or use "
+        "restate.gather",
+        file,
+        line,
+    )
 
 
 class _SdkPoller:

@@ -14,6 +14,7 @@ import restate_node
 from restate_node.application.steps import runner
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.roles.worker.leader import step_results
+from restate_node.runtime import sdk_hooks
 from restate_node.runtime.simulated.hosts import Death, current_incarnation
 from tests.streams.readers import all_of, text_of
 from tests.waiting import until
@@ -195,6 +196,7 @@ async def test_a_result_is_stored_without_an_attempt(lab, attempts):
 async def test_a_bug_in_a_task_group_spares_the_step(lab, caplog):
     """Goal: the retry joins it, and a warning names the blocks. How: a sibling raises once."""
     errors = [KeyError("bug")]
+    sdk_hooks._warn_of_blocks.cache_clear()
 
     async def handler(ctx):
         async def charge():
