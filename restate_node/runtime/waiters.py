@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from asyncio import get_running_loop
 from collections.abc import Awaitable
 
 
@@ -21,18 +22,17 @@ class Waiters:
 
     def wait(self) -> Awaitable[None]:
         """Ends at the next `wake`. Cancellation-safe: `wake` skips a cancelled future."""
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[None] = get_running_loop().create_future()
         self._futures.append(future)
         return future
 
     def wake(self) -> None:
         """Wake all tasks that wait now."""
-        if not self._futures:
-            return
-        futures, self._futures = self._futures, []
-        for future in futures:
-            if not future.done():
-                future.set_result(None)
+        if self._futures:
+            for future in self._futures:  # Their callbacks run later, so none is added meanwhile.
+                if not future.done():
+                    future.set_result(None)
+            self._futures = []
 
 
 async def wait_at_most(seconds: float, waiting: Awaitable[object]) -> None:

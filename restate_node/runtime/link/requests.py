@@ -94,7 +94,7 @@ class _ServedRequest:
     async def send(self, message: Message) -> None:
         stream = self._stream
         if message["type"] == "http.response.body":
-            stream.send(bytes(message.get("body", b"")), is_last=not message.get("more_body"))
+            stream.send(b"" + message.get("body", b""), is_last=not message.get("more_body"))
             if stream.unsent_bytes:
                 await stream.drained()
         elif message["type"] == "http.response.start":

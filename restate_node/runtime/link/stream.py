@@ -16,12 +16,15 @@ from collections.abc import Callable
 from enum import IntEnum
 from itertools import chain
 from math import inf
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from restate_node.runtime.waiters import Waiters
 
 WINDOW_BYTES: Final = 256 * 1024
 REASON_BYTES_MAX: Final = 1024
+_REQUEST_HEAD: Final = str, str, list
+_RESPONSE_HEAD: Final = int, list
+_PAIR: Final = frozenset([2])
 _HALF_WINDOW_BYTES: Final = WINDOW_BYTES // 2
 
 
@@ -79,7 +82,7 @@ class LinkStream:
     ) -> None:
         self._write = write
         self._forget = forget
-        self._first_types = (int,) if is_asked else (str, str)
+        self._head_types = _RESPONSE_HEAD if is_asked else _REQUEST_HEAD
         self._changes = Waiters()
         self.head: list[Any] = []
         """That of the other side. Empty until it has arrived."""
@@ -222,7 +225,7 @@ class LinkStream:
     def _take_other(self, kind: int, payload: bytes) -> None:
         match kind:
             case FrameKind.HEAD:
-                self.head, self.is_answered = _head_in(payload, self._first_types), True
+                self.head, self.is_answered = _head_in(payload, self._head_types), True
             case FrameKind.CREDIT:
                 self._credit_bytes = min(self._credit_bytes + int.from_bytes(payload), WINDOW_BYTES)
                 self._send_unsent()
@@ -248,16 +251,15 @@ class LinkStream:
                 on_end()
 
 
-def _head_in(payload: bytes, first_types: tuple[type, ...]) -> list[Any]:
-    """Decode a head: values of these types, and then the headers. Raises ValueError."""
+def _head_in(payload: bytes, types: tuple[type, ...]) -> list[Any]:
+    """Decode a head: values of these types, the last being the headers. Raises ValueError."""
     head = json.loads(payload.decode())
     try:
-        *first, headers = head
-        if tuple(map(type, first)) == first_types and type(headers) is list:
-            pairs = cast("list[Any]", headers)
-            "".join(chain.from_iterable(pairs)).encode()
-            if set(map(len, pairs)) <= {2}:
+        headers = head[-1]
+        if tuple(map(type, head)) == types:
+            "".join(chain.from_iterable(headers)).encode()
+            if _PAIR.issuperset(map(len, headers)):
                 return head
-    except TypeError:
+    except (TypeError, LookupError):
         pass
     raise ValueError("the head is malformed")
