@@ -22,7 +22,7 @@ from restate_node.runtime.real.services.stream import (
     ServiceConnection,
     ServiceTransportOptions,
 )
-from restate_node.runtime.real.sockets.keep_alive import keep_alive
+from restate_node.runtime.real.sockets.keep_alive import keep_alive, limit_unacknowledged
 from restate_node.runtime.service_addresses import is_forbidden
 from restate_node.runtime.services import FailureCause, HttpVersion, ServiceUnreachable
 
@@ -46,8 +46,10 @@ class _Chooser(asyncio.Protocol):
         self.chosen.connection_made(transport)
         # Let the kernel detect dead peers, because HTTP/1.1 has no ping.
         connected = cast("socket.socket", transport.get_extra_info("socket"))
-        options = self._options
-        keep_alive(connected, options.keep_alive_interval_ms, options.keep_alive_timeout_ms)
+        interval_ms = self._options.keep_alive_interval_ms
+        timeout_ms = self._options.keep_alive_timeout_ms
+        keep_alive(connected, interval_ms, timeout_ms)
+        limit_unacknowledged(connected, interval_ms + timeout_ms)
 
     def _speaks_http2(self, transport: asyncio.BaseTransport) -> bool:
         wanted = self._peer.address.http_version

@@ -33,6 +33,7 @@ def limit_unacknowledged(connected: socket.socket, limit_ms: int) -> None:
     data, with pauses of up to two minutes, for a quarter of an hour.
     """
     if sys.platform != "darwin" and hasattr(socket, "TCP_USER_TIMEOUT"):
+        limit_ms = min(limit_ms, SECONDS_MAX * 1000)
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)
 
 

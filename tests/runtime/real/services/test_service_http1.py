@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import pytest
 
 from restate_node.runtime.real.services.stream import ServiceTransportOptions
-from restate_node.runtime.real.services.transport import RealServiceTransport
+from restate_node.runtime.real.services.transport import NEVER_MS, RealServiceTransport
 from restate_node.runtime.services import (
     EndpointAddress,
     ExchangeBroken,
@@ -243,3 +244,26 @@ async def test_the_rest_of_a_response_is_no_part_of_the_next(rest: bytes) -> Non
         assert (found.head.status, found.body) == (200, b"%d" % number)
     await client.close()
     server.close()
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="only Linux has this option")
+@limited
+async def test_an_unacknowledged_request_ends() -> None:
+    """Goal: a vanished host costs the keep-alive times, not a quarter of an hour. How: a peer
+    that takes no more data.
+    """
+    options = ServiceTransportOptions(keep_alive_interval_ms=50, keep_alive_timeout_ms=50)
+    client = RealServiceTransport(options)
+    with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(ExchangeBroken):
+        address = at(f"http://127.0.0.1:{server.getsockname()[1]}")
+        await fetch(client, address, POST, bytes(8 << 20), body_bytes_max=9)
+    await client.close()
+
+
+@limited
+async def test_keep_alive_can_be_off() -> None:
+    """Goal: the kernel accepts the interval that stands for never. How: one exchange."""
+    client = RealServiceTransport(ServiceTransportOptions(keep_alive_interval_ms=NEVER_MS))
+    async with http1_server(Services().serve) as (uri, _):
+        assert (await fetch(client, at(uri), POST, b"abc", body_bytes_max=9)).body == b"3"
+        await client.close()
