@@ -22,6 +22,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
+from restate_node.protocol.addresses import is_loopback_address
 from restate_node.protocol.forming import (
     ABSENT_AFTER_S,
     Claim,
@@ -128,6 +129,7 @@ class Forming:
                 continue
             self.contact = contact_of(me, asked)
             known = tuple(self._known.values())
+            self._note_addresses(me)
             step = decide(Poll(me, self._goal(), asked, known, self._looking_since, started, now))
             if isinstance(step, Wait) and (objection := self.present_objection()) is not None:
                 step = Wait(objection, step.standing)
@@ -191,6 +193,17 @@ class Forming:
         if self.order is not None:
             return None
         return "this node restores a backup" if self.is_restoring else self.objection
+
+    def _note_addresses(self, me: Introduction) -> None:
+        """Voters that start at new addresses must reach each other before they can register them.
+        Loopback does not count: that node may not have chosen its address yet.
+        """
+        met = {name: other.who for name, other in self._known.items() if other.in_person}
+        for who in {**met, me.name: me}.values():
+            if who.standing is not Standing.JOINED or is_loopback_address(who.address):
+                continue
+            if (node := self._cache.note_address(who.name, who.address)) is not None:
+                self._fabric.hang_up(node, "its address has changed")
 
     def _goal(self) -> Standing:
         if self.order is not None:

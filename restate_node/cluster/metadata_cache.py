@@ -84,6 +84,8 @@ class MetadataCache:
         self._identity = Identity(cluster_name, 0, None)
         self._versions = MetadataVersions()
         self._blobs: dict[MetadataKind, tuple[Version, bytes]] = {}
+        self._new_addresses: dict[GenerationalNodeId, str] = {}
+        """By the generation whose registered address they replace."""
 
     # ------------------------------------------------------------ identity of this node
 
@@ -100,6 +102,7 @@ class MetadataCache:
     def joined_as(self, me: GenerationalNodeId) -> None:
         """Set the id and generation of this process."""
         self._identity = Identity(self.cluster_name, self.fingerprint, me)
+        self._new_addresses.clear()
 
     def bind_fingerprint(self, fingerprint: int) -> None:
         """Bind this node permanently to a cluster. Raises ForeignCluster if it belongs to another
@@ -164,7 +167,19 @@ class MetadataCache:
 
     def address_of(self, node: PlainNodeId) -> str | None:
         entry = self.nodes.value.node(node)
-        return entry.address if entry is not None else None
+        if entry is None:
+            return None
+        return self._new_addresses.get(entry.current_generation, entry.address)
+
+    def note_address(self, name: str, address: str) -> PlainNodeId | None:
+        """Use this address of a node until it or this node has joined. Returns its id if that
+        changes `address_of`.
+        """
+        entry = self.nodes.value.by_name(name)
+        if self.me is not None or entry is None or self.address_of(entry.id) == address:
+            return None
+        self._new_addresses[entry.current_generation] = address
+        return entry.id
 
     def is_node_address(self, address: str) -> bool:
         return any(node.address == address for node in self.nodes.value.all_nodes())

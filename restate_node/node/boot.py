@@ -205,7 +205,11 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
                     return await _join_once(context)
                 except AllRefused as error:
                     raise BootError(str(error)) from None
-                except (MetadataUnavailable, _NotReached) as error:
+                except MetadataUnavailable as error:
+                    # The majority may need this node's vote, and fail to reach it.
+                    obstacle = await context.reachability.changed_address_problem()
+                    reason = obstacle or str(error)
+                except _NotReached as error:
                     reason = str(error)
             case Wait(reason):
                 pass

@@ -37,7 +37,14 @@ async def _has_other_hosts(node: BareNode) -> bool:
     if node.belongs_to_cluster():
         await node.forming.poll()
     seeds = node.options.metadata_client.addresses
-    return bool(node.forming.contact or await node.reachability.remote_routes(seeds))
+    return bool(node.forming.contact) or any([await _is_other_host(node, seed) for seed in seeds])
+
+
+async def _is_other_host(node: BareNode, address: str) -> bool:
+    """Behind NAT, as with a container's published port, a remote address can lead to this node."""
+    if not await node.reachability.remote_routes([address]):
+        return False
+    return await node.forming.why_not_at(address, node.forming.process) is not None
 
 
 async def _stored_nodes(disk: Disk) -> NodesConfiguration | None:

@@ -113,6 +113,14 @@ class Reachability:
             )
         return await self._ask(address_check(configuration, self._name, self.own.fabric()))
 
+    async def changed_address_problem(self) -> str | None:
+        """The check of `obstacle` without the metadata store, for a node that has joined before."""
+        known = self._cache.nodes.value
+        if known.by_name(self._name) is None:
+            return None
+        await self.choose_address(known)
+        return await self._ask(address_check(known, self._name, self.own.fabric()))
+
     async def _ask(self, check: AddressCheck) -> str | None:
         address = self.own.fabric()
         request = CheckAddress(self._forming.process, self._name, address)

@@ -30,6 +30,8 @@ class NodeWorld(SimWorld):
         self.nodes: dict[str, Node] = {}
         self.causes: dict[str, ShutdownCause] = {}
         self.errors: dict[str, Exception] = {}
+        self.published: dict[str, str] = {}
+        """The address that leads to a host behind NAT."""
         self._lives: dict[str, Incarnation] = {}
 
     def start(self, name: str, inferred: Inferred = NOTHING_INFERRED, **changes: Any) -> None:
@@ -62,7 +64,7 @@ class NodeWorld(SimWorld):
     async def _live(
         self, name: str, life: Incarnation, options: NodeOptions, inferred: Inferred
     ) -> None:
-        address = f"http://{name}:5122/"
+        address = self.published.get(name, f"http://{name}:5122/")
         ports = Ports(
             SimClock(self.loop),
             self.network.transport(life, address),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 from structlog.testing import capture_logs
@@ -10,6 +11,7 @@ from structlog.testing import capture_logs
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.resolution import Inferred
 from restate_node.types.nodes import MetadataServerState
+from restate_node.types.options.metadata_client import MetadataClientOptions
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
 
@@ -105,5 +107,78 @@ def test_a_stored_name_serves_only_a_single_host() -> None:
         assert 'set node-name = "node-1"' in str(world.causes["node-1"].error)
         server = world.nodes["node-1"].metadata_server
         assert server is not None and server.replica is None
+
+    run(scenario)
+
+
+def test_a_stored_name_serves_a_single_host_behind_nat() -> None:
+    """Goal: a recreated container continues, and its clone does not. How: both advertise the
+    published port, which leads to the first.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        world.published["node-1"] = "http://gateway:5122/"
+        start = partial(
+            world.start,
+            node_name="node-1",
+            advertised_address=world.published["node-1"],
+            metadata_client=MetadataClientOptions(),
+        )
+        start("node-1")
+        await world.ready("node-1")
+        world.kill("node-1")
+        world.medium("clone").restore(world.medium("node-1").copy())
+        start("node-1", Inferred(is_name_stored=True))
+        await world.ready("node-1")
+        start("clone", Inferred(is_name_stored=True))
+        await until(lambda: world.causes)
+        assert "node-name" in str(world.causes["clone"].error)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("hosts", [("a", "b", "c"), ("node-2", "node-3", "node-1")], ids="+".join)
+def test_all_nodes_start_at_other_addresses(hosts: tuple[str, ...]) -> None:
+    """Goal: the voters find each other through one configured address. How: as recreated
+    containers, they get new addresses, or those of each other.
+    """
+    names = ("node-1", "node-2", "node-3")
+    seed = MetadataClientOptions(addresses=(f"http://{hosts[0]}:5122/",))
+
+    async def scenario(world: NodeWorld) -> None:
+        start = partial(world.start, inferred=AUTOMATIC, advertised_address=None)
+        for name in names:
+            start(name)
+        await world.ready(*names)
+        await until(lambda: len(_voters(world)) == 3)
+        for name in names:
+            world.kill(name)
+        disks = [world.medium(name).copy() for name in names]
+        for host, name, disk in zip(hosts, names, disks, strict=True):
+            world.medium(host).restore(disk)
+            start(host, node_name=name, metadata_client=seed)
+        await world.ready(*hosts)
+        await until(lambda: sum(map(world.leads, hosts)) == 2)
+
+    run(scenario)
+
+
+def test_a_needed_voter_starts_with_a_wrong_address() -> None:
+    """Goal: the log names the cause of the lost majority. How: one of two voters has a typo."""
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1")
+        world.start("node-2")
+        await world.ready("node-1", "node-2")
+        await until(lambda: len(_voters(world)) == 2)
+        await asyncio.sleep(1)
+        world.kill("node-2")
+        with capture_logs() as lines:
+            world.start("node-2", advertised_address="http://nowhere:5122/")
+            await asyncio.sleep(8)
+        assert sum(line.get("address") == "http://nowhere:5122/" for line in lines) == 2
+        world.kill("node-2")
+        world.start("node-2")
+        await world.ready("node-2")
 
     run(scenario)

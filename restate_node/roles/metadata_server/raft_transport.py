@@ -235,6 +235,8 @@ class RaftTransport:
         sender = route.sender
         if message.sender != sender or (peer.node is not None and peer.node.id != sender):
             return False
+        if message.receiver != self._me:  # This node has the former address of the receiver.
+            return False
         if route.receiver_storage != self._storage or not self._is_of_our_group(route):
             return False
         if not self._is_current(route.receiver_generation):
