@@ -200,10 +200,8 @@ class Forming:
         """
         met = {name: other.who for name, other in self._known.items() if other.in_person}
         for who in {**met, me.name: me}.values():
-            if who.standing is not Standing.JOINED or is_loopback_address(who.address):
-                continue
-            if (node := self._cache.note_address(who.name, who.address)) is not None:
-                self._fabric.hang_up(node, "its address has changed")
+            if who.standing is Standing.JOINED and not is_loopback_address(who.address):
+                self._cache.note_address(who.name, who.address)
 
     def _goal(self) -> Standing:
         if self.order is not None:

@@ -11,7 +11,8 @@ encoding of each version: every node requests it, and encoding twenty thousand l
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -80,6 +81,8 @@ class MetadataCache:
         """Whether the cluster is on hold."""
         self.hold_listeners: list[Callable[[], None]] = []
         """Called when that has changed, before any other task runs."""
+        self.address_listeners: list[Callable[[PlainNodeId], None]] = []
+        """Called when `address_of` has changed for that node."""
         self.known_services = KnownServices()
         self._identity = Identity(cluster_name, 0, None)
         self._versions = MetadataVersions()
@@ -102,7 +105,6 @@ class MetadataCache:
     def joined_as(self, me: GenerationalNodeId) -> None:
         """Set the id and generation of this process."""
         self._identity = Identity(self.cluster_name, self.fingerprint, me)
-        self._new_addresses.clear()
 
     def bind_fingerprint(self, fingerprint: int) -> None:
         """Bind this node permanently to a cluster. Raises ForeignCluster if it belongs to another
@@ -171,15 +173,13 @@ class MetadataCache:
             return None
         return self._new_addresses.get(entry.current_generation, entry.address)
 
-    def note_address(self, name: str, address: str) -> PlainNodeId | None:
-        """Use this address of a node until it or this node has joined. Returns its id if that
-        changes `address_of`.
+    def note_address(self, name: str, address: str) -> None:
+        """Use this address of a node until it joins again, or its registered generation turns out
+        to be alive.
         """
-        entry = self.nodes.value.by_name(name)
-        if self.me is not None or entry is None or self.address_of(entry.id) == address:
-            return None
-        self._new_addresses[entry.current_generation] = address
-        return entry.id
+        if (entry := self.nodes.value.by_name(name)) and self.address_of(entry.id) != address:
+            with self._changing_addresses():
+                self._new_addresses[entry.current_generation] = address
 
     def is_node_address(self, address: str) -> bool:
         return any(node.address == address for node in self.nodes.value.all_nodes())
@@ -192,6 +192,9 @@ class MetadataCache:
         return self._versions
 
     def observed(self, peer: Peer, versions: MetadataVersions) -> None:
+        if peer.node in self._new_addresses:
+            with self._changing_addresses():
+                del self._new_addresses[peer.node]
         found = False
         for kind in MetadataKind:
             known = self.newer.value.get(kind)
@@ -225,7 +228,8 @@ class MetadataCache:
         match value:
             case NodesConfiguration():
                 self._versions = self._versions._replace(nodes_configuration=value.version)
-                self.nodes.set(value)
+                with self._changing_addresses():
+                    self.nodes.set(value)
                 self._publish_hold(value.held_since_ms is not None)
             case Logs():
                 self._versions = self._versions._replace(logs=value.version)
@@ -237,6 +241,15 @@ class MetadataCache:
             case Schema():
                 self._versions = self._versions._replace(schema=value.version)
                 self.schema.set(value)
+
+    @contextmanager
+    def _changing_addresses(self) -> Generator[None]:
+        before = {node.id: self.address_of(node.id) for node in self.nodes.value.all_nodes()}
+        yield
+        for node, address in before.items():
+            if self.address_of(node) not in (None, address):
+                for listener in self.address_listeners:
+                    listener(node)
 
     def _publish_hold(self, is_held: bool) -> None:
         if is_held != self.is_held.value:

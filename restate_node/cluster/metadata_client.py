@@ -261,11 +261,11 @@ class MetadataClient:
             if now >= deadline:
                 return None
             until = min(deadline, now + patience_s)
+            name = self._candidates.name_of(target)  # Its address may change during the attempt.
             heard = await self._attempt(target, operation, inquiry, until)
             if isinstance(heard, Answered):
                 self._candidates.answered(target)
                 return heard
-            name = self._candidates.name_of(target)
             round_.findings[authority(name)] = inquiry.finding(name)
             better = None if heard is None else self._candidates.follow(heard)
             if better is not None:

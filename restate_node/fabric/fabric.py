@@ -160,6 +160,10 @@ class Fabric:
         """Close the connections to a node."""
         self._pool.drop(node, reason)
 
+    def readdress(self, node: PlainNodeId) -> None:
+        """Call it when the directory has another address for that node."""
+        self._pool.readdress(node)
+
     def greet_again(self) -> None:
         """Renew all connections, because this node has joined the cluster.
 

@@ -65,6 +65,11 @@ class _PooledLane:
     def is_open(self) -> bool:
         return self.connection is not None and self.connection.is_open
 
+    @property
+    def is_identified(self) -> bool:
+        peer = None if self.connection is None else self.connection.peer
+        return self.is_open and peer is not None and peer.node is not None
+
 
 class LanePool:
     """All outgoing connections of a node."""
@@ -150,9 +155,19 @@ class LanePool:
         self._detours, self.seeks_detours = detours, False
         for (destination, lane), link in list(self._links.items()):
             if link.through != self._third_node(destination, lane):
-                del self._links[destination, lane]
-                for request, call in _abandon(link):
-                    self.submit(destination, request, call)
+                self._renew(destination, lane)
+
+    def readdress(self, node: PlainNodeId) -> None:
+        """Keep only the links on which that node has identified itself. The others have failed at
+        its former address, or may lead to a starting node that has it now.
+        """
+        for (destination, lane), link in list(self._links.items()):
+            if destination == node and not link.is_identified:
+                self._renew(destination, lane)
+
+    def _renew(self, destination: Destination, lane: Swimlane) -> None:
+        for request, call in _abandon(self._links.pop((destination, lane))):
+            self.submit(destination, request, call)
 
     def drop(self, destination: Destination, reason: str) -> None:
         """Close all lanes to a destination, for example after a newer generation replaced it."""

@@ -82,6 +82,7 @@ class BareNode:
         self.fabric = Fabric(
             ports.transport, self.cache, self.tasks, ports.stream(), secret, opening_s
         )
+        self.cache.address_listeners.append(self.fabric.readdress)
         self.client = MetadataClient(
             self.fabric,
             self.cache,

@@ -8,9 +8,11 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
+from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.resolution import Inferred
-from restate_node.types.nodes import MetadataServerState
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.nodes import MetadataServerState, Role
 from restate_node.types.options.metadata_client import MetadataClientOptions
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
@@ -140,7 +142,7 @@ def test_a_stored_name_serves_a_single_host_behind_nat() -> None:
 @pytest.mark.parametrize("hosts", [("a", "b", "c"), ("node-2", "node-3", "node-1")], ids="+".join)
 def test_all_nodes_start_at_other_addresses(hosts: tuple[str, ...]) -> None:
     """Goal: the voters find each other through one configured address. How: as recreated
-    containers, they get new addresses, or those of each other.
+    containers, they get new addresses, or those of each other. Another cluster takes the free ones.
     """
     names = ("node-1", "node-2", "node-3")
     seed = MetadataClientOptions(addresses=(f"http://{hosts[0]}:5122/",))
@@ -157,6 +159,9 @@ def test_all_nodes_start_at_other_addresses(hosts: tuple[str, ...]) -> None:
         for host, name, disk in zip(hosts, names, disks, strict=True):
             world.medium(host).restore(disk)
             start(host, node_name=name, metadata_client=seed)
+        for host in sorted(set(names) - set(hosts)):
+            world.medium(host).wipe()
+            world.start(host, cluster_name="other", auto_provision=False)
         await world.ready(*hosts)
         await until(lambda: sum(map(world.leads, hosts)) == 2)
 
@@ -180,5 +185,45 @@ def test_a_needed_voter_starts_with_a_wrong_address() -> None:
         world.kill("node-2")
         world.start("node-2")
         await world.ready("node-2")
+
+    run(scenario)
+
+
+def test_a_new_address_lasts_until_the_registered_one_is_current() -> None:
+    """Goal: a node that joins first still reaches the others, and a clone misleads nobody for
+    long. How: note an address, and then hear the registered generation.
+    """
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1")
+        await world.ready("node-1")
+        cache = world.nodes["node-1"].cache
+        assert (me := cache.me) is not None
+        cache.note_address("node-1", "http://new:5122/")
+        cache.joined_as(me)
+        assert cache.address_of(me.id) == "http://new:5122/"
+        cache.observed(Peer(node=me, address=""), cache.versions())
+        assert cache.address_of(me.id) == "http://node-1:5122/"
+
+    run(scenario)
+
+
+def test_an_address_changes_during_a_metadata_request() -> None:
+    """Goal: the node survives. How: a server moves while a read waits for its answer."""
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1")
+        world.start("node-2", roles=(Role.WORKER,))
+        await world.ready("node-1", "node-2")
+        node = world.nodes["node-2"]
+        world.network.partition([["node-1"], ["node-2"]])
+
+        async def read() -> None:
+            loop = asyncio.get_running_loop()
+            loop.call_later(0.1, node.cache.note_address, "node-1", "http://new:5122/")
+            with pytest.raises(MetadataUnavailable):
+                await node.client.get("key", timeout_s=1)
+
+        await world.run("node-2", read())
 
     run(scenario)

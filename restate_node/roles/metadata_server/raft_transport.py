@@ -246,7 +246,8 @@ class RaftTransport:
             return False
         self._storages[sender] = route.sender_storage
         self._addresses[sender] = route.sender_address
-        self._replaced[sender] = None if peer.node is not None else self._outdated_address(route)
+        is_registered = peer.node and peer.node.generation <= self._cache.generation_of(sender)
+        self._replaced[sender] = None if is_registered else self._outdated_address(route)
         return True
 
     def _outdated_address(self, route: RaftRoute) -> str | None:
