@@ -65,8 +65,12 @@ class Walk(OperatedCluster):
         return {row["NAME"]: row["ADDRESS"] for row in rows}
 
     def await_nodesets(self, *nodes: str) -> None:
+        """A log has no nodeset between its seal and its next segment."""
         self.until(
-            lambda: all(members(row["NODESET"]) == set(nodes) for row in self.logs()),
+            lambda: all(
+                row["NODESET"] != "N/A" and members(row["NODESET"]) == set(nodes)
+                for row in self.logs()
+            ),
             f"the logs are on {nodes}",
         )
 
