@@ -77,12 +77,7 @@ class BareNode:
         self.record_limit = RecordLimit(
             options.bifrost.record_size_limit_bytes, self.cluster_format
         )
-        networking, secret = options.networking, secret_of(options)
-        opening_s = max(networking.connect_timeout_ms, networking.handshake_timeout_ms) / 1000
-        self.fabric = Fabric(
-            ports.transport, self.cache, self.tasks, ports.stream(), secret, opening_s
-        )
-        self.cache.address_listeners.append(self.fabric.readdress)
+        self.fabric = self._build_fabric()
         self.client = MetadataClient(
             self.fabric,
             self.cache,
@@ -144,6 +139,15 @@ class BareNode:
         if phase is MetadataServerPhase.STARTING_UP:
             return None
         return phase is not MetadataServerPhase.AWAITING_PROVISIONING
+
+    def _build_fabric(self) -> Fabric:
+        ports = self.ports
+        networking = self.options.networking
+        secret = secret_of(self.options)
+        opening_s = max(networking.connect_timeout_ms, networking.handshake_timeout_ms) / 1000
+        fabric = Fabric(ports.transport, self.cache, self.tasks, ports.stream(), secret, opening_s)
+        self.cache.address_listeners.append(fabric.readdress)
+        return fabric
 
     def _build_metadata_server(self) -> MetadataServer | None:
         if not self.has_role(Role.METADATA_SERVER):

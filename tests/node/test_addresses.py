@@ -198,7 +198,8 @@ def test_a_new_address_lasts_until_the_registered_one_is_current() -> None:
         world.start("node-1")
         await world.ready("node-1")
         cache = world.nodes["node-1"].cache
-        assert (me := cache.me) is not None
+        me = cache.me
+        assert me is not None
         cache.note_address("node-1", "http://new:5122/")
         cache.joined_as(me)
         assert cache.address_of(me.id) == "http://new:5122/"
