@@ -55,14 +55,17 @@ class LateResults:
                 await asyncio.sleep(DELAY_S)
                 due, self._due = self._due, {}
                 for execution in due:
-                    for step in list(execution.steps.values()):
-                        with suppress(Exception):  # The next attempt reports the codec's error.
-                            await self._store(execution, step)
-                    if execution.is_moved and not (execution.is_working or execution in self._due):
-                        execution.drop_steps()
-                        self._on_stored(execution)
+                    await self._store_all(execution)
         finally:
             self._has_task = False
+
+    async def _store_all(self, execution: Execution) -> None:
+        for step in list(execution.steps.values()):
+            with suppress(Exception):  # The next attempt reports the codec's error.
+                await self._store(execution, step)
+        if execution.is_moved and not (execution.is_working or execution in self._due):
+            execution.drop_steps()
+            self._on_stored(execution)
 
     async def _store(self, execution: Execution, step: StepTask) -> None:
         if execution.stream or execution.seed is None or step.output:
