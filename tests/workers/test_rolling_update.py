@@ -144,6 +144,11 @@ class Site:
         self.returned_s = time.monotonic()
         await self.progress(100)
 
+    def print_times(self) -> None:
+        for phase, calls in self.calls.items():
+            if times := [seconds for seconds, _ in calls]:
+                print(f"{phase}: median {median(times):.1f} s, slowest {max(times):.1f} s")
+
     async def keep_calling(self) -> None:
         client = httpx.AsyncClient(
             base_url=self.node.ingress, timeout=WITHIN_S, limits=httpx.Limits(), trust_env=False
@@ -198,8 +203,6 @@ async def test_callers_notice_no_deploy(tmp_path: Path) -> None:
             pod.kill()
             pod.wait()
         end([site.node])
-    for phase, calls in site.calls.items():
-        times = [seconds for seconds, _ in calls]
-        print(f"{phase}: {len(times)} calls, median {median(times):.1f} s, max {max(times):.1f} s")
+        site.print_times()
     assert ledger_app.repeated_steps(tmp_path / "ledger", site.killed) == {}
     assert "invocation paused" not in site.node.log.read_text()
