@@ -25,7 +25,9 @@ from pydantic_ai import (
     TextPart,
     TextPartDelta,
     ToolReturnPart,
+    capture_run_messages,
 )
+from pydantic_ai.messages import repair_messages
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from restate.ext.pydantic import RestateAgent, restate_context
 
@@ -87,11 +89,12 @@ async def stream_text(run: RunContext, events) -> None:
 
 
 class Turn(BaseModel):
-    """Each has its own key in the state. Only a finished one has messages."""
+    """Each has its own key in the state. It gets its messages when it ends, or is stopped."""
 
     question: str
     invocation: str
     messages: list[ModelMessage] = []
+    is_answered: bool = False
 
     def shown(self) -> dict:
         """For the page. Streams expire, and this stays."""
@@ -101,7 +104,7 @@ class Turn(BaseModel):
                 answer.append(part.content)
             elif isinstance(part, ToolReturnPart):
                 answer.append({"note": f"{part.tool_name} {part.content}"})
-        return {"question": self.question, "invocation": self.invocation, "answer": answer}
+        return self.model_dump(exclude={"messages"}) | {"answer": answer}
 
 
 durable_agent = RestateAgent(agent, event_stream_handler=stream_text)
@@ -120,9 +123,22 @@ async def ask(ctx: restate.ObjectContext, question: str) -> str:
     ctx.set("count", count + 1)
     earlier = await read_turns(ctx, range(count)[-CONTEXT_TURNS:])
     messages = [message for one in earlier for message in one.messages]
-    result = await durable_agent.run(question, message_history=messages)
-    turn.messages = result.new_messages()
-    ctx.set(f"turn-{count}", turn)
+
+    async def save(new_messages: list[ModelMessage]) -> None:
+        """Messages have timestamps, so a step fixes them for each replay."""
+        turn.messages = new_messages
+        options = restate.RunOptions(type_hint=Turn)
+        ctx.set(f"turn-{count}", await ctx.run_typed("save", turn.model_copy, options))
+
+    try:
+        with capture_run_messages() as captured:
+            result = await durable_agent.run(question, message_history=messages)
+        turn.is_answered = True
+        await save(result.new_messages())
+    except restate.TerminalError:  # After a stop, the model must still know what it has paid.
+        earlier_runs = {None, *(message.run_id for message in messages)}
+        await save(repair_messages([one for one in captured if one.run_id not in earlier_runs]))
+        raise
     return result.output
 
 

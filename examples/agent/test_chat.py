@@ -34,6 +34,22 @@ async def test_each_refund_needs_its_own_approval(restate, monkeypatch):
     ]
 
 
+@pytest.mark.parametrize("stop_at", ["sorry", "euros?", "Your"])
+async def test_a_stopped_turn_remembers_its_refund(restate, stop_at):
+    for _ in range(2):
+        call = await restate.send("Chat/a/ask", "My parcel is lost.")
+        async for event in call.stream():
+            if stop_at in str(event.data):
+                await call.cancel()
+            elif "approval" in event.data:
+                await restate.resolve_awakeable(event.data["approval"], True)
+    await turn(restate, {"Refund 40 euros?": False})
+    *stopped, last = await restate.call("Chat/a/history")
+    paid = {"note": "refund of 40 euros is on its way"}
+    assert [one["answer"].count(paid) for one in stopped] == [stop_at == "Your"] * 2
+    assert last["is_answered"]
+
+
 async def test_later_turns_have_no_larger_journals(restate, monkeypatch):
     monkeypatch.setattr(chat, "CONTEXT_TURNS", 1)
     calls = [await turn(restate, {"Refund 40 euros?": False}) for _ in range(3)]
