@@ -8,7 +8,7 @@ import re
 import subprocess
 from pathlib import Path
 from random import Random
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import pytest
 import restate
@@ -48,7 +48,8 @@ def begin(request):
     return HttpResponse(node.client.service_send(ask, None).invocation_id)
 
 node = restate_node.embedded(restate.app([chat]), "data").start()
-settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
+middleware = ["django.middleware.gzip.GZipMiddleware"]
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], MIDDLEWARE=middleware)
 urlpatterns = [path("", begin), path("<invocation>", events)]
 asgi, wsgi = get_asgi_application(), get_wsgi_application()
 """
@@ -129,7 +130,7 @@ def test_only_an_accepted_encoding_is_used(accepted: str, is_gzip: bool) -> None
 )
 def test_django_streams_and_outlasts_reloads(tmp_path: Path, server: str) -> None:
     """Goal: text comes before the end, and a reader that has left frees its worker. How: read a
-    waiting chat four times at one worker.
+    waiting chat four times at one worker, behind compression middleware.
     """
     (view,) = re.findall(r"```python\n(def events.*?)```", PAGE, re.DOTALL)
     (tmp_path / "web.py").write_text(view + SITE)
@@ -140,8 +141,9 @@ def test_django_streams_and_outlasts_reloads(tmp_path: Path, server: str) -> Non
             eventually(lambda: http(url)[0] == 200, 60, "the site")
             with urlopen(url) as response:
                 url += response.read().decode()
+            request = Request(url, headers={"accept-encoding": "gzip"})
             for _ in range(4):
-                with urlopen(url, timeout=RESPONSE_S_MAX - 3) as response:
+                with urlopen(request, timeout=RESPONSE_S_MAX - 3) as response:
                     assert any(b"Approve?" in line for line in response)
         finally:
             site.terminate()

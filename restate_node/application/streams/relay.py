@@ -26,6 +26,8 @@ HEARTBEAT_S: Final = 1.0
 OPEN_TIMEOUT_S: Final = 5.0
 RESPONSE_S_MAX: Final = 15.0
 """With the opening, well below the 30 s after which gunicorn kills a sync worker."""
+UNCOMPRESSED: Final = {"content-encoding": "identity"}
+"""Compression middleware, such as Django's, buffers a response that names no encoding."""
 
 
 def stream_client() -> str:
@@ -90,7 +92,7 @@ async def _open(link: KeptLink, path: str, last_id: str, accept_encoding: str) -
             first = await response.receive()
         encoder = ResponseEncoder(accept_encoding, first)
         rest = _Upstream(response, encoder)
-        return StreamRelay(status, encoder.headers, rest.encode(first), rest)
+        return StreamRelay(status, UNCOMPRESSED | encoder.headers, rest.encode(first), rest)
     except (EmbeddingError, StreamBroken, TimeoutError):
         return _error(503, "no node answers: try again")
     finally:
