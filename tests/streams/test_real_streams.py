@@ -45,23 +45,21 @@ http {{
 """
 TYPESCRIPT = """
 import * as restate from "@restatedev/restate-sdk";
-import { stream } from "./stream.mts";
+import { runStreaming } from "./stream.mts";
 
 let attempts = 0;
-async function* words() {
-  yield `attempt ${++attempts}`;
-  yield "\\ndone";
-}
 const [written, stored] = [Promise.withResolvers(), Promise.withResolvers()];
 async function ask(ctx) {
-  const answer = ctx.run("ask", async () => {
-    const text = await stream(ctx, "answer", words());
+  await runStreaming(ctx, "answer", (write) => write("first\\n"));
+  const answer = runStreaming(ctx, "answer", async (write) => {
+    await write(`attempt ${++attempts}`);
     written.resolve();
     await stored.promise;
     if (attempts === 1) throw new Error("planned");
-    return text;
+    return attempts;
   });
-  await restate.RestatePromise.race([answer, ctx.run("other", () => written.promise)]);
+  const other = runStreaming(ctx, "answer", (write) => written.promise.then(() => write("other ")));
+  await restate.RestatePromise.race([answer, other]);
   stored.resolve();
   return await answer;
 }
@@ -246,7 +244,9 @@ def test_tokens_and_signed_addresses(tmp_path: Path) -> None:
 
 
 def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
-    """Goal: it works with the SDK for TypeScript. How: a step fails after another's result."""
+    """Goal: a retry replaces only its own text. How: three steps share a part and a name, and one
+    fails after the results of the others.
+    """
     page, (port,) = (ROOT / "docs" / "streams.md").read_text("utf-8"), free_ports(1)
     (tmp_path / "stream.mts").write_text(*re.findall(r"```ts\n(.*?)```", page, re.DOTALL))
     (tmp_path / "teller.mts").write_text(TYPESCRIPT.replace("PORT", str(port)))
@@ -258,8 +258,8 @@ def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
         register(node, f"http://{HOST}:{port}")
         url, events = f"{node.ingress}/restate/invocation/{send(node, 'Teller/ask')}", []
         assert read_on(f"{url}/stream", events)
-        assert text_of(events) == {"answer": "attempt 2\ndone"}
-        assert json.loads(http(f"{url}/attach")[1]) == "attempt 2\ndone"
+        assert text_of(events) == {"answer": "first\nother attempt 2"}
+        assert json.loads(http(f"{url}/attach")[1]) == 2
 
 
 @contextmanager

@@ -15,11 +15,13 @@ import pydantic
 import pytest
 import restate as sdk
 from restate import sessions
+from structlog.testing import capture_logs
 
 import restate_node
 from restate_node.application.streams import block
 from restate_node.embedding import StreamEvent
 from restate_node.protocol.invocation import stream_writers
+from restate_node.roles.worker.invoker.attempt_stream import COMMIT_IN_BLOCK
 from restate_node.runtime import python_sdk
 from restate_node.testing import NotFound, NotPossible
 from restate_node.testing.streams import MemoryCarrier
@@ -400,7 +402,15 @@ async def test_an_unreachable_address_fails_no_step(restate, monkeypatch, caplog
     assert caplog.text.count("ingress.advertised-address") == 1
 
 
-@pytest.mark.parametrize(("body", "count"), [(in_a_task_of_the_handler, 1), (retried, 0)])
+async def before_the_first_step(script: Script) -> None:
+    async with restate_node.stream(script.ctx, "answer") as out:
+        await out.write("1")
+    await script.step("ask", "a")
+
+
+@pytest.mark.parametrize(
+    ("body", "count"), [(in_a_task_of_the_handler, 1), (before_the_first_step, 1), (retried, 0)]
+)
 async def test_text_beside_a_step_gets_a_warning(restate, caplog, body: Any, count: int) -> None:
     """Goal: whoever loops over a framework's events learns the remedy. How: the log."""
     block._warn_once.cache_clear()
@@ -428,6 +438,34 @@ async def test_a_cancelled_step_stops_writing(restate) -> None:
         if len(events) == 2:
             await call.cancel()
     assert text_of(events) == {"answer": "aaa", "clean-up": "bcd"}
+
+
+async def test_a_retry_within_a_cancelled_step_keeps_its_text(restate) -> None:
+    """Goal: a stop neither replaces the answer nor asks again. How: a loop retries any error."""
+    asked: list[str] = []
+
+    async def ask(ctx: sdk.Context) -> None:
+        for word in "axy":
+            with suppress(Exception):
+                async with restate_node.stream(ctx, "answer") as out:
+                    asked.append(word)
+                    for _ in range(30):
+                        await out.write(word)
+                        await asyncio.sleep(1)
+
+    async def body(script: Script) -> None:
+        answer = script.ctx.run_typed("ask", ask, ctx=script.ctx)
+        await sdk.wait_completed(answer, script.step("short", ""))
+        await asyncio.sleep(20)
+        await answer
+
+    await restate.register(app_of(body))
+    call, events = await restate.send("Agent/ask"), []
+    async for event in call.stream():
+        events.append(event)
+        if len(events) == 2:
+            await call.cancel()
+    assert (text_of(events), asked) == ({"answer": "aaa"}, ["a"])
 
 
 async def test_readers_learn_of_retries_and_pauses(restate) -> None:
@@ -472,6 +510,26 @@ async def test_a_commit_keeps_the_text_of_a_session(restate, monkeypatch, is_rea
     events = await all_of((await restate.send("Agent/k/ask")).stream())
     assert text_of(events) == ({"answer": "abc"} if is_reachable else {})
     assert ("incomplete" in events[-1].data) != is_reachable
+
+
+@pytest.mark.parametrize("is_within", [True, False])
+async def test_a_commit_within_a_block_gets_a_warning(restate, is_within: bool) -> None:
+    """Goal: a session learns that a retry would lose committed text. How: the log."""
+    agent = sessions.SessionObject("Agent", migrations=["CREATE TABLE said (word TEXT)"])
+
+    @agent.handler
+    async def ask(ctx: sessions.SessionContext) -> None:
+        for word in "ab":
+            async with restate_node.stream(ctx, "answer") as out:
+                await out.write(word)
+                if is_within:
+                    await ctx.db.execute("INSERT INTO said VALUES (?)", [word])
+            await ctx.db.execute("INSERT INTO said VALUES (?)", [word])
+
+    await restate.register(sdk.app([agent]))
+    with capture_logs() as logs:
+        await restate.call("Agent/k/ask")
+    assert [line["event"] for line in logs].count(COMMIT_IN_BLOCK) == is_within
 
 
 async def test_a_step_cannot_use_the_block_of_its_handler(restate) -> None:

@@ -164,6 +164,8 @@ class OpenBlock:
         self.carrier: Carrier = given or HttpCarrier(address, python_sdk.loop_of_steps(ctx))
         self._destination = _destinations.setdefault(ctx, StreamDestination(address))
         self._passage = self._new_passage()
+        if self._is_cancelled:  # A retry within the step must not replace its text.
+            raise _cancellation()
         self._replaced = self._destination.broken.pop((part, self._step), [])
         """The broken blocks whose text is still there."""
         self._amending = asyncio.Lock()
@@ -173,9 +175,8 @@ class OpenBlock:
         """Raises StreamError, and TerminalError if the step is cancelled."""
         if self._step is None and self._is_in_step:
             raise _misuse(FOREIGN_STEP)
-        if self._step is None and python_sdk.has_begun_steps(self._ctx):
-            _warn_once(OUTSIDE_STEPS)
-        if self._passage.is_cancelled or (sdk_hooks.should_stop() and self._is_in_step):
+        self._warn_of_replay()
+        if self._is_cancelled:
             raise _cancellation()
         try:
             return self._write(chunks_of(value))
@@ -190,11 +191,20 @@ class OpenBlock:
             raised = None
         if raised is GeneratorExit and self._step and not self._has_attempt_ended:
             _warn_once(LEFT_OPEN)
-        is_broken = raised not in (None, GeneratorExit)
-        if is_broken and self._step is not None:
+        if self._passage.is_cancelled:
+            if self._step:
+                self._destination.cancelled_steps.add(self._step)
+        elif raised not in (None, GeneratorExit) and self._step is not None:
             broken = self._destination.broken.setdefault((self._part, self._step), [])
             broken.append(self._passage.name)
         return self._end(raised)
+
+    def _warn_of_replay(self) -> None:
+        """Warn if a new attempt would lose this text, or change its order."""
+        if self._step is None:
+            self._destination.replayed_parts.add(self._part)
+        if self._part in self._destination.replayed_parts and python_sdk.has_begun_steps(self._ctx):
+            _warn_once(OUTSIDE_STEPS)
 
     async def _write(self, chunks: list[bytes]) -> None:
         if self._replaced:
@@ -235,6 +245,14 @@ class OpenBlock:
 
     def _new_passage(self, name: str | None = None) -> Passage:
         return Passage(self.carrier, self._destination, self._part, self._step, self._number, name)
+
+    @property
+    def _is_cancelled(self) -> bool:
+        return (
+            self._passage.is_cancelled
+            or self._step in self._destination.cancelled_steps
+            or (sdk_hooks.should_stop() and self._is_in_step)
+        )
 
     @property
     def _is_in_step(self) -> bool:

@@ -27,6 +27,9 @@ class StreamDestination:
         """Whether the leader understands `INCOMPLETE_MESSAGE`."""
         self.broken: dict[tuple[str, str | None], list[str]] = {}
         """The names of the blocks that have raised, by part and step."""
+        self.cancelled_steps: set[str] = set()
+        self.replayed_parts: set[str] = set()
+        """Those that the handler has written to outside of steps."""
         self._blocks = Counter[tuple[str, str]]()
         self._warnings: set[str] = set()
 

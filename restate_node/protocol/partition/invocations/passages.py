@@ -81,6 +81,12 @@ def keep_uncommitted_drafts(machine: Machine, invocation: RawInvocationId, entry
         _keep(machine, invocation, key, replace(draft, entry=entry))
 
 
+def has_commit(rows: TableReader, invocation: RawInvocationId, indexes: range) -> bool:
+    """Whether one of these entries of the journal changes the state."""
+    entries = (read_entry(rows, invocation, index) for index in indexes)
+    return any(one is not None and one.kind == MessageType.SET_STATE_COMMAND for one in entries)
+
+
 def _keep(machine: Machine, invocation: RawInvocationId, key: bytes, draft: Passage) -> None:
     head = table.read_head(machine.rows, invocation)
     machine.put(

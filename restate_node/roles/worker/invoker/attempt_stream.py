@@ -7,19 +7,30 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
+
+import structlog
 
 from restate_node.protocol.invocation.stream_writers import StreamWriters
-from restate_node.protocol.partition.invocations.passages import count_steps
+from restate_node.protocol.partition.invocations.passages import count_steps, has_commit
+from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.protocol.partition.rows.journal_table import read_notification
 from restate_node.protocol.partition.rows.stream_table import read_head
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.types.data_format import Feature
-from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.journal import CANCEL_SIGNAL, SignalIndex
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.streams import Amendment
 from restate_node.types.messages.streams import SubmitWrite, WriteStatus
 from restate_node.types.wal import AmendStream, WriteStream
+
+logger = structlog.get_logger(__name__)
+
+COMMIT_IN_BLOCK: Final = (
+    "a session commits within a block of its stream, so a retry loses the text before that commit: "
+    "end the block before the commit"
+)
 
 
 class AttemptStream:
@@ -33,6 +44,9 @@ class AttemptStream:
         self._cancellation: int | None = None
         """Its index in the journal."""
         self._is_incomplete = False
+        self._first_entries: dict[str, int] = {}
+        """The length of the journal when each writer began, if it may be of a session."""
+        self._has_warned = False
 
     def write(self, request: SubmitWrite, answer: Callable[[WriteStatus], None]) -> None:
         """Answer when the log has the write. Raises RecordTooLarge."""
@@ -47,6 +61,8 @@ class AttemptStream:
         command = WriteStream(self._invocation, self._run, write, self._writers.replaces(write))
         self._context.log.report(command, partial(answer, status))
         self._writers.written(write)
+        if write.step_number is None and not self._has_warned:
+            self._warn_of_commit(request)
         if request.amendment is Amendment.INCOMPLETE:
             self.mark_incomplete()
         elif request.amendment is not None:
@@ -57,6 +73,21 @@ class AttemptStream:
         if not self._is_incomplete:
             self._is_incomplete = True
             self._amend(Amendment.INCOMPLETE)
+
+    def _warn_of_commit(self, request: SubmitWrite) -> None:
+        """Only the node sees both the blocks and the commits of a session."""
+        if not request.write.sequence:
+            self._first_entries[request.write.writer] = self._journal_length()
+        elif request.amendment is Amendment.KEEP_AT_COMMIT:
+            length = self._journal_length()
+            entries = range(self._first_entries.get(request.write.writer, length), length)
+            if has_commit(self._context.store, self._invocation, entries):
+                self._has_warned = True
+                logger.warning(COMMIT_IN_BLOCK, invocation=id_text(self._invocation))
+
+    def _journal_length(self) -> int:
+        record = read_invocation(self._context.store, self._invocation)
+        return 0 if record is None else record.entries
 
     def _amend(self, amendment: Amendment, part: str = "", step: str = "") -> None:
         if self._context.services.cluster_format.has(Feature.STREAM_AMENDMENTS):
