@@ -102,7 +102,7 @@ class Turn(BaseModel):
         for part in (part for message in self.messages for part in message.parts):
             if isinstance(part, TextPart):
                 answer.append(part.content)
-            elif isinstance(part, ToolReturnPart):
+            elif isinstance(part, ToolReturnPart) and part.outcome == "success":
                 answer.append({"note": f"{part.tool_name} {part.content}"})
         return self.model_dump(exclude={"messages"}) | {"answer": answer}
 
