@@ -106,7 +106,7 @@ class Attempt:
                 await step.ended()
                 del self._started[step]
                 if (took_s := self._now_s() - began_s) > STOP_POLL_S:
-                    self._owner.note_step(execution.handler, took_s)
+                    self._owner.note_step(execution.handler, took_s - step.waited_s)
             if step.output is not None and not stream.is_over:
                 await step.output.flush(execution.stream_address)
             if stream.is_over or step.name != call.name:

@@ -21,8 +21,10 @@ INTERVAL_S: Final = 0.05
 DELAYED_S: Final = 0.1
 HAND_BACK_S: Final = 0.5
 """Before the leader stores the beginning of the step, which ties the call to this version."""
-MOVING_HAND_BACK_S: Final = 5.0
-"""In a queue that moves. Handing back costs a replay, which an overloaded process cannot afford."""
+LONG_HAND_BACK_S: Final = 5.0
+"""In a queue that moves, and after earlier steps. Handing back costs a replay, which an overloaded
+process cannot afford, and a call that has begun is tied to its version.
+"""
 QUICK_S: Final = 0.5
 UNSTORED_S: Final = 5.0
 """An older attempt counts as waiting for the world; the second if it has results to store."""
@@ -78,8 +80,13 @@ class Backpressure:
             self.limits[handler] = limit
         if limit != former or threads.has_queue(handler) or len(attempts) >= limit:
             self.check_soon(handler)
-        wait_s = MOVING_HAND_BACK_S if threads.ended.pop(handler, 0) else HAND_BACK_S
-        return list(filter(_has_not_begun, self._waiting(handler, wait_s))) if delayed else []
+        is_moving = threads.ended.pop(handler, 0) > 0
+        overdue = set(self._waiting(handler, LONG_HAND_BACK_S))
+        return [
+            one
+            for one in filter(_has_not_begun, self._waiting(handler, HAND_BACK_S))
+            if one in overdue or not (is_moving or _has_run_steps(one))
+        ]
 
     def _waiting(self, handler: str, seconds: float) -> list[Execution]:
         if not self._threads.has_queue(handler):
@@ -95,6 +102,10 @@ def _waits_for_world(execution: Execution, age_s: float) -> bool:
     if any(step.is_async for step in execution.running):
         return True
     return age_s > (UNSTORED_S if execution.steps else QUICK_S)
+
+
+def _has_run_steps(execution: Execution) -> bool:
+    return 0 not in execution.steps
 
 
 def _has_not_begun(execution: Execution) -> bool:

@@ -22,6 +22,8 @@ class StepTask:
     is_running = True
     result: bytes | None = None
     error: BaseException | None = None
+    waited_s = 0.0
+    """For threads."""
     is_unwanted = False
     """Its invocation is cancelled, or has ended."""
     output: StepOutput | None = None
@@ -74,6 +76,7 @@ class StepTask:
 
     def job_ended(self, job: Job) -> None:
         del self.jobs[job]
+        self.waited_s += job.waited_s
         if self._task.done():
             self._task_ended(self._task)
 

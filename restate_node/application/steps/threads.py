@@ -36,6 +36,7 @@ class Job:
     thread: Future[Any] | None = None
     """None while it is in the queue."""
     queued_s = 0.0
+    waited_s = 0.0
 
     def __init__(self, work: Callable[[], Any], on_end: Callable[[Job], None]) -> None:
         """`on_end` runs when it is withdrawn, or its thread has ended."""
@@ -135,6 +136,7 @@ class StepThreads:
             job = next(iter(self._queues[handler]))
             self._dequeue(handler, job)
             if not job.result.cancelled():
+                job.waited_s = asyncio.get_running_loop().time() - job.queued_s
                 self._start(handler, job)
 
     def _dequeue(self, handler: str, job: Job) -> None:

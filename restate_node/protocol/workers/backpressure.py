@@ -39,7 +39,8 @@ def next_limit(limit: int, load: HandlerLoad) -> int:
     """The limit after one more interval."""
     if load.delayed:
         return max(1, min(limit, load.attempts - load.delayed))
-    grown = 2 * limit if load.free_threads > load.busy_threads else limit + load.free_threads
+    is_half_idle = load.free_threads > load.busy_threads
+    grown = 2 * limit if is_half_idle else max(limit, load.attempts + load.free_threads)
     # A power of two seldom changes, and so seldom needs a message.
     ceiling = 2 << load.waiting.bit_length()
     return min(grown, max(FIRST_LIMIT, ceiling))
