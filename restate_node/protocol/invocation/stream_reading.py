@@ -134,6 +134,9 @@ class StreamReading:
                 events.append(self._reset(number, row, tag))
                 if self._repeat is not None:
                     return b"".join(events)
+            elif self._reset_parts is not None and row.part not in self._reset_parts:
+                self._reset_parts.add(row.part)  # The reader may have text that was taken back.
+                events.append(_RESET % (self._row, self._chunk, tag, _encode(row.part)))
         if page.stop > self._row:
             self._row, self._chunk = page.stop, 0
         if page.has_ended:
