@@ -60,6 +60,7 @@ class ClusterDialer:
         self._access = access
         self._application = application
         self._random = random.SystemRandom()
+        self._has_joined = False
         self._uses_proxy = True
         """What the next join tries first. `HTTPS_PROXY` may be meant only for other hosts."""
         self._sent: str | None = None
@@ -77,6 +78,7 @@ class ClusterDialer:
             routes = self._proxy_routes() if uses_proxy else self._direct_routes(problems)
             if (link := await self._join_first(routes, owner, problems)) is not None:
                 self._uses_proxy = uses_proxy
+                self._has_joined = True
                 return link, 0
         raise max(problems, key=lambda problem: isinstance(problem, EmbeddingError))
 
@@ -150,7 +152,9 @@ class ClusterDialer:
     async def _join_at(
         self, address: NodeAddress, route: Route, link: LinkConnection
     ) -> LinkConnection:
-        connected, websocket = await _in_thread(partial(open_socket, address, route, self._access))
+        connected, websocket = await _in_thread(
+            partial(open_socket, address, route, self._access, was_reached=self._has_joined)
+        )
         pipe = SocketPipe(connected, link, websocket)
         headers = [] if self._sent is None else [("authorization", self._sent)]
         joining = Joining(__version__, self._application, socket.gethostname(), os.getpid())

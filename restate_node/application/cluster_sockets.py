@@ -94,9 +94,13 @@ def _tunnel(proxy: str, address: NodeAddress) -> socket.socket:
 
 
 def open_socket(
-    address: NodeAddress, route: Route, access: ClusterAccess
+    address: NodeAddress, route: Route, access: ClusterAccess, *, was_reached: bool
 ) -> tuple[socket.socket, WebSocket | None]:
-    """A connection that is ready for the join. Raises NotNow, ConfigurationError."""
+    """A connection that is ready for the join. Raises NotNow, ConfigurationError.
+
+    If the cluster `was_reached` before, a refused upgrade is an outage: some proxies answer 404
+    while they have no backend.
+    """
     answer = b""
     if not address.path:
         with ExitStack() as unless_used:
@@ -110,7 +114,7 @@ def open_socket(
         raise ConfigurationError(f"{address} takes no plain link: {_check(address)}; {reason}")
     with ExitStack() as unless_used:
         connected = unless_used.enter_context(_connect(address, route, access))
-        websocket = _upgrade(connected, address)
+        websocket = _upgrade(connected, address, was_reached=was_reached)
         unless_used.pop_all()
         return connected, websocket
 
@@ -140,7 +144,7 @@ def _probe(connected: socket.socket, address: NodeAddress) -> bytes:
     return answer
 
 
-def _upgrade(connected: socket.socket, address: NodeAddress) -> WebSocket:
+def _upgrade(connected: socket.socket, address: NodeAddress, *, was_reached: bool) -> WebSocket:
     from restate_node.runtime.link.websocket import WebSocket, WebSocketError
 
     websocket = WebSocket(is_client=True)
@@ -149,7 +153,7 @@ def _upgrade(connected: socket.socket, address: NodeAddress) -> WebSocket:
         while not websocket.is_upgraded and (data := connected.recv(READ_BYTES)):
             websocket.decode(data, connected.sendall)
     except WebSocketError as error:
-        raise (NotNow if error.status in _TRANSIENT else ConfigurationError)(
+        raise (NotNow if was_reached or error.status in _TRANSIENT else ConfigurationError)(
             f"{address} refuses the WebSocket upgrade ({error}): {_check(address)}; a reverse "
             "proxy must forward upgrades at this path to a running node with 0.6.0 or newer"
         ) from None

@@ -7,18 +7,19 @@ import os
 import shutil
 import ssl
 from base64 import b64encode
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 
 import pytest
 
 from restate_node.application.cluster_dialer import ClusterDialer
-from restate_node.embedding import ConfigurationError, EmbeddingError
+from restate_node.embedding import ConfigurationError, EmbeddingError, NotSentError
 from restate_node.installation import Extra
 from restate_node.runtime.link.websocket import UNAUTHENTICATED_BYTES_MAX, WebSocket
 from tests.access.guarded_node import token
 from tests.ports import HOST, free_ports
 from tests.streams.test_real_streams import process
+from tests.waiting import until
 from tests.workers.shop_app import Steps
 from tests.workers.test_real_workers import Site, site
 
@@ -59,6 +60,19 @@ PROXIES = {"nginx": (NGINX, "-p . -e stderr -c"), "haproxy": (HAPROXY, "-db -f")
 UPGRADE = WebSocket(is_client=True).upgrade_request(HOST, "/")
 
 
+def reverse_proxy(
+    site: Site, home: Path, name: str, port: int, prefix: str
+) -> AbstractContextManager[object]:
+    program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
+    assert program is not None, f"there is no {name} on PATH: install it"
+    template, flags = PROXIES[name]
+    files = (site.ca_file.with_name(file).read_text() for file in ("n1.pem", "n1.key"))
+    (home / "both.pem").write_text("".join(files))
+    settings = template.format(host=HOST, port=port, node=site.port, prefix=prefix)
+    (home / "proxy.conf").write_text(settings)
+    return process([program, *flags.split(), "proxy.conf"], port, home)
+
+
 async def serves(site: Site, address: str) -> None:
     """A large value passes in both directions, and only with the token."""
     with pytest.raises(ConfigurationError, match="the token is not known"):
@@ -72,19 +86,26 @@ async def serves(site: Site, address: str) -> None:
 @pytest.mark.parametrize("name", PROXIES)
 async def test_reverse_proxies(site: Site, tmp_path: Path, name: str, prefix: str) -> None:
     """Goal: a worker serves through an HTTP ingress, whose log never gets the token."""
-    program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
-    assert program is not None, f"there is no {name} on PATH: install it"
     (port,) = free_ports(1)
-    template, flags = PROXIES[name]
-    files = (site.ca_file.with_name(file).read_text() for file in ("n1.pem", "n1.key"))
-    (tmp_path / "both.pem").write_text("".join(files))
-    settings = template.format(host=HOST, port=port, node=site.port, prefix=prefix)
-    (tmp_path / "proxy.conf").write_text(settings)
-    with process([program, *flags.split(), "proxy.conf"], port, tmp_path):
+    with reverse_proxy(site, tmp_path, name, port, prefix):
         await serves(site, f"https://{HOST}:{port}{prefix}")
         with pytest.raises(ConfigurationError, match=r"HTTP 404.*must forward upgrades"):
             await site.connect(None, address=f"https://{HOST}:{port}/other").__aenter__()
     assert name != "nginx" or token("shop") not in (tmp_path / "access.log").read_text()
+
+
+@pytest.mark.slow
+async def test_a_proxy_without_backends(site: Site, tmp_path: Path) -> None:
+    """Goal: its 404 is an outage, and no wrong address. How: nginx restarts without the route."""
+    (port,) = free_ports(1)
+    address = f"https://{HOST}:{port}/restate"
+    async with site.connect(None, address=address, lazy=True, request_timeout_s=3) as node:
+        with reverse_proxy(site, tmp_path, "nginx", port, "/restate"):
+            await node._link.until_linked()
+        with reverse_proxy(site, tmp_path, "nginx", port, "/gone"):
+            await until(lambda: " 404 " in (tmp_path / "access.log").read_text())
+            with pytest.raises(NotSentError, match="HTTP 404"):
+                await node.request("POST", "/Shop/echo", "")
 
 
 async def test_a_forward_proxy(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
