@@ -8,12 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import Application, application_named, names_of
 from restate_node.protocol.workers.rollout import Rollout
-from restate_node.protocol.workers.versions import ANY, Availability, Reports
+from restate_node.protocol.workers.versions import ANY, START_S, Availability, Reports
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
-from restate_node.types.messages.workers import Departure, WorkerState
+from restate_node.types.messages.workers import Departure, HolderState, WorkerState
 from restate_node.workers.presence import Presence
 
 
@@ -26,10 +28,18 @@ class VersionStates:
         self._availability = Availability()
         self._observed: Schema | None = None
         self._reports: Reports = {}
+        self._reconnections: set[tuple[str, str, int]] = set()
+        """Address, process and number of each connection that is not the first of its process."""
 
     def observe(self, presence: Presence) -> None:
         self._reports = {}
+        former, self._reconnections = self._reconnections, set()
         for node, report in ((None, presence.own), *presence.reports()):
+            self._reconnections |= {
+                (one.uri, one.process, one.connection)
+                for one in report.holders
+                if one.connection > 1 and one.state is HolderState.CONNECTED
+            }
             present = (Departure(g.uri, g.services, WorkerState.CONNECTED) for g in report.groups)
             for one in (*report.departures, *present):
                 self._reports |= {
@@ -37,6 +47,8 @@ class VersionStates:
                 }
         if self._reports or self._observed is not None:  # An outage lasts until the first worker.
             self._update()
+        for uri, *_ in self._reconnections - former:
+            self._availability.reconnected(uri)
 
     def forget(self) -> None:
         """This node is cut off, so the absence of workers proves nothing."""
@@ -57,6 +69,19 @@ class VersionStates:
         application = application_named(schema, names_of(home)[0] or "")
         previous = application and self.rollout(application).overflow(service, handler)
         return previous and previous.uri
+
+    async def until_routed(self, uri: str) -> None:
+        """Wait briefly if new calls are about to return to this version. Until then, its own
+        process would get 404 for a handler that the older version lacks.
+        """
+
+        def is_routed(schema: Schema) -> bool:
+            name, version = names_of(deployment_at(schema, uri))
+            application = application_named(schema, name or "")
+            change = application and self.rollout(application).next_route()
+            return change is None or change[1] != version
+
+        await wait_at_most(START_S, self._schema.until(is_routed))
 
     def crash_loops(self) -> dict[str, int]:
         """See `Availability`."""

@@ -179,7 +179,10 @@ def test_what_fits_moves_in_every_state(end: str, log: list[Any]) -> None:
         for name in ("woken", "waits and wakes"):
             await shop.approve(name)
         await asyncio.sleep(1 if end == "stop" else 20)
-        assert len(shop.shipped) == (3 if end == "stop" else 0) and shop.versions == {"v1", "v2"}
+        assert len(shop.shipped) == (3 if end == "stop" else 4) and shop.versions == {
+            "v1",
+            "v2",
+        }
         await until(lambda: shop.versions == {"v2"} or shop.incidents, 30)
         assert not shop.incidents
         for name in ("suspended", "waits"):

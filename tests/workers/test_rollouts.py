@@ -84,6 +84,64 @@ def test_a_crash_loop_stops_no_call() -> None:
     run(story)
 
 
+def test_a_returning_version_gets_its_own_first_call() -> None:
+    """Goal: the old one may lack the handler. How: register and leave, like gunicorn's master."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await shop.release("v1")
+        await (await shop.release("v2", slots=0)).stop()
+        assert await shop.serving() == "v1"
+        await shop.release("v2", settle_s=0)
+        assert await shop.serving() == "v2"
+
+    run(story)
+
+
+def test_the_calls_of_a_killed_old_worker_move() -> None:
+    """Goal: they wait only for its lease. How: SIGKILL in the place of SIGTERM."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        old = await shop.release("v1")
+        await shop.begin("running", step_s=1)
+        await shop.release("v2")
+        old.kill()
+        await until(lambda: shop.shipped == {"running": "v2"}, LEASE_S + 3)
+
+    run(story)
+
+
+def test_a_worker_that_shuts_down_finishes_on_its_next_link() -> None:
+    """Goal: the call needs no other version. How: a reset in the first of its two steps."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        old = await shop.release("v1")
+        await shop.begin("running", step_s=1)
+        stopping = asyncio.ensure_future(old.stop())
+        await asyncio.sleep(0.2)
+        world.network.reset(old.life.host, "node-1")
+        await stopping
+        assert shop.shipped == {"running": "v1"}
+
+    run(story)
+
+
+def test_reconnections_are_no_crash_loop() -> None:
+    """Goal: `doctor` does not blame the release for a proxy. How: three resets of one worker."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        worker = await shop.release("v1")
+        for _ in range(3):
+            world.network.reset(worker.life.host, "node-1")
+            await asyncio.sleep(0.5)
+        assert "version-crash-loops" not in await shop.findings()
+
+    run(story)
+
+
 def test_a_leased_invocation_does_not_fall_back() -> None:
     """Goal: its step runs once. How: the newest worker is cut off for less than its lease."""
 
@@ -142,9 +200,9 @@ def test_identical_code_needs_no_proof(digest: str) -> None:
     run(story)
 
 
-def reports(version: str, step: str, written: list[str]) -> Any:
+def reports(version: str, step: str, written: list[str], attempts: int = 1) -> Any:
     """Its step fails unless the version is `fixed`."""
-    policy = restate.InvocationRetryPolicy(max_attempts=1)
+    policy = restate.InvocationRetryPolicy(max_attempts=attempts)
     service = restate.Service("Reports", invocation_retry_policy=policy)
 
     async def write() -> None:
@@ -173,5 +231,22 @@ def test_a_release_unblocks_a_schedule(step: str) -> None:
         await world.connect(reports("fixed", step, written), version="fixed")
         await until(lambda: len(written) > 1, 4)
         assert len(await shop.paused()) == (step == "renamed")
+
+    run(story)
+
+
+def test_a_run_that_the_fix_pauses_blocks_no_schedule() -> None:
+    """Goal: no second release is needed. How: the run still retries, and does not fit the fix."""
+    written: list[str] = []
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, workers=WorkersOptions(move_after_ms=1000))
+        old = await world.connect(reports("buggy", "write", written, 70), version="buggy")
+        await shop.caller.run(shop.caller.node.schedule("n", "Reports/nightly", every="1s"))
+        await asyncio.sleep(2)
+        await world.connect(reports("fixed", "renamed", written), version="fixed")
+        await old.stop()
+        await until(lambda: written, 9)
+        assert len(await shop.paused()) == 1
 
     run(story)

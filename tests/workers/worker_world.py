@@ -81,6 +81,7 @@ class WorkerWorld(NodeWorld):
         token: str | None = None,
         request_timeout_s: float | None = None,
         digest: str = "",
+        settle_s: float = 0.5,
     ) -> WorkerProcess:
         """Start a process. Raises EmbeddingError."""
         self._process_count += 1
@@ -100,7 +101,7 @@ class WorkerWorld(NodeWorld):
             return WorkerProcess(self.loop, life, link, node)
 
         process = await self.loop.spawn(life, start())
-        await asyncio.sleep(0.5)  # All nodes hear of it.
+        await asyncio.sleep(settle_s)  # All nodes hear of it.
         return process
 
     async def _open_port(self, name: str) -> None:

@@ -199,7 +199,10 @@ class LinkSession:
         if not self._link.is_open:
             self._closed()
         elif offer.is_leaving:
+            self.worker.give_way = self._at_shutdown(self.worker)
             self.withdraw(WorkerState.LEFT)
+        else:
+            await self._apis.node.workers.versions.until_routed(self.worker.uri)
         respond(stream, 200, msgspec.json.encode(accepted))
 
     async def _set_slots(self, stream: LinkStream) -> None:
@@ -247,11 +250,12 @@ class LinkSession:
     async def _leave(self, stream: LinkStream) -> None:
         self._process.is_leaving = True
         if (worker := self.withdraw(WorkerState.LEFT)) is not None:
-            # An embedded application continues on its next code, so it only ends its steps.
-            await worker.drain(
-                GiveWay.SOON if self._credentials and worker.process else GiveWay.NOW
-            )
+            await worker.drain(self._at_shutdown(worker))
         respond(stream, 200)
+
+    def _at_shutdown(self, worker: Worker) -> GiveWay:
+        """An embedded application continues on its next code, so it only ends its steps."""
+        return GiveWay.SOON if self._credentials and worker.process else GiveWay.NOW
 
 
 async def _refuse(stream: LinkStream, status: int, reason: str) -> None:

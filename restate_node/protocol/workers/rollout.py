@@ -3,8 +3,8 @@
 Workers of one version may serve different services. So each service has a *home*, the version that
 gets its new calls. The open invocations of a version without workers follow them:
 
-    its workers have left            those that fit move at once
-    it is newer, so it has failed    the same, but only those that are ready to run
+    it is older, and has shut down   those that fit move at once
+    it is no longer expected back    the same, but only those that are ready to run
     after `workers.move-after`       those that fit move, and the others are paused
 
 Driven by `roles.admin.releases`, and by `workers.version_states` for the overflow.
@@ -105,10 +105,10 @@ class Rollout:
             return None
         if self._is_overdue(old, new):
             return Handover(code, old.state, pauses=True)
-        if application.history.is_older(home, version):
-            is_expected = old.is_expected(new, application.policy, self.now_s)
-            return None if is_expected else Handover(code, old.state, moves_idle=False)
-        return Handover(code, old.state) if old.has_left else None
+        if old.is_expected(new, application.policy, self.now_s):
+            return None
+        is_replaced = old.has_left and application.history.is_older(version, home)
+        return Handover(code, old.state, moves_idle=is_replaced)
 
     def _is_overdue(self, old: Status, new: Status) -> bool:
         if self.move_after_s is None or not self._is_absent(old, self.move_after_s):

@@ -187,6 +187,12 @@ class Availability:
             status = known.get(key, first)
             self.statuses[key] = status.then(states.get(key, status.state), now_s)
 
+    def reconnected(self, version: str) -> None:
+        """A process has outlived its connection, as behind a proxy that reloads: no crash loop."""
+        for key, status in self.statuses.items():
+            if key[0] == version and status.is_connected:
+                self.statuses[key] = replace(status, crashes=0)
+
     def crash_loops(self, now_s: float) -> dict[str, int]:
         """The versions of which a service crash-loops, with the number of crashes."""
         counts = sorted((one.recent_crashes(now_s), key[0]) for key, one in self.statuses.items())
@@ -211,6 +217,11 @@ def choose(
         ):
             return present
     return best
+
+
+def agree(digests: Mapping[str, str], others: Mapping[str, str]) -> bool:
+    """Whether the files or services that two programs share are the same."""
+    return all(others.get(name, digest) == digest for name, digest in digests.items())
 
 
 def unreleased(old: Sequence[Program], new: Sequence[Program]) -> list[Program]:

@@ -1,9 +1,9 @@
-"""Lets a schedule run again after a release, if a run that earlier code has paused blocks it.
+"""Lets a schedule run again after a release, if a paused run of other code blocks it.
 
     the run fits the new code    it continues there
     otherwise                    it stays paused, and the schedule no longer waits for it
 
-A run that an operator has paused, or the new code itself, keeps blocking its schedule.
+A run that an operator has paused, or that fails on the new code, keeps blocking its schedule.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ async def _unblock(
     if row is None or row["status"] != PAUSED:
         return
     by = row["last_operation_by"] if row["last_operation"] == "pause" else None
-    has_failed_elsewhere = by is None and row["pinned_deployment_id"] not in (None, code.id)
-    is_earlier = by in (None, *CHECKS) and row["modified_at"] < code.created_at_ms
-    if not (has_failed_elsewhere or is_earlier):
+    is_elsewhere = row["pinned_deployment_id"] not in (None, code.id)
+    has_failed_before = by is None and (is_elsewhere or row["modified_at"] < code.created_at_ms)
+    if not (has_failed_before or by in CHECKS):
         return
     if await checks.move_one(run, code):
         await controls.control(ControlRequest(Control.RESUME, run, by=RECONCILER))
