@@ -26,7 +26,7 @@ from restate_node.application.node_log import logger
 from restate_node.application.node_thread import hand_over_threads
 from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
-from restate_node.application.sources import source_version
+from restate_node.application.sources import reachable_sources, source_version
 from restate_node.application.web_servers import (
     check_server,
     master_node,
@@ -93,7 +93,7 @@ def embedded(
                 "a process that only calls has no options: leave out page=, ingress= and config="
             )
         return Embedding(Opening(partial(LocalDialer, path, None), None, None, path))
-    offer = _with_version(offer, app)
+    offer = _with_version(offer, app, lists_sources=True)
     handlers = Handlers(app, offer)
     return Embedding(
         Opening(
@@ -185,15 +185,18 @@ def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) 
     return Offer(None if version is None else str(version), concurrency, stop_timeout_s)
 
 
-def _with_version(offer: Offer, app: object) -> Offer:
+def _with_version(offer: Offer, app: object, *, lists_sources: bool = False) -> Offer:
     """Add what the source tree says. Only `embedded` and `connect` may call this."""
     caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
-    found = source_version(app, caller.f_globals.get("__name__", ""))
+    module = caller.f_globals.get("__name__", "")
+    found = source_version(app, module)
     offer = replace(offer, digest="" if found.problem else found.digest)
     if offer.version is not None:
         return offer
     if found.problem:
         logger.warning("cannot tell the version of the code: %s. Give version=", found.problem)
+    elif lists_sources:
+        offer = replace(offer, sources=reachable_sources(app, module))
     program = f"{caller.f_globals.get('__package__')}:{Path(caller.f_code.co_filename).name}"
     return replace(offer, version=found.digest, program=program, is_outdated=found.is_outdated)
 

@@ -4,8 +4,8 @@
                               ─▶ what those name in other directories of `sys.path` ─▶ …
 
 So it does not matter which program of a checkout runs, or what it has loaded so far. Libraries,
-tests and other projects do not count. An installed package does if it has a handler. A handler
-without a file, as in a notebook, counts with its compiled code.
+and tests and other projects that nothing imports, do not count. An installed package does if it has
+a handler. A handler without a file, as in a notebook, counts with its compiled code.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import sysconfig
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import SourceFileLoader
-from itertools import filterfalse, islice
+from itertools import filterfalse, islice, product
 from pathlib import Path
 from types import ModuleType
 from typing import Final, NamedTuple
@@ -38,6 +38,9 @@ _NOT_SOURCES: Final = frozenset({"__pycache__", "node_modules", "restate_node"})
 _OF_PROJECTS: Final = ("pyproject.toml", "setup.py", ".git")
 _INSTALLED: Final = tuple(sysconfig.get_path(name) + os.sep for name in ("stdlib", "scripts"))
 _TESTS: Final = re.compile(r"test_.*|.*_test|tests|conftest")
+_IMPORT: Final = re.compile(
+    rb"^[ \t]*(?:import|from(?= +\S+ +import)) +([^\n#(]*(?:\([^)]*)?)", re.MULTILINE
+)
 
 
 class SourceVersion(NamedTuple):
@@ -55,23 +58,45 @@ def source_version(application: object, caller: str) -> SourceVersion:
     functions = python_sdk.handler_functions(application)
     loaded = dict(_loaded_modules())
     anchors = _anchors(application, functions, caller, loaded)
-    digests = {
-        (function.__qualname__, code_digest(function.__code__))
-        for handler in functions
-        for function in functions_behind(handler)
-        if not os.path.isfile(function.__globals__.get("__file__") or "")
-    }
+    roots = {top.parent for top in anchors.values()}
+    siblings = filterfalse(_is_project, filter(_has_sources, _importable(roots)))
+    digests = _without_files(functions)
     outdated: list[str] = []
-    for name, path, content in islice(_source_tree(anchors), FILES_MAX):
-        digests.add((name, hashlib.sha256(content).hexdigest()))
+    for name, path, content in islice(_source_tree(anchors, siblings), FILES_MAX):
+        digests.add((name, _digest(content)))
         if path in loaded and _is_outdated(loaded[path], path, content):
             outdated.append(name)
-    digest = hashlib.sha256(repr((sorted(digests), outdated)).encode()).hexdigest()[:VERSION_DIGITS]
+    digest = _digest(repr((sorted(digests), outdated)).encode())
     if outdated:
         return SourceVersion(digest, f"{outdated[0]} has changed since it was loaded", True)
     if len(digests) >= FILES_MAX:
         return SourceVersion(digest, f"its source tree has more than {FILES_MAX} files")
     return SourceVersion(digest, None if digests else "its source files were not found")
+
+
+def reachable_sources(application: object, caller: str) -> dict[str, str]:
+    """A digest of each file that this program has loaded, or may import. See `Offer.sources`."""
+    functions = python_sdk.handler_functions(application)
+    loaded = dict(_loaded_modules())
+    own = {path: _top_of(path, one) for path, one in loaded.items() if not _is_library(str(path))}
+    tree = _source_tree(own | _anchors(application, functions, caller, loaded))
+    digests = {name: _digest(content) for name, _, content in islice(tree, FILES_MAX)}
+    for name, digest in sorted(_without_files(functions)):
+        digests[name] = digests.get(name, "") + digest
+    return digests
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()[:VERSION_DIGITS]
+
+
+def _without_files(handlers: Iterable[python_sdk.Function]) -> set[tuple[str, str]]:
+    return {
+        (function.__qualname__, code_digest(function.__code__))
+        for handler in handlers
+        for function in functions_behind(handler)
+        if not os.path.isfile(function.__globals__.get("__file__") or "")
+    }
 
 
 def _loaded_modules() -> Iterator[tuple[Path, ModuleType]]:
@@ -99,12 +124,15 @@ def _anchors(
     return {path: _top_of(path, loaded[path]) for path in paths}
 
 
-def _source_tree(anchors: Mapping[Path, Path]) -> Iterator[tuple[str, Path, bytes]]:
+def _source_tree(
+    anchors: Mapping[Path, Path], siblings: Iterable[Path] = ()
+) -> Iterator[tuple[str, Path, bytes]]:
     """Each file with its content, and with a name that is the same in each copy of the tree."""
-    roots = {top.parent for top in anchors.values()}
-    tops = {*anchors.values(), *filterfalse(_is_project, _importable(roots))}
+    tops = {*anchors.values(), *siblings}
     search_path = {Path(os.path.abspath(str(entry))) for entry in sys.path}
     unnamed = set(_importable(search_path)) - tops
+    with_sources = set(filter(_has_sources, unnamed))
+    imported: set[str] = set()
     waiting = sorted(tops)  # A directory precedes its content, so a file gets its longest name.
     seen: set[Path] = set()
     for top in waiting:
@@ -113,9 +141,23 @@ def _source_tree(anchors: Mapping[Path, Path]) -> Iterator[tuple[str, Path, byte
                 continue
             seen.add(path)
             yield str(path.relative_to(top.parent)), path, content
-            named = sorted(one for one in unnamed if _names(content, one.stem.encode()))
-            unnamed.difference_update(named)
-            waiting.extend(named)
+            imports = _imports(content)
+            imported.update(*imports)
+            packages = {words[0] for words in imports}
+            named = {one for one in unnamed if one.stem in packages}
+            named |= {one for one in unnamed & with_sources if _names(content, one.stem.encode())}
+            unnamed -= named
+            waiting.extend(sorted(named))
+    for name, top in product(filter(_TESTS.fullmatch, imported), waiting):  # Such as `ab_test`.
+        for path in top.rglob(f"{name}.py"):
+            if path not in seen and (content := _content(path)) is not None:
+                seen.add(path)
+                yield str(path.relative_to(top.parent)), path, content
+
+
+def _imports(content: bytes) -> list[list[str]]:
+    """The words of each import statement. The first is its package, or empty if it is relative."""
+    return [re.split(r"\W+", found.decode(errors="replace")) for found in _IMPORT.findall(content)]
 
 
 def _content(path: Path) -> bytes | None:
@@ -159,9 +201,13 @@ def _top_of(path: Path, module: ModuleType) -> Path:
 def _importable(roots: Iterable[Path]) -> Iterator[Path]:
     """The modules and packages in these directories, except libraries."""
     for root in roots:
-        for entry in () if _is_library(f"{root}{os.sep}") else _entries(root):
-            if not _TESTS.fullmatch(entry.stem) and any(map(_is_source, (entry, *_entries(entry)))):
-                yield entry
+        if not _is_library(f"{root}{os.sep}"):
+            yield from _entries(root)
+
+
+def _has_sources(top: Path) -> bool:
+    """Otherwise it looks like tests or data, and counts only if an import statement names it."""
+    return not _TESTS.fullmatch(top.stem) and any(map(_is_source, (top, *_entries(top))))
 
 
 def _entries(directory: Path) -> list[Path]:

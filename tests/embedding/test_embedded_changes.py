@@ -13,7 +13,7 @@ import pytest
 
 import restate_node
 from restate_node.node.embedded.running_code import read_code_file
-from tests.embedding.embedded_nodes import END_S_MAX
+from tests.embedding.embedded_nodes import END_S_MAX, output_of
 from tests.process.node_processes import ctl
 from tests.waiting import until
 from tests.workers.test_rollouts import reports
@@ -132,6 +132,27 @@ async def test_a_release_unblocks_a_schedule(directory: Path) -> None:
             else:
                 await until(lambda: len(events) > 1, END_S_MAX)
                 assert not await node.invocations(status="paused")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("first", "is_release"), [("pass", False), (NEW_STEP, True)])
+async def test_a_new_script_replaces_no_process(
+    directory: Path, first: str, is_release: bool
+) -> None:
+    """Goal: unless the handlers have changed, too. How: write and run one beside the program."""
+    code = loaded(directory)
+    async with restate_node.embedded(code.app, directory) as node:
+        before = await node.admin("GET", "/deployments")
+        directory.with_name(f"{NAME}.py").write_text(SOURCE.format(first=first))
+        script = directory.with_name("backfill.py")
+        script.write_text(
+            f"import sys, restate_node, {NAME}\n"
+            f"restate_node.embedded({NAME}.app, sys.argv[1]).start()"
+        )
+        assert (await output_of(script, directory))[0] == 0
+        assert (await node.admin("GET", "/deployments") != before) == is_release
+        if not is_release:
+            await asyncio.wait_for(node.client.workflow_call(code.waits, "1", None), END_S_MAX)
 
 
 def test_the_order_of_versions_from_0_5_0_stays() -> None:

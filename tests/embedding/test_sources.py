@@ -27,6 +27,10 @@ jobs = restate.Service("Jobs")
 @jobs.handler()
 async def price(ctx):
     import late_rules
+    from src.taxes import rates
+    from priced import (
+        ab_test,
+    )
     return 2 * 5
 
 app = restate.app([jobs])
@@ -43,6 +47,9 @@ FILES = {
     "site/tests/helper.py": "",
     "site/other_project/setup.py": "",
     "site/script.py": "",
+    "site/src/taxes/rates.py": "",
+    "site/priced/ab_test.py": "",
+    "site/uploads/ada/homework.py": "",
     "common/late_rules.py": "",
     "common/unrelated.py": "",
 }
@@ -69,6 +76,9 @@ def version(module: str = "priced.jobs") -> SourceVersion:
     ("name", "counts"),
     [
         ("site/script.py", True),
+        ("site/src/taxes/rates.py", True),
+        ("site/priced/ab_test.py", True),
+        ("site/uploads/ada/homework.py", False),
         ("common/late_rules.py", True),
         ("common/unrelated.py", False),
         ("site/priced/test_it.py", False),

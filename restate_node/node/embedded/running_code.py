@@ -33,6 +33,7 @@ from restate_node.protocol.workers.versions import (
     Availability,
     History,
     Reports,
+    agree,
     choose,
 )
 from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
@@ -73,10 +74,11 @@ def read_code_file(content: bytes) -> _CodeFile:
 
 @dataclass(frozen=True, slots=True)
 class _Process:
-    """One that can run handlers. See `Offer` for `program` and `since`."""
+    """One that can run handlers. See `Offer` for `program`, `sources` and `since`."""
 
     version: str
     program: str
+    sources: dict[str, str]
     since: int
     found: Deployment
 
@@ -114,7 +116,7 @@ class RunningCode:
         epoch = self._stored.history.epoch
         since = epoch if offer.since is None else min(offer.since, epoch)
         worker = Worker(connection, APPLICATION_URI, frozenset(found.services), offer.slots, origin)
-        self._processes[worker] = _Process(version, offer.program, since, found)
+        self._processes[worker] = _Process(version, offer.program, offer.sources, since, found)
         try:
             await self._choose(at_once=offer.since is None)
         except NOT_REGISTERED as error:
@@ -142,7 +144,9 @@ class RunningCode:
         self._node.workers.local.remove(worker)
 
     def _identify(self, offer: Offer, found: Deployment) -> str:
-        """Changed handlers or options under a known name make a version of their own."""
+        """Changed handlers or options under a known name make a version of their own. A process
+        with the code that runs now joins its version, whatever else has changed in the source tree.
+        """
         stored = self._stored
         digests = {
             name: xxh3_64_hexdigest(repr((service, found.sdk_version)).encode())
@@ -150,13 +154,19 @@ class RunningCode:
         }
         names = (f"{offer.version}#{at}" if at > 1 else f"{offer.version}" for at in count(1))
         known = stored.manifests
-        version = next(
-            one for one in names if digests.items() <= (digests | known.get(one, {})).items()
-        )
+        version = next(one for one in names if agree(digests, known.get(one, {})))
         stored.history = stored.history.seen(version, EMBEDDED, is_old=offer.is_outdated)
         stored.manifests = {name: known.get(name, {}) for name in stored.history.order}
+        current = stored.history.current
+        if self._runs_already(offer.sources) and agree(digests, stored.manifests[current]):
+            version = current
         stored.manifests[version] |= digests
         return version
+
+    def _runs_already(self, sources: dict[str, str]) -> bool:
+        first = next(iter(self._usable(self._stored.history.current).values()), None)
+        running = first.sources if first else {}
+        return not running.keys().isdisjoint(sources) and agree(sources, running)
 
     async def _choose(self, *, at_once: bool = False) -> None:
         """`at_once` expects no absent version back, as at a start. Raises NOT_REGISTERED."""

@@ -18,7 +18,7 @@ Applications import this module, so it MUST need only the standard library.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 MAGIC: Final = b"RSTL"
@@ -149,6 +149,10 @@ class Offer:
     """How many attempts of each handler it takes at first."""
     is_leaving: bool = False
     """It takes only the attempts of its leases."""
+    sources: dict[str, str] = field(default_factory=dict[str, str])
+    """For an embedded node, if the version is derived: a digest of each file that the program can
+    reach. A change elsewhere in the source tree, such as a new script, replaces no running process.
+    """
 
 
 @dataclass(frozen=True, slots=True)
