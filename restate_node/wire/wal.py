@@ -104,14 +104,7 @@ def _may_stop_or_restart(command: Command) -> bool:
 
 def _lowest_format(command: Command) -> Format:
     """The format that introduced the command, or the newest feature that it contains."""
-    if type(command) is Invoke:
-        if command.invocation.origin is Origin.HOOK:
-            return Feature.HOOKS.since
-        if command.invocation.pieces > 0:
-            return Feature.PIECES.since
-        if command.invocation.target.scope is not None:
-            return Feature.SCOPES.since
-    elif type(command) is AttemptProgress:
+    if type(command) is AttemptProgress:
         if command.events and any(event.kind == COUNTS for event in command.events):
             return Feature.FAILURE_COUNTS.since
         if type(command.end) is BackingOff:
@@ -119,6 +112,13 @@ def _lowest_format(command: Command) -> Format:
         for entry in command.entries:
             if entry.is_scoped:
                 return Feature.SCOPES.since
+    elif type(command) is Invoke:
+        if command.invocation.origin is Origin.HOOK:
+            return Feature.HOOKS.since
+        if command.invocation.pieces > 0:
+            return Feature.PIECES.since
+        if command.invocation.target.scope is not None:
+            return Feature.SCOPES.since
     elif type(command) is ChangeSchedule and type(command.change) is Update:
         return Feature.SCHEDULE_UPDATES.since
     elif type(command) is ChangeSchedule and type(command.change) is Detach:
