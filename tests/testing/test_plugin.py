@@ -112,6 +112,7 @@ def test_whoever_does_not_use_it_is_left_alone(pytester: pytest.Pytester) -> Non
             assert loaded == {
                 "restate_node",
                 "restate_node.former_paths",
+                "restate_node.import_hook",
                 "restate_node.installation",
                 "restate_node.testing",
                 "restate_node.testing.plugin",
