@@ -86,12 +86,14 @@ class MasterNode(StartedNode, ABC):
 
         self._at_worker_start(in_worker)
 
-    def stream(self, invocation_id: str, *, after: str | None = None) -> Generator[StreamEvent]:
+    def stream(
+        self, invocation_id: str, *, after: str | None = None, status: bool = False
+    ) -> Generator[StreamEvent]:
         if not self._is_master() or self._is_closed:
-            yield from super().stream(invocation_id, after=after)
+            yield from super().stream(invocation_id, after=after, status=status)
             return
         with closing(BlockingNode(self._brief_opening(needs_handlers=True))) as node:
-            yield from node.stream(invocation_id, after=after)
+            yield from node.stream(invocation_id, after=after, status=status)
 
     def _run(
         self, call: Callable[[EmbeddedNode], Awaitable[Result]], *, needs_handlers: bool = False
