@@ -16,6 +16,7 @@ ROWS = (1, Reset("draft", None)), (2, Chunks("answer", 2, (b'"Hello"',)))
     ("last_id", "resets"), [("", []), ("0-1-0000beef", [b"null", b'"draft"', b'"answer"'])]
 )
 def test_only_a_reader_that_starts_over_gets_the_resets_of_the_past(last_id, resets):
+    """Goal: no reader keeps text that was taken back. How: a new reader, and a stale id."""
     reading = StreamReading(bytes(24), 1, last_id)
     if last_id:
         reading.take(StreamPage(ReadStatus.OTHER_STREAM))
