@@ -14,7 +14,6 @@ import msgspec
 import pydantic
 import pytest
 import restate as sdk
-from restate import sessions
 from structlog.testing import capture_logs
 
 import restate_node
@@ -492,11 +491,12 @@ async def test_readers_learn_of_retries_and_pauses(restate) -> None:
 @pytest.mark.parametrize("is_reachable", [True, False])
 async def test_a_commit_keeps_the_text_of_a_session(restate, monkeypatch, is_reachable) -> None:
     """Goal: text and database agree. How: fail within a block, and before a commit."""
+    sessions = pytest.importorskip("restate.sessions")
     agent = sessions.SessionObject("Agent", migrations=["CREATE TABLE said (word TEXT)"])
     words = iter("axybc")
 
     @agent.handler
-    async def ask(ctx: sessions.SessionContext) -> None:
+    async def ask(ctx: Any) -> None:
         for word in words:
             async with restate_node.stream(ctx, "answer") as out:
                 await out.write(word)
@@ -515,10 +515,11 @@ async def test_a_commit_keeps_the_text_of_a_session(restate, monkeypatch, is_rea
 @pytest.mark.parametrize("is_within", [True, False])
 async def test_a_commit_within_a_block_gets_a_warning(restate, is_within: bool) -> None:
     """Goal: a session learns that a retry would lose committed text. How: the log."""
+    sessions = pytest.importorskip("restate.sessions")
     agent = sessions.SessionObject("Agent", migrations=["CREATE TABLE said (word TEXT)"])
 
     @agent.handler
-    async def ask(ctx: sessions.SessionContext) -> None:
+    async def ask(ctx: Any) -> None:
         for word in "ab":
             async with restate_node.stream(ctx, "answer") as out:
                 await out.write(word)
