@@ -75,6 +75,10 @@ class Leases:
         self._loop = asyncio.get_running_loop()
         self._stored = self._read_stored()
         self._absent = {holder.process: holder for holder in self._stored}
+        self._superseded: dict[str, LeaseHolder] = {}
+        """Absent here, and connected to another node. Its report may reach a third node after
+        ours, so we go on reporting them for `LEASE_S`: no table may lack their leases meanwhile.
+        """
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._is_refresh_due = False
         self._is_store_due = False
@@ -185,12 +189,9 @@ class Leases:
         reports = [(node, holder) for node, report in others.items() for holder in report.holders]
         reports += ((self.me, holder) for holder in (*connected, *self._absent.values()))
         table = LeaseTable(reports)
-        for process, holder in list(self._absent.items()):
-            if table.holders[process].connection > holder.connection:
-                self._forget(process)
-        self._presence.announce(
-            self._local.groups, (*connected, *self._absent.values()), self._local.departures
-        )
+        self._follow_reconnections(table)
+        own = (*connected, *self._absent.values(), *self._superseded.values())
+        self._presence.announce(self._local.groups, own, self._local.departures)
         self.table.set(table)
         if len(self._stored) <= PROMPT_HOLDERS_MAX:
             self._store()
@@ -202,6 +203,21 @@ class Leases:
         if not self._is_refresh_due:
             self._is_refresh_due = True
             self._loop.call_soon(self._on_change)
+
+    def _follow_reconnections(self, table: LeaseTable) -> None:
+        for process, holder in list(self._absent.items()):
+            if table.supersedes(holder):
+                self._forget(process)
+                self._superseded[process] = holder
+                self._loop.call_later(LEASE_S, self._stop_reporting, holder)
+        for process, holder in list(self._superseded.items()):
+            if not table.supersedes(holder) or table.nodes[process] == self.me:
+                del self._superseded[process]
+
+    def _stop_reporting(self, holder: LeaseHolder) -> None:
+        if self._superseded.get(holder.process) is holder:
+            del self._superseded[holder.process]
+            self._changed()
 
     def _adopt_workers_of_dead_nodes(self, living: set[GenerationalNodeId]) -> None:
         table = self.table.value
@@ -244,7 +260,7 @@ class Leases:
     def _store(self) -> None:
         self._is_store_due = False
         own = {one.process: one for one in self._presence.own.holders if one.state not in GONE}
-        holders = [_missing(holder) for _, holder in sorted(own.items())]
+        holders = [_missing(own[process]) for process in sorted(own.keys() - self._superseded)]
         if holders != self._stored:
             self._stored = holders
             with suppress(StoreError):  # A full disk must not keep workers out.

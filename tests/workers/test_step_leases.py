@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import ExitStack
 from datetime import timedelta
+from unittest.mock import patch
 
 import pytest
 import restate
@@ -16,6 +17,8 @@ from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.roles.worker.leader import step_results
 from restate_node.runtime import sdk_hooks
 from restate_node.runtime.simulated.hosts import Death, current_incarnation
+from restate_node.sim.workers.dialing import SimDialer
+from restate_node.workers.presence import Presence
 from tests.streams.readers import all_of, text_of
 from tests.waiting import until
 from tests.workers.step_lab import ONCE, in_lab
@@ -66,6 +69,33 @@ async def test_steps_outlive_links_and_leaders(lab, fault):
         for other in (*hosts, *NAMES[:2]):
             world.network.cut(other, "node-3")
     assert await asyncio.gather(*calls) == [str(key) for key in range(18)]
+    assert set(lab.starts.values()) == {1}
+
+
+@in_lab
+async def test_reports_of_a_reconnection_may_overtake_each_other(lab):
+    """Goal: the lease has no gap. How: a worker moves from the third node to the first, and the
+    second hears of that late.
+    """
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), 16)
+
+    def hear_late(presence, node, report):
+        is_late = (node.id, presence._me.id) == (first, second)
+        asyncio.get_running_loop().call_later(2 * is_late, hear, presence, node, report)
+
+    def join_first(dialer, _, link, join_at=SimDialer._join_at):
+        return join_at(dialer, "node-1", link)
+
+    await lab.open(handler, ("node-3",), ("node-2",), size=3)
+    world, host, hear = lab.world, next(iter(lab.workers)).host, Presence.hear
+    first, second = (world.nodes[name].workers.leases.me.id for name in NAMES[:2])
+    calls = [lab.call(key) for key in range(36)]
+    await lab.begun(36)
+    with patch.object(Presence, "hear", hear_late), patch.object(SimDialer, "_join_at", join_first):
+        world.network.reset(host, "node-3")
+        await asyncio.gather(*calls)
     assert set(lab.starts.values()) == {1}
 
 

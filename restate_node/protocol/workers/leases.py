@@ -47,6 +47,10 @@ class LeaseTable:
         holder = self.holders.get(process)
         return None if holder is None or holder.state in GONE else holder
 
+    def supersedes(self, holder: LeaseHolder) -> bool:
+        """Whether it has a later connection of the same process."""
+        return self.holders.get(holder.process, holder).connection > holder.connection
+
     def holder_of(self, invocation: str, uris: Container[str]) -> LeaseHolder | None:
         """Only the workers of these deployments count: others may not serve the invocation."""
         return next((one for one in self.leases.get(invocation, ()) if one.uri in uris), None)
