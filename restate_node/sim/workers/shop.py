@@ -98,7 +98,7 @@ class Shop:
         async def step() -> bytes:
             if is_check:
                 self._found(f"K4 violated: a check has run the step of {name}")
-            with self.steps.running(name):
+            with self.steps.running(f"{name} ({ctx.invocation})"):
                 await asyncio.sleep(step_seconds)
             return b""
 
