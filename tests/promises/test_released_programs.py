@@ -28,6 +28,8 @@ SUITES = {
 }
 LEFT_OUT = {
     "test_an_installation_needs_no_checkout": "it builds with the release's project file",
+    "test_whoever_does_not_use_it_is_left_alone": "it lists internal modules",
+    "test_a_plain_script_stays_light": "it lists internal modules",
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
