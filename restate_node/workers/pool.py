@@ -32,6 +32,7 @@ from restate_node.types.messages.workers import WorkerGroup
 from restate_node.workers.claims import SlotHolder, Wanted
 from restate_node.workers.fabric_pipe import FabricPipes
 from restate_node.workers.leases import Leases
+from restate_node.workers.link_exchange import invocation_of
 from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.relay import RelayedRequest, RemoteWorkers
@@ -78,6 +79,8 @@ class WorkerPool:
         self._pipes: FabricPipes | None = None
         self._relays: dict[GenerationalNodeId, RemoteWorkers] = {}
         self._lines: dict[Wanted, WaitingLine] = {}
+        self._rerouted: dict[str, float] = {}
+        """Invocations that the last change of the schema has rerouted keep their waiting time."""
         self._loads: dict[str, Counter[SlotHolder]] = {}
         self._following: asyncio.Task[None] | None = None
         self._at_first_worker: Callable[[], None] | None = None
@@ -194,9 +197,12 @@ class WorkerPool:
         if self._following is None:
             following = self._follow_schema(self._schema.value)
             self._following = self._tasks.spawn(TaskKind.WORKER, "waiting attempts", following)
-        if redirect is not None and self._overflow_timer is None:
+        if redirect is None or wanted.holder:
+            return line.open(address, head)
+        if self._overflow_timer is None:
             self._check_overflow_later()
-        return line.open(address, head, None if wanted.holder else redirect)
+        since_s = self._rerouted.pop(invocation_of(head), None) if self._rerouted else None
+        return line.open(address, head, redirect, since_s)
 
     def _check_overflow_later(self) -> None:
         def check() -> None:
@@ -287,10 +293,12 @@ class WorkerPool:
         while True:
             now = await self._schema.until(lambda schema, known=before: schema is not known)
             uris = {deployment.uri for deployment in now.deployments.values()}
+            self._rerouted = {}
             for (uri, service, needs_slot, *_), line in list(self._lines.items()):
                 latest = _latest(now, service)
                 has_moved = latest != _latest(before, service) and (latest and latest[0]) != uri
                 if needs_slot and (has_moved or uri not in uris):
+                    self._rerouted |= line.waiting_since()
                     line.dismiss(FailureCause.LEFT, "new calls go to another deployment")
             self._overflow()
             before = now

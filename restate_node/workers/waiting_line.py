@@ -28,6 +28,7 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.workers.claims import Claim, ClaimState, SlotHolder, Wanted
+from restate_node.workers.link_exchange import invocation_of
 from restate_node.workers.worker import SlottedExchange
 
 Redirect: TypeAlias = Callable[[str], tuple[EndpointAddress, RequestHead] | None]
@@ -103,6 +104,11 @@ class WaitingLine:
     def may_overflow(self) -> bool:
         return bool(self._unshared or self._overflow)
 
+    def waiting_since(self) -> dict[str, float]:
+        """By invocation, for the requests that may overflow."""
+        waiters = self._waiters.values()
+        return {invocation_of(one.head): one.since_s for one in waiters if one.redirect}
+
     def overflow_to(self, wanted: Wanted | None, holders: Mapping[SlotHolder, int]) -> None:
         """Let the requests that have waited long enough use these workers, too. None ends that."""
         if self._overflow is not None and self._overflow._wanted != wanted:
@@ -128,11 +134,15 @@ class WaitingLine:
         self._claim_enough()
 
     async def open(
-        self, address: EndpointAddress, head: RequestHead, redirect: Redirect | None = None
+        self,
+        address: EndpointAddress,
+        head: RequestHead,
+        redirect: Redirect | None = None,
+        since_s: float | None = None,
     ) -> SlottedExchange:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         opened: asyncio.Future[SlottedExchange] = self._loop.create_future()
-        self._waiters[opened] = _Waiter(address, head, self._loop.time(), redirect)
+        self._waiters[opened] = _Waiter(address, head, since_s or self._loop.time(), redirect)
         if head.dispatch is not None and head.dispatch.has_waited:
             self._waiters.move_to_end(opened, last=False)
         self._claim_enough()
