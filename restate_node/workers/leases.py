@@ -2,7 +2,8 @@
 
 Each node reports the workers that are connected to it, and those that it waits for: after their
 link has dropped, after their node has died, and after its own restart. For the last case it keeps
-their ids in a file, which changes only when a worker comes or goes.
+their ids in a file, which changes only when a worker comes or goes. The file also has the workers
+of the other nodes, in case these do not return from an outage of all.
 
 Drives `protocol.workers.leases`.
 """
@@ -13,7 +14,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 import structlog
@@ -25,7 +26,7 @@ from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S, GONE, LEASE_
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.services import Dispatch
 from restate_node.runtime.watch import Watch
-from restate_node.types.ids import GenerationalNodeId
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
 from restate_node.types.messages.workers import (
     FenceAttempts,
@@ -52,6 +53,8 @@ PROMPT_HOLDERS_MAX: Final = 16
 STORE_DELAY_S: Final = 1.0
 """A node with more workers writes its file with this delay, for many changes at once."""
 
+_Stored: TypeAlias = list[tuple[PlainNodeId, LeaseHolder]]
+
 
 class Leases:
     """Those of all workers, as one node knows them."""
@@ -74,7 +77,9 @@ class Leases:
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self._stored = self._read_stored()
-        self._absent = {holder.process: holder for holder in self._stored}
+        self._absent = {holder.process: holder for node, holder in self._stored if node == me.id}
+        self._unheard = [(node, holder) for node, holder in self._stored if node != me.id]
+        """The workers of the nodes that have not been alive since this one has started."""
         self._superseded: dict[str, LeaseHolder] = {}
         """Absent here, and connected to another node. Its report may reach a third node after
         ours, so we go on reporting them for `LEASE_S`: no table may lack their leases meanwhile.
@@ -85,15 +90,15 @@ class Leases:
         self.table = Watch(LeaseTable())
         fabric.router.on(FenceAttempts, self._on_fence)
         fabric.router.on(ReleaseLease, self._on_release)
-        for holder in self._stored:  # In case this node no longer opens a port for them.
+        for holder in list(self._absent.values()):  # In case no port opens for them any more.
             self._await(holder, DEAD_NODE_LEASE_S)
 
     # ------------------------------------------------------------ workers
 
     def open_port(self) -> None:
         """From now on, the workers from before the restart can reconnect."""
-        for holder in self._stored:
-            if self._absent.get(holder.process) == holder:
+        for node, holder in self._stored:
+            if node == self.me.id and self._absent.get(holder.process) == holder:
                 self._timers.pop(holder.process).cancel()
                 self._await(holder, LEASE_S)
 
@@ -149,6 +154,7 @@ class Leases:
             if node != self.me:
                 self._presence.hear(node, report)
             fenced.add(node)
+        self._adopt_unheard_workers()
         self._on_change()
 
     def unfenced(self, fenced: set[GenerationalNodeId]) -> frozenset[GenerationalNodeId]:
@@ -229,6 +235,17 @@ class Leases:
             else:
                 self._await(holder, LEASE_S)
 
+    def _adopt_unheard_workers(self) -> None:
+        self._forget_heard_nodes()
+        for _, holder in self._unheard:
+            if holder.process not in self.table.value.holders:
+                self._await(holder, DEAD_NODE_LEASE_S)
+        self._unheard = []
+
+    def _forget_heard_nodes(self) -> None:
+        alive = {node.id for node in self._presence.alive.value}
+        self._unheard = [(node, holder) for node, holder in self._unheard if node not in alive]
+
     def _await(self, holder: LeaseHolder, seconds: float) -> None:
         """Report the absent worker for at least so long."""
         due_s = self._loop.time() + seconds
@@ -260,16 +277,24 @@ class Leases:
     def _store(self) -> None:
         self._is_store_due = False
         own = {one.process: one for one in self._presence.own.holders if one.state not in GONE}
-        holders = [_missing(own[process]) for process in sorted(own.keys() - self._superseded)]
+        own = {process: own[process] for process in sorted(own.keys() - self._superseded)}
+        self._forget_heard_nodes()
+        table = self.table.value
+        holders = self._unheard + [(self.me.id, _missing(holder)) for holder in own.values()]
+        holders += (
+            (table.nodes[process].id, _missing(holder))
+            for process, holder in sorted(table.holders.items())
+            if process not in own and holder.state not in GONE
+        )
         if holders != self._stored:
             self._stored = holders
             with suppress(StoreError):  # A full disk must not keep workers out.
                 self._disk.write_file(HOLDERS_FILE, msgspec.json.encode(holders))
 
-    def _read_stored(self) -> list[LeaseHolder]:
+    def _read_stored(self) -> _Stored:
         try:
             content = self._disk.read_file(HOLDERS_FILE)
-            return msgspec.json.decode(content or b"[]", type=list[LeaseHolder])
+            return msgspec.json.decode(content or b"[]", type=_Stored)
         except (StoreError, *UNDECODABLE):
             return []
 

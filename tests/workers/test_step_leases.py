@@ -100,6 +100,27 @@ async def test_reports_of_a_reconnection_may_overtake_each_other(lab):
 
 
 @in_lab
+async def test_a_lease_outlasts_an_outage_from_which_its_node_does_not_return(lab):
+    """Goal: the others wait for its worker. How: kill three nodes, start two, and delay it."""
+
+    async def handler(ctx):
+        return await lab.step(ctx, ctx.key(), 16)
+
+    await lab.open(handler, ("node-3", "node-1"), ("node-2",), size=3)
+    world, late = lab.world, next(iter(lab.workers))
+    calls = [lab.call(key) for key in range(12)]
+    await lab.begun(12)
+    world.loop.pause(late)
+    for name in NAMES:
+        world.kill(name)
+    await world.cluster(2)
+    await asyncio.sleep(LEASE_S)
+    world.loop.resume(late)
+    await asyncio.gather(*calls)
+    assert set(lab.starts.values()) == {1}
+
+
+@in_lab
 async def test_a_restarted_node_waits_for_its_workers(lab):
     """Goal: the first worker to return does not get the other's step. How: delay that other."""
 
