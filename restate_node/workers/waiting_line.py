@@ -151,6 +151,8 @@ class WaitingLine:
             if head.dispatch is not None and head.dispatch.has_waited:  # It has, for a thread.
                 self._unshared[opened] = self._waiters[opened]._replace(since_s=-inf)
                 self._unshared.move_to_end(opened, last=False)
+            elif since_s and since_s < next(iter(self._unshared.values())).since_s:
+                self._unshared.move_to_end(opened, last=False)
         try:
             return await opened
         except asyncio.CancelledError:
