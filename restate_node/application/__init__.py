@@ -37,6 +37,6 @@ standard library, the SDK and light modules of ours. `restate_node.embedding` ha
 
 from restate_node.application.block import connect, embedded
 from restate_node.application.streams.block import stream
-from restate_node.runtime.sdk_hooks import should_stop
+from restate_node.runtime.step_context import should_stop
 
 __all__ = ["connect", "embedded", "should_stop", "stream"]

@@ -20,7 +20,7 @@ from importlib import import_module
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
-from restate_node.runtime import sdk_hooks
+from restate_node.runtime import sdk_hooks, step_context
 from restate_node.runtime.sdk_endpoint import endpoint_of, is_codec_defined
 
 OLDEST: Final = (0, 18)
@@ -28,7 +28,7 @@ LOGGERS: Final = (
     "restate.server",
     "restate.server_context",
     "restate.sessions._driver",
-    sdk_hooks.logger.name,
+    step_context.logger.name,
 )
 """They log a traceback for each failed attempt, and for each replay that a check ends."""
 _IN_URLS: Final = "%/?:@!$&'()*+,;="
@@ -179,13 +179,13 @@ def running_step(context: object) -> str | None:
     """
     if (step := _running_step(context)) is not None:
         return str(step.handle)
-    is_known = sdk_hooks.STEP.get() is None and sdk_hooks.attempt_of(context) is not None
+    is_known = step_context.STEP.get() is None and step_context.attempt_of(context) is not None
     return None if is_known and not is_detached(context) else ""
 
 
 def has_begun_steps(context: object) -> bool:
     """Whether the attempt has begun or replayed any step."""
-    attempt = sdk_hooks.attempt_of(context)
+    attempt = step_context.attempt_of(context)
     return attempt is not None and bool(attempt.steps)
 
 
@@ -211,12 +211,12 @@ def is_detached(context: object) -> bool:
     """Whether the caller lacks the context variables of its attempt, as the thread of a pool does.
     Nothing then tells which step it works for.
     """
-    return sdk_hooks.attempt_of(context) not in (None, sdk_hooks.ATTEMPT.get())
+    return step_context.attempt_of(context) not in (None, step_context.ATTEMPT.get())
 
 
 def loop_of_steps(context: object) -> AbstractEventLoop | None:
     """The loop of the handler, also for a thread."""
-    if (attempt := sdk_hooks.attempt_of(context)) is not None:
+    if (attempt := step_context.attempt_of(context)) is not None:
         return attempt.loop
     tasks = list(getattr(getattr(context, "tasks", None), "tasks", ()))
     return tasks[0].get_loop() if tasks else None
@@ -248,8 +248,8 @@ def database_wait() -> tuple[object, str] | None:
     return (database, "_settled") if hasattr(database, "_settled") else None
 
 
-def _running_step(context: object) -> sdk_hooks.RunningStep | None:
-    step = sdk_hooks.STEP.get()
+def _running_step(context: object) -> step_context.RunningStep | None:
+    step = step_context.STEP.get()
     return step if step is not None and step.context is context and not step.is_over else None
 
 

@@ -2,13 +2,13 @@
 
     hook                              gives
     VMWrapper.sys_run                 each step its position in the journal
-    create_run_coroutine              the step to its `StepHost`, and its failure to the log
+    create_run_coroutine              the step to `step_function`, and so to its `StepHost`
     create_poll_or_cancel_coroutine   a handler its cancellation or its end only after its steps
     LazyFuture.__await__              concurrent coroutines to `ordered_waits`
     sleep, do_raw_call                a negative delay the meaning "now"
 
 `number_steps` changes no behaviour, and applies to any process that imports this package. `install`
-adds the rest. Both leave out the hooks whose `_NEEDS` the SDK does not meet.
+adds the rest. Both leave out the hooks that `sdk_compatibility` rejects.
 
 Applications import this module, so it MUST need only the standard library.
 """
@@ -16,152 +16,53 @@ Applications import this module, so it MUST need only the standard library.
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
-import inspect
 import logging
 import sys
 from collections.abc import Callable, Coroutine
-from contextvars import ContextVar, copy_context
 from datetime import timedelta
-from functools import cache, partial, reduce
+from functools import cache, partial
 from types import SimpleNamespace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from restate_node.runtime.ordered_waits import OrderedWaits, WaitsChanged
-from restate_node.runtime.step_host import STEP_HOST, StepCall, StepHost
-from restate_node.types.execution.step_codes import UNSERIALIZABLE_RESULT
+from restate_node.runtime.sdk_compatibility import NUMBERS, ORDER, STEPS, missing_guarantees
+from restate_node.runtime.step_context import (
+    ATTEMPT,
+    STEP,
+    UNSEEN,
+    HookedAttempt,
+    RunningStep,
+    logger,
+    should_stop,
+)
+from restate_node.runtime.step_function import Function, refuse_if_stray, step_result
+from restate_node.runtime.step_host import STEP_HOST
 
 MODULE: Final = "restate.server_context"
-logger = logging.getLogger("restate_node.steps")
 on_last_attempt: Final[list[Callable[[Exception], None]]] = []
 """These get the error of a step that has no attempt left. The SDK sends only its message."""
 
-NUMBERS: Final = "a retried step may leave its text in a stream"
-STEPS: Final = "a running step may be started again"
-ORDER: Final = "concurrent coroutines may stall, or get each other's results"
-_CONTEXT: Final = "ServerInvocationContext."
-_NEEDS: Final = {
-    NUMBERS: {
-        "VMWrapper.__init__": "headers",
-        "VMWrapper.sys_run": "name",
-        _CONTEXT + "run_typed": "sys_run create_run_coroutine",
-        _CONTEXT + "create_run_coroutine": "handle action serde serialize vm",
-    },
-    STEPS: {
-        "invoke_handler": "ctx",
-        "RetryableError.__init__": "status_code",
-        "ServerTeardownEvent.is_set": "",
-        _CONTEXT + "__init__": "invocation random_seed run_coros_to_execute",
-        _CONTEXT + "enter": "invoke_handler SdkInternalBaseException DisconnectedException",
-        _CONTEXT + "sleep": "delta",
-        _CONTEXT + "do_raw_call": "service handler input_param send_delay",
-        _CONTEXT + "must_take_notification": "handle",
-        _CONTEXT + "create_poll_or_cancel_coroutine": "take_and_send_output TerminalError",
-    },
-    ORDER: {
-        "LazyFuture.__await__": "get",
-        "VMWrapper.is_completed": "handle",
-        "ReceiveChannel.enqueue_restate_event": "",
-        _CONTEXT + "create_poll_or_cancel_coroutine": "do_progress receive tasks",
-    },
-}
-"""What happens without a group of hooks; its functions, and names that they must use. Each group
-needs those before it.
-"""
 START_TURNS: Final = 4
-START_S_MAX: Final = 0.05
-"""Within these, a task that the handler has just created reaches its first wait."""
+"""In so many turns of the loop, a task that the handler has just created reaches its first wait."""
 OWN_TASKS: Final = (
     "ServerInvocationContext._create_fetch_result_coroutine.<locals>.fetch_result",
     "ReceiveChannel.__init__.<locals>.loop",
 )
 """The SDK's most frequent tasks that run no handler and no step."""
-_UNNUMBERED: Final[tuple[Any, str]] = None, ""
 _SERIALIZED: Final = SimpleNamespace(serialize=bytes)
 
-Function: TypeAlias = Callable[..., Any]
-
-
-class StrayCancellation(RuntimeError):
-    """Takes the place of a `CancelledError` from a handler or step that is not cancelled. The SDK
-    would take that for the end of the attempt, and report nothing.
-    """
-
-    def __init__(self) -> None:
-        super().__init__("the code has raised CancelledError, as when it awaits a cancelled task")
-
-
-class RunningStep:
-    """A step, for the code within it."""
-
-    is_over = False
-    failure: Exception | None = None
-
-    def __init__(self, context: Any, handle: int, attempt: HookedAttempt) -> None:
-        self.context = context
-        self.handle = handle
-        self.attempt = attempt
-        self.position, self.name = attempt.steps.get(handle, _UNNUMBERED)
-
-
-class HookedAttempt:
-    """What the hooks know of one attempt."""
-
-    host: StepHost | None = None
-    task: asyncio.Task[Any] | None = None
-    context: Any = None
-    """Both while its handler runs."""
-    poller: _SdkPoller | None = None
-    """Only once its handler waits for several things."""
-    is_polling = False
-    polling_since_s = 0.0
-    has_failed_step = False
-    """The failure of a step has ended it."""
-    abandoned: tuple[int, ...] = ()
-    """The handles of waits that were cancelled, as by `asyncio.timeout`."""
-
-    def __init__(self, *, has_positions: bool) -> None:
-        self.has_positions = has_positions
-        self.loop: Any = asyncio._get_running_loop()  # pyright: ignore[reportPrivateUsage]
-        self.steps: dict[int, tuple[Any, str]] = {}
-        """Position or None, and name, by handle."""
-
-
-ATTEMPT: Final = ContextVar[HookedAttempt | None]("attempt", default=None)
-STEP: Final = ContextVar[RunningStep | None]("step", default=None)
-_UNSEEN: Final = HookedAttempt(has_positions=False)
-"""Stands for the attempts that have begun before `number_steps`."""
 _sdk: Any = None
 _plain: Final = SimpleNamespace()
 """The functions of the SDK that hooks have replaced."""
 
 
-def should_stop() -> bool:
-    """Whether the result of the calling step is no longer needed, because its invocation is
-    cancelled, killed or has ended. A long `def` step can ask this, and then return or raise.
-    Outside of steps it is False.
-    """
-    if (step := STEP.get()) is None:
-        return False
-    host = step.attempt.host
-    return step.is_over if host is None else host.should_stop()
-
-
-def attempt_of(context: object) -> HookedAttempt | None:
-    """None for a session, and for an attempt that has begun before `number_steps`."""
-    attempt = getattr(getattr(context, "vm", None), "hooked", _UNSEEN)
-    return attempt if attempt is not _UNSEEN and hasattr(context, "create_run_coroutine") else None
-
-
 @cache
 def number_steps() -> list[str]:
-    """The SDK MUST be loaded. Returns the keys of the `_NEEDS` that it does not meet."""
+    """The SDK MUST be loaded. Returns the guarantees that are missing with it."""
     global _sdk
     _sdk = sys.modules.get(MODULE)
-    fits = [all(_fits(*need) for need in group.items()) for group in _NEEDS.values()]
-    lost = list(_NEEDS)[[*fits, False].index(False) :]
-    if NUMBERS not in lost:
-        _sdk.VMWrapper.hooked = _UNSEEN
+    if NUMBERS not in (lost := missing_guarantees(_sdk)):
+        _sdk.VMWrapper.hooked = UNSEEN
         _replace(_sdk.VMWrapper, __init__=_begin_attempt, sys_run=_add_step)
         _replace(_sdk.ServerInvocationContext, create_run_coroutine=_follow_step)
     return lost
@@ -187,15 +88,6 @@ def install() -> None:
     logging.getLogger(MODULE).addFilter(_is_news)
     if ORDER not in lost:
         _replace(_sdk.LazyFuture, __await__=_await_future)
-
-
-def _fits(path: str, names: str) -> bool:
-    try:
-        code = inspect.unwrap(reduce(getattr, path.split("."), _sdk)).__code__
-    except AttributeError:
-        return False
-    codes: list[Any] = [code, *filter(inspect.iscode, code.co_consts)]
-    return set(names.split()) <= {name for one in codes for name in one.co_names + one.co_varnames}
 
 
 def _replace(owner: object, **hooks: Function) -> None:
@@ -241,7 +133,7 @@ async def _run_step(
     context: Any, handle: int, action: Function, serde: Any, *options: Any, **named: Any
 ) -> None:
     step = RunningStep(context, handle, context.vm.hooked)
-    outcome = partial(_outcome, step, action, serde)
+    outcome = partial(step_result, step, action, serde)
     try:
         await _plain.create_run_coroutine(context, handle, outcome, _SERIALIZED, *options, **named)
     except Exception:  # The state machine raises when a failure ends the attempt.
@@ -252,83 +144,10 @@ async def _run_step(
             report(step.failure)
 
 
-async def _outcome(step: RunningStep, action: Function, serde: Any) -> bytes:
-    is_async = inspect.iscoroutinefunction(action)
-    work = partial(_work, step, action, serde, is_async)
-    host = step.attempt.host
-    try:
-        if host is None:
-            return await work()
-        return await host.run_step(StepCall(step.position, step.name, work, is_async))
-    except _sdk.TerminalError:
-        raise
-    except Exception as error:
-        step.failure = error
-        # An attempt reports one failure. A second one waits for the next attempt.
-        if host is not None and not step.attempt.has_failed_step:
-            host.forget_step(step.position)
-        raise
-
-
-async def _work(step: RunningStep, action: Function, serde: Any, is_async: bool) -> bytes:
-    STEP.set(step)
-    try:
-        if not is_async:
-            job = partial(_work_in_thread, step, action, serde)
-            return await asyncio.get_running_loop().run_in_executor(None, copy_context().run, job)
-        try:
-            return _serialized(step, await action(), serde)
-        except asyncio.CancelledError as error:
-            _refuse_if_stray(error)
-            raise
-    except Exception as error:
-        _log_failure(step, error)
-        raise
-    finally:
-        step.is_over = True
-
-
-def _work_in_thread(step: RunningStep, action: Function, serde: Any) -> bytes:
-    try:
-        return _serialized(step, action(), serde)
-    except (asyncio.CancelledError, concurrent.futures.CancelledError) as error:
-        raise StrayCancellation from error
-    except StopIteration as error:  # No future can have it.
-        raise RuntimeError("the step has raised StopIteration") from error
-
-
-def _serialized(step: RunningStep, result: object, serde: Any) -> bytes:
-    try:
-        return b"" + serde.serialize(result)
-    except (_sdk.TerminalError, _sdk.RetryableError):
-        raise
-    except Exception as error:
-        text = (
-            f"the step {step.name!r} has returned a {type(result).__qualname__} that cannot be "
-            f"serialized ({error}): return JSON, or give the step a serde"
-        )
-        raise _sdk.RetryableError(text, status_code=UNSERIALIZABLE_RESULT) from error
-
-
-def _log_failure(step: RunningStep, error: Exception) -> None:
-    """A terminal error is an answer that the handler has chosen, and no bug."""
-    is_meant = isinstance(error, _sdk.TerminalError) or should_stop()
-    level = logging.INFO if is_meant else logging.ERROR
-    invocation = step.context.invocation.invocation_id
-    logger.log(level, "the step %r of %s has failed", step.name, invocation, exc_info=error)
-    if not is_meant and (sentry := sys.modules.get("sentry_sdk")) is not None:
-        sentry.capture_exception(error)  # From release 3 on, it ignores the log by default.
-
-
 def _is_news(record: logging.LogRecord) -> bool:
     """The SDK logs a failed step as an error of its state machine, without the user's code."""
     attempt = ATTEMPT.get()
     return attempt is None or not (attempt.has_failed_step and record.exc_info)
-
-
-def _refuse_if_stray(error: asyncio.CancelledError) -> None:
-    if (task := asyncio.current_task()) is not None and not task.cancelling():
-        raise StrayCancellation from error
 
 
 def _has_attempt_finished(event: object) -> bool:
@@ -355,10 +174,14 @@ async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
     try:
         return await _plain.invoke_handler(*arguments, ctx=ctx, **named)
     except asyncio.CancelledError as error:
-        _refuse_if_stray(error)
+        refuse_if_stray(error)
         raise
     except Exception as error:
-        _leave_steps(attempt, error)
+        host = attempt.host
+        if host and host.has_running_steps and not isinstance(error, _sdk.TerminalError):
+            attempt.note_handler_error(error)
+            if getattr(ctx.handler, "context_managers", None):  # The SDK closes them next.
+                await _outlast_steps(ctx, attempt)
         raise
     except BaseExceptionGroup as group:  # The SDK knows its own exceptions only outside of a group.
         if group.subgroup(_sdk.SdkInternalBaseException) is None:  # pyright: ignore
@@ -368,50 +191,22 @@ async def _invoke(*arguments: Any, ctx: Any, **named: Any) -> bytes:
         attempt.task = attempt.context = None
 
 
-def _leave_steps(attempt: HookedAttempt, error: BaseException) -> None:
-    """The handler has raised. Its steps go on, except those for which its own timeout is over."""
-    if (
-        attempt.host is None
-        or not attempt.host.has_running_steps
-        or isinstance(error, _sdk.TerminalError)
-    ):
-        return
-    if not _is_timeout(error):
-        _warn_of_blocks(type(error).__name__)
-        return
-    for handle in filter(attempt.steps.__contains__, attempt.abandoned):
-        attempt.host.cancel_step(attempt.steps[handle][0])
-
-
-@cache
-def _warn_of_blocks(error: str) -> None:
-    logger.warning(
-        "a handler has raised %s beside a running step, and has left its `with` blocks: open what "
-        "a step uses within the step",
-        error,
-    )
-
-
-def _is_timeout(error: BaseException) -> bool:
-    inner = filter(None, (error.__context__, *getattr(error, "exceptions", ())))
-    return isinstance(error, TimeoutError) or any(map(_is_timeout, inner))
-
-
 async def _wait(context: Any, target: Any) -> None:
     attempt: HookedAttempt = context.vm.hooked
     try:
         # The result of a new step comes only after all new tasks have begun.
         is_new_step = getattr(target, "handle", None) in context.run_coros_to_execute
         is_new_step = is_new_step and not context.vm.is_replaying()
-        if (is_new_step or await _waits_alone(attempt, target)) and attempt.poller is None:
+        if (is_new_step or await _waits_alone(attempt, target)) and attempt.waits is None:
             try:
                 return await _poll(context, attempt, target)
             except WaitsChanged:
                 pass
-        attempt.poller = attempt.poller or _SdkPoller(context, attempt)
+        if attempt.waits is None:
+            attempt.waits = OrderedWaits(_SdkPoller(context, attempt))
         if attempt.host and not attempt.steps.keys() >= set(_handles(target)):
             attempt.host.note_other_wait()
-        await attempt.poller.waits.wait(target)
+        await attempt.waits.wait(target)
     except asyncio.CancelledError:
         attempt.abandoned += tuple(_handles(target))
         if attempt.host is not None:
@@ -422,7 +217,7 @@ async def _wait(context: Any, target: Any) -> None:
 async def _waits_alone(attempt: HookedAttempt, target: Any) -> bool:
     if ORDER in number_steps():
         return True
-    for _ in range(START_TURNS if attempt.poller is None else 0):
+    for _ in range(START_TURNS if attempt.waits is None else 0):
         await asyncio.sleep(0)
     return len(_handles(target)) == 1
 
@@ -489,32 +284,14 @@ def _take_output(machine: Any) -> bytes | None:
 def _await_future(future: Any) -> Any:
     attempt = ATTEMPT.get()
     if attempt is not None and attempt.task is not None:
-        if attempt.is_polling and attempt.has_positions and _has_other_waits(attempt):
+        if attempt.is_polling:
             caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
-            _warn_of_order(caller.f_code.co_filename, caller.f_lineno)
-        if attempt.poller is None and asyncio.current_task() is not attempt.task:
-            attempt.poller = _SdkPoller(attempt.context, attempt)
-        if attempt.poller is not None:
-            attempt.poller.waits.note_activity()
+            attempt.note_wait_during_poll(caller.f_code.co_filename, caller.f_lineno)
+        if attempt.waits is None and asyncio.current_task() is not attempt.task:
+            attempt.waits = OrderedWaits(_SdkPoller(attempt.context, attempt))
+        if attempt.waits is not None:
+            attempt.waits.note_activity()
     return future.get().__await__()
-
-
-def _has_other_waits(attempt: HookedAttempt) -> bool:
-    """A task that only begins may meet the handler's first poll, which is harmless."""
-    if attempt.poller is None or not attempt.poller.has_polled:
-        return attempt.loop.time() - attempt.polling_since_s > START_S_MAX
-    return bool(attempt.poller.waits)
-
-
-@cache
-def _warn_of_order(file: str, line: int) -> None:
-    logger.warning(
-        "%s:%d: this asyncio task has waited for something outside of the journal, while another "
-        "task uses ctx. A replay may swap their results: move that wait into a step, or use "
-        "restate.gather",
-        file,
-        line,
-    )
 
 
 class _SdkPoller:
@@ -523,17 +300,15 @@ class _SdkPoller:
     def __init__(self, context: Any, attempt: HookedAttempt) -> None:
         self._context = context
         self._attempt = attempt
-        self.has_polled = False
         self._is_interrupted = False
         self._plain_progress = context.vm.do_progress
         context.vm.do_progress = self._progress
-        self.waits = OrderedWaits(self)
 
     async def poll_any(self, targets: list[Any]) -> None:
         if self._attempt.is_polling:  # The poll from before the second coroutine ends first.
             await asyncio.sleep(0.001)
             raise WaitsChanged
-        self.has_polled = True
+        self._attempt.has_ordered_polls = True
         self._is_interrupted = False
         if not hasattr(_sdk, "SingleUnresolvedFuture"):
             first = [handle for target in targets for handle in target]

@@ -62,7 +62,7 @@ AMBIENT_EXCEPTIONS = {
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
-    "restate_node/runtime/sdk_hooks.py": "catches an error in the threads of steps",
+    "restate_node/runtime/step_function.py": "catches an error in the threads of steps",
     "restate_node/dev/keeper.py": "a program of its own, which must notice its parent's end",
     "restate_node/dev/process_group.py": "a program for people: it starts a node, and is none",
     "restate_node/node/job_child.py": "a program of its own, which must notice its parent's end",

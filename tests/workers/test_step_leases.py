@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, asynccontextmanager
 from datetime import timedelta
 from unittest.mock import patch
 
@@ -15,7 +15,7 @@ import restate_node
 from restate_node.application.steps import runner
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.roles.worker.leader import step_results
-from restate_node.runtime import sdk_hooks
+from restate_node.runtime import step_context
 from restate_node.runtime.simulated.hosts import Death, current_incarnation
 from restate_node.sim.workers.dialing import SimDialer
 from restate_node.workers.presence import Presence
@@ -247,7 +247,7 @@ async def test_a_result_is_stored_without_an_attempt(lab, attempts):
 async def test_a_bug_in_a_task_group_spares_the_step(lab, caplog):
     """Goal: the retry joins it, and a warning names the blocks. How: a sibling raises once."""
     errors = [KeyError("bug")]
-    sdk_hooks._warn_of_blocks.cache_clear()
+    step_context._warn_of_blocks.cache_clear()
 
     async def handler(ctx):
         async def charge():
@@ -262,6 +262,31 @@ async def test_a_bug_in_a_task_group_spares_the_step(lab, caplog):
     await lab.open(handler)
     await lab.call()
     assert lab.starts == {"charge": 1, "ask": 1} and "has left its `with` blocks" in caplog.text
+
+
+@in_lab
+async def test_a_bug_leaves_the_context_managers_open(lab):
+    """Goal: those of the service close after the step. How: the handler raises once beside it."""
+    errors = [KeyError("bug")]
+
+    @asynccontextmanager
+    async def session():
+        try:
+            yield
+        finally:
+            lab.events.append("closed")
+
+    async def handler(ctx):
+        charge = lab.step(ctx, "charge", 3)
+        await restate.select(charge=charge, ask=lab.step(ctx, "ask", 0.1))
+        if errors:
+            raise errors.pop()
+        await charge
+
+    await lab.open(handler, invocation_context_managers=[session])
+    await lab.call()
+    assert lab.starts == {"charge": 1, "ask": 1}
+    assert lab.events == ["ask ended", "charge ended", "closed", "closed"]
 
 
 @in_lab

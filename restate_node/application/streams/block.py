@@ -17,7 +17,7 @@ from restate_node.application.streams.carriers import CARRIER, Carrier, HttpCarr
 from restate_node.application.streams.chunks import UnwritableValue, chunks_of
 from restate_node.application.streams.destination import StreamDestination
 from restate_node.application.streams.passage import Passage
-from restate_node.runtime import python_sdk, sdk_hooks
+from restate_node.runtime import python_sdk, step_context
 from restate_node.types.execution.streams import (
     INCOMPLETE_MESSAGE,
     NAME_CHARACTERS_MAX,
@@ -251,7 +251,7 @@ class OpenBlock:
         return (
             self._passage.is_cancelled
             or self._step in self._destination.cancelled_steps
-            or (sdk_hooks.should_stop() and self._is_in_step)
+            or (step_context.should_stop() and self._is_in_step)
         )
 
     @property

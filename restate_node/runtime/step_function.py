@@ -1,0 +1,109 @@
+"""Calls the function of a step, serializes its result, and logs its failure.
+
+Applications import this module, so it MUST need only the standard library.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import inspect
+import logging
+import sys
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+from typing import Any, TypeAlias
+
+from restate_node.runtime.step_context import STEP, RunningStep, logger, should_stop
+from restate_node.runtime.step_host import StepCall
+from restate_node.types.execution.step_codes import UNSERIALIZABLE_RESULT
+
+Function: TypeAlias = Callable[..., Any]
+
+
+class StrayCancellation(RuntimeError):
+    """Takes the place of a `CancelledError` from a handler or step that is not cancelled. The SDK
+    would take that for the end of the attempt, and report nothing.
+    """
+
+    def __init__(self) -> None:
+        super().__init__("the code has raised CancelledError, as when it awaits a cancelled task")
+
+
+async def step_result(step: RunningStep, action: Function, serde: Any) -> bytes:
+    """Run the step, or let its host join the one that runs. Raises its error."""
+    is_async = inspect.iscoroutinefunction(action)
+    work = partial(_work, step, action, serde, is_async)
+    host = step.attempt.host
+    try:
+        if host is None:
+            return await work()
+        return await host.run_step(StepCall(step.position, step.name, work, is_async))
+    except _errors().TerminalError:
+        raise
+    except Exception as error:
+        step.failure = error
+        # An attempt reports one failure. A second one waits for the next attempt.
+        if host is not None and not step.attempt.has_failed_step:
+            host.forget_step(step.position)
+        raise
+
+
+async def _work(step: RunningStep, action: Function, serde: Any, is_async: bool) -> bytes:
+    STEP.set(step)
+    try:
+        if not is_async:
+            job = partial(_work_in_thread, step, action, serde)
+            return await asyncio.get_running_loop().run_in_executor(None, copy_context().run, job)
+        try:
+            return _serialized(step, await action(), serde)
+        except asyncio.CancelledError as error:
+            refuse_if_stray(error)
+            raise
+    except Exception as error:
+        _log_failure(step, error)
+        raise
+    finally:
+        step.is_over = True
+
+
+def _work_in_thread(step: RunningStep, action: Function, serde: Any) -> bytes:
+    try:
+        return _serialized(step, action(), serde)
+    except (asyncio.CancelledError, concurrent.futures.CancelledError) as error:
+        raise StrayCancellation from error
+    except StopIteration as error:  # No future can have it.
+        raise RuntimeError("the step has raised StopIteration") from error
+
+
+def _serialized(step: RunningStep, result: object, serde: Any) -> bytes:
+    try:
+        return b"" + serde.serialize(result)
+    except (_errors().TerminalError, _errors().RetryableError):
+        raise
+    except Exception as error:
+        text = (
+            f"the step {step.name!r} has returned a {type(result).__qualname__} that cannot be "
+            f"serialized ({error}): return JSON, or give the step a serde"
+        )
+        raise _errors().RetryableError(text, status_code=UNSERIALIZABLE_RESULT) from error
+
+
+def _log_failure(step: RunningStep, error: Exception) -> None:
+    """A terminal error is an answer that the handler has chosen, and no bug."""
+    is_meant = isinstance(error, _errors().TerminalError) or should_stop()
+    level = logging.INFO if is_meant else logging.ERROR
+    invocation = step.context.invocation.invocation_id
+    logger.log(level, "the step %r of %s has failed", step.name, invocation, exc_info=error)
+    if not is_meant and (sentry := sys.modules.get("sentry_sdk")) is not None:
+        sentry.capture_exception(error)  # From release 3 on, it ignores the log by default.
+
+
+def refuse_if_stray(error: asyncio.CancelledError) -> None:
+    if (task := asyncio.current_task()) is not None and not task.cancelling():
+        raise StrayCancellation from error
+
+
+def _errors() -> Any:
+    return sys.modules["restate.exceptions"]
