@@ -18,7 +18,7 @@ from contextlib import suppress
 
 from restate_node.dev.console import say
 from restate_node.dev.tracebacks import NewTracebacks
-from restate_node.runtime import python_sdk, sdk_hooks
+from restate_node.runtime import python_sdk, step_function
 from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
@@ -74,7 +74,7 @@ def main(target: str, descriptor: str) -> None:
     for name in python_sdk.LOGGERS:  # `call_feed` prints each kind of failure once.
         logging.getLogger(name).addFilter(lambda record: not record.exc_info)
     tracebacks = NewTracebacks()
-    sdk_hooks.on_last_attempt.append(
+    step_function.on_last_attempt.append(
         lambda error: say(*tracebacks.lines("".join(traceback.format_exception(error))))
     )
     application = load(target)

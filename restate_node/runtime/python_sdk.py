@@ -197,9 +197,9 @@ def request_of(context: Any) -> Any:
     return context.request if is_session(context) else context.request()
 
 
-async def send_message(context: Any, kind: int) -> None:
-    """Put a message without a payload between those that the SDK sends to the node."""
-    frame = kind.to_bytes(2) + bytes(6)
+async def send_message(context: Any, kind: int, payload: bytes = b"") -> None:
+    """Put a message between those that the SDK sends to the node."""
+    frame = kind.to_bytes(2) + bytes(2) + len(payload).to_bytes(4) + payload
     if is_session(context):
         context._call_host.driver._output.put_nowait(frame)
         return

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from datetime import timedelta
 from functools import cache, partial
 from types import SimpleNamespace
@@ -35,13 +35,15 @@ from restate_node.runtime.step_context import (
     logger,
     should_stop,
 )
-from restate_node.runtime.step_function import Function, refuse_if_stray, step_result
+from restate_node.runtime.step_function import (
+    Function,
+    refuse_if_stray,
+    report_last_attempt,
+    step_result,
+)
 from restate_node.runtime.step_host import STEP_HOST
 
 MODULE: Final = "restate.server_context"
-on_last_attempt: Final[list[Callable[[Exception], None]]] = []
-"""These get the error of a step that has no attempt left. The SDK sends only its message."""
-
 START_TURNS: Final = 4
 """In so many turns of the loop, a task that the handler has just created reaches its first wait."""
 OWN_TASKS: Final = (
@@ -140,8 +142,7 @@ async def _run_step(
         step.attempt.has_failed_step = True
         raise
     if step.failure is not None:
-        for report in on_last_attempt:
-            report(step.failure)
+        await report_last_attempt(step, step.failure)
 
 
 def _is_news(record: logging.LogRecord) -> bool:

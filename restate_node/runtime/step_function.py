@@ -10,14 +10,23 @@ import concurrent.futures
 import inspect
 import logging
 import sys
+import traceback
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from restate_node.runtime.step_context import STEP, RunningStep, logger, should_stop
 from restate_node.runtime.step_host import StepCall
-from restate_node.types.execution.step_codes import UNSERIALIZABLE_RESULT
+from restate_node.types.execution.step_codes import (
+    UNSERIALIZABLE_RESULT,
+    StepError,
+    both_ends,
+)
+
+REPORTED_CHARACTERS_MAX: Final = 4096
+on_last_attempt: Final[list[Callable[[Exception], None]]] = []
+"""These get the error of a step that has no attempt left."""
 
 Function: TypeAlias = Callable[..., Any]
 
@@ -48,6 +57,18 @@ async def step_result(step: RunningStep, action: Function, serde: Any) -> bytes:
         if host is not None and not step.attempt.has_failed_step:
             host.forget_step(step.position)
         raise
+
+
+async def report_last_attempt(step: RunningStep, error: Any) -> None:
+    """The SDK has turned the error into the step's result, which has no traceback."""
+    for report in on_last_attempt:
+        report(error)
+    if step.attempt.host is not None:
+        is_retryable = isinstance(error, _errors().RetryableError)
+        code, message = (error.status_code, error.message) if is_retryable else (500, repr(error))
+        frames = "".join(traceback.format_exception(error))
+        texts = message[:REPORTED_CHARACTERS_MAX], both_ends(frames, REPORTED_CHARACTERS_MAX)
+        await step.attempt.host.report_error(step.context, StepError(step.name, code, *texts))
 
 
 async def _work(step: RunningStep, action: Function, serde: Any, is_async: bool) -> bytes:

@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Final, NamedTuple, Protocol
 
+from restate_node.types.execution.step_codes import StepError
+
 
 class StepCall(NamedTuple):
     """A step that a handler wants to run."""
@@ -38,6 +40,10 @@ class StepHost(Protocol):
 
     def forget_step(self, position: int) -> None:
         """The journal has its outcome, or it has failed and must run again."""
+        ...
+
+    async def report_error(self, context: object, error: StepError) -> None:
+        """A step has no attempt left."""
         ...
 
     def cancel_step(self, position: int) -> None:

@@ -10,6 +10,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any, Final
 
+import msgspec
+
 from restate_node.types.execution.attempts import (
     JOURNAL_MISMATCH,
     PROTOCOL_VIOLATION,
@@ -29,6 +31,8 @@ from restate_node.types.execution.journal import (
     MessageType,
     Step,
 )
+from restate_node.types.execution.step_codes import StepError
+from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import service_commands, service_notifications
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_frames import (
@@ -153,6 +157,21 @@ def read_error(payload: bytes) -> AttemptFailure:
         next_retry_delay_ms=_optional(message, "next_retry_delay"),
         behavior=_BEHAVIORS.get(message.behavior, FailureBehavior.RETRY),
         error_code=_ERROR_CODES.get(message.code, ErrorCode.SERVICE_ERROR),
+    )
+
+
+def read_step_error(payload: bytes) -> AttemptFailure:
+    """Decode a `STEP_ERROR_MESSAGE`."""
+    try:
+        error = msgspec.json.decode(payload, type=StepError)
+    except UNDECODABLE as problem:
+        raise MalformedMessage(f"malformed error of a step: {problem}") from None
+    return AttemptFailure(
+        code=error.code,
+        message=_cut(error.message, MESSAGE_CHARACTERS_MAX),
+        stacktrace=_cut(error.traceback, STACKTRACE_CHARACTERS_MAX),
+        related_command_name=_cut(error.step, NAME_CHARACTERS_MAX) or None,
+        related_command_type=MessageType.RUN_COMMAND,
     )
 
 

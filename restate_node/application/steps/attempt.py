@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import ContextVar
@@ -17,6 +18,7 @@ from restate_node.application.streams.carriers import Carrier
 from restate_node.runtime import python_sdk
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.step_host import StepCall
+from restate_node.types.execution.step_codes import STEP_ERROR_MESSAGE, StepError
 
 STOP_POLL_S: Final = 0.05
 STOP_WARNING_S: Final = 10.0
@@ -123,6 +125,11 @@ class Attempt:
         step = None if self.stream.is_over else self.execution.steps.pop(position, None)
         if step and step.is_running:  # Another worker has run it after the end of this lease.
             step.stop()
+
+    async def report_error(self, context: object, error: StepError) -> None:
+        if self.execution.is_leased and not self.stream.is_over:
+            payload = json.dumps(error, ensure_ascii=False).encode(errors="replace")
+            await python_sdk.send_message(context, STEP_ERROR_MESSAGE, payload)
 
     def cancel_step(self, position: int) -> None:
         if (step := self.execution.steps.get(position)) is not None and not self.stream.is_over:

@@ -20,7 +20,7 @@ because `protocol` and `wire` do not import each other.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -52,6 +52,7 @@ from restate_node.types.execution.journal import (
     Step,
     is_command,
 )
+from restate_node.types.execution.step_codes import STEP_ERROR_MESSAGE
 from restate_node.types.execution.streams import INCOMPLETE_MESSAGE
 
 
@@ -73,6 +74,8 @@ class EntriesProposed(msgspec.Struct, frozen=True):
     acknowledge: list[int]
     has_lost_text: bool = False
     """The service has reported before that it cannot write to the stream."""
+    step_errors: tuple[AttemptFailure, ...] = ()
+    """Of steps that have no attempt left."""
 
 
 class Awaiting(msgspec.Struct, frozen=True):
@@ -139,6 +142,8 @@ class ServiceCodec(StepCodec, Protocol):
 
     def read_error(self, payload: bytes) -> AttemptFailure: ...
 
+    def read_step_error(self, payload: bytes) -> AttemptFailure: ...
+
     def read_suspension(self, payload: bytes) -> AwaitPoint: ...
 
     def read_awaiting_on(self, payload: bytes) -> AwaitPoint: ...
@@ -154,6 +159,7 @@ class Session:
     """The state of one attempt. It is never reused."""
 
     _has_lost_text = False
+    _step_errors: tuple[AttemptFailure, ...] = ()
 
     def __init__(
         self, begin: SessionBegin, codec: ServiceCodec, options: SessionOptions | None = None
@@ -209,8 +215,9 @@ class Session:
                     break
         except MalformedMessage as error:
             last = self._end(AttemptFailed(violation(error)))
-        if self._has_lost_text:
-            batch = EntriesProposed(batch.entries, batch.acknowledge, has_lost_text=True)
+        if (self._has_lost_text or self._step_errors) and batch.entries:
+            errors, self._step_errors = self._step_errors, ()
+            batch = EntriesProposed(batch.entries, batch.acknowledge, self._has_lost_text, errors)
         events: list[SessionEvent] = [batch] if batch.entries else []
         if last is not None:
             events.append(last)
@@ -310,6 +317,10 @@ class Session:
         if kind == INCOMPLETE_MESSAGE:
             self._has_lost_text = True
             return None
+        if kind == STEP_ERROR_MESSAGE:
+            error = self._codec.read_step_error(frame.payload)
+            self._step_errors = (*self._step_errors, error)[-_STEP_ERRORS_MAX:]
+            return None
         what = "commands" if is_command(kind) else "messages"
         raise MalformedMessage(f"an SDK does not send {what} of type {kind:#06x}")
 
@@ -344,6 +355,7 @@ class Session:
 
 _STEP_KINDS = (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION)
 _RUN_ACK_SINCE = 7
+_STEP_ERRORS_MAX: Final = 16
 _AWAITING_SINCE = 7
 _SDK_COMMANDS = frozenset(
     kind for kind in MessageType if is_command(kind) and kind is not MessageType.INPUT_COMMAND

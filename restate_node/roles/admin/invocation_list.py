@@ -8,6 +8,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from restate_node.cluster.partition_calls import PartitionCalls
@@ -22,11 +23,14 @@ from restate_node.types.execution.selections import (
     Status,
 )
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import SYS_INVOCATION
+from restate_node.types.introspection import SYS_INVOCATION, SYS_JOURNAL_EVENTS
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partitions import PartitionTable
 
 PAGE_ROWS_MAX: Final = 256
+TRACEBACKS_MAX: Final = 100
+"""Of completed invocations, in one list. Each takes a request."""
+_EVENT: Final = ("event_json",)
 _HAS_FAILED: Final[Mapping[Status | None, bool]] = {
     Status.SUCCEEDED: False,
     Status.FAILED: True,
@@ -45,7 +49,11 @@ class InvocationList:
     async def newest(self, selection: Selection, limit: int) -> list[SelectedRow]:
         """The newest first, with the tracebacks of their failures. Raises Unanswered."""
         condition = selection.condition(self.formats())
-        return await self.selected(condition, limit, Reading.NEWEST_FIRST, whole_failures=True)
+        rows = await self.selected(condition, limit, Reading.NEWEST_FIRST, whole_failures=True)
+        failed = [index for index, row in enumerate(rows) if row.completion_failure]
+        for index in failed[:TRACEBACKS_MAX]:
+            rows[index] = await self._with_traceback(rows[index])
+        return rows
 
     async def selected(
         self, condition: Condition, limit: int, reading: Reading, *, whole_failures: bool = False
@@ -79,6 +87,19 @@ class InvocationList:
             found += await self._first(partition.key_range.start, request, matching, limit)
             found = _in_order(found, reading, limit) if len(found) > limit else found
         return _in_order(found, reading, limit)
+
+    async def _with_traceback(self, row: SelectedRow) -> SelectedRow:
+        """Add that of the last failed attempt whose message the terminal failure repeats."""
+        id = parse_id_text(row.id)
+        request = ReadRows(PartitionId(0), SYS_JOURNAL_EVENTS.name, b"", id, columns=_EVENT)
+        page = await self.calls.call(partition_key_of_id(id), partial(_addressed, request), Rows)
+        events = page.rows if page.is_narrow else SYS_JOURNAL_EVENTS.narrowed(page.rows, _EVENT)
+        for (content,) in reversed(list(events)):
+            event = msgspec.json.decode(content)
+            traceback = event.get("error_stacktrace")
+            if traceback and event["error_message"] in (row.completion_failure or ""):
+                return replace(row, completion_failure=f"{row.completion_failure}\n{traceback}")
+        return row
 
     async def _first(
         self,

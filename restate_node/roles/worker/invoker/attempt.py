@@ -407,6 +407,9 @@ class Attempt:
                 self.awaiting = None
                 if event.has_lost_text:
                     self._run.mark_stream_incomplete()
+                if event.step_errors:
+                    self.report_held()
+                    self._run.record_step_errors(event.step_errors)
             elif isinstance(event, said.AttemptEnded):
                 end = Completed()
                 self._is_completed = True

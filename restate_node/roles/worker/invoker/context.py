@@ -123,6 +123,10 @@ class Run(Protocol):
         """The service cannot write to the stream. Idempotent."""
         ...
 
+    def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
+        """Steps have failed for the last time. The attempt goes on."""
+        ...
+
     def joins_thread(self, destination: Destination) -> None:
         """A thread of an earlier attempt still runs."""
         ...

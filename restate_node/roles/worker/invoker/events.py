@@ -16,11 +16,11 @@ from restate_node.protocol.partition.invocations.journal_events import (
     TRANSIENT_ERROR,
 )
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode, FailureCounts
+from restate_node.types.execution.step_codes import both_ends
 from restate_node.types.wal import COUNTS, JournalEvent
 from restate_node.wire.journal_texts import command_type
 
 TEXT_MAX = 4096
-_GAP = "\n…\n"
 
 
 def transient_error(failure: AttemptFailure) -> JournalEvent:
@@ -45,7 +45,7 @@ def describe_failure(failure: AttemptFailure) -> dict[str, Any]:
     content: dict[str, Any] = {
         "error_code": failure.code,
         "error_message": failure.message[:TEXT_MAX],
-        "error_stacktrace": _both_ends(failure.stacktrace) or None,
+        "error_stacktrace": both_ends(failure.stacktrace, TEXT_MAX) or None,
         "restate_doc_error_code": failure.error_code.value,
         "related_command_index": failure.related_command_index,
         "related_command_name": failure.related_command_name,
@@ -69,11 +69,3 @@ def failure_of_event(content: dict[str, Any]) -> AttemptFailure:
 
 def _json(kind: str, content: dict[str, Any]) -> str:
     return msgspec.json.encode({KIND: kind, **content}).decode()
-
-
-def _both_ends(stacktrace: str) -> str:
-    """Python prints the causes of an exception first, and so the user's frames last."""
-    if len(stacktrace) <= TEXT_MAX:
-        return stacktrace
-    start = stacktrace[: TEXT_MAX // 4] + _GAP
-    return start + stacktrace[len(start) - TEXT_MAX :]

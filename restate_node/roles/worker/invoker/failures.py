@@ -114,6 +114,17 @@ class Failures:
         return (new_counts(self.counts),) if self._are_counts_stored else ()
 
 
+def step_error_events(
+    errors: Sequence[AttemptFailure], failures: Failures | None
+) -> tuple[JournalEvent, ...]:
+    """The events for the last attempts of steps. No retry follows, so they keep the counts."""
+    last = failures and failures.last
+    counts = failures.counts if failures and last else NO_FAILURES
+    known = last and (last.related_command_name, last.message)
+    new = [error for error in errors if (error.related_command_name, error.message) != known]
+    return (*map(transient_error, new), new_counts(counts)) if new else ()
+
+
 def _gist(failure: AttemptFailure) -> object:
     return (
         failure.code,

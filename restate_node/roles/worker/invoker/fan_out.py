@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from restate_node.protocol.invocation.session import EntriesProposed
 from restate_node.protocol.sticky_keys import FanOutKeys
 from restate_node.roles.worker.invoker.commands import WITH_TARGET
@@ -43,4 +45,4 @@ class FanOut:
                 start = index
                 await pace.room(self._partition)
             pace.use(CALL_UNITS)
-        return EntriesProposed(batch.entries[start:], batch.acknowledge)
+        return replace(batch, entries=batch.entries[start:])

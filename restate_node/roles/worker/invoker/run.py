@@ -47,7 +47,7 @@ from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
 from restate_node.roles.worker.invoker.events import paused
-from restate_node.roles.worker.invoker.failures import Failures, retry_policy
+from restate_node.roles.worker.invoker.failures import Failures, retry_policy, step_error_events
 from restate_node.roles.worker.invoker.hooks import hook_of, with_hook
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal
@@ -242,6 +242,11 @@ class InvocationRun:
         if self._failures is not None and not self._failures.is_failing:
             self.last_failure = None
         self._write(progress)
+
+    def record_step_errors(self, errors: tuple[AttemptFailure, ...]) -> None:
+        """See `Run`."""
+        if events := step_error_events(errors, self._failures):
+            self._write(AttemptProgress(self.invocation, self.number, events=events))
 
     def _write(self, progress: AttemptProgress) -> None:
         if self._span is not None:
