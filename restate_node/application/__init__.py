@@ -14,6 +14,7 @@ The link:
     kept_link        joins a node, offers the handlers, and joins again when the link is lost
     outage_timeout   bounds the wait of a request for an unreachable cluster
     dialer           how it reaches a node: `local_dialer` starts one, `cluster_dialer` dials a port
+    happy_eyeballs   dials the next address while one is silent
     cluster_sockets  the way to that port: TLS, proxies, a WebSocket
     socket_pipe      its socket
     directory        creates and checks the data directory of an embedded node

@@ -1,9 +1,9 @@
 """How a process reaches a cluster: it dials the workers' port of any of its nodes.
 
-    all addresses of all names, shuffled ─▶ `cluster_sockets` ─▶ `JOIN` with the token
+    all addresses of all names, shuffled ─▶ `happy_eyeballs` ─▶ `cluster_sockets` ─▶ `JOIN`
 
 It resolves all names at once, so a slow one delays no other. It reads the files of the token and of
-the authorities for each join, and sends a renewed token on the open link.
+the CAs for each join, and sends a renewed token on the open link.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ import os
 import random
 import socket
 import threading
-from collections.abc import AsyncGenerator, Callable, Collection
+from collections.abc import Callable, Collection
 from concurrent.futures import Future
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeVar
 
 from restate_node import __version__
 from restate_node.application.cluster_access import ClusterAccess, NodeAddress
@@ -30,6 +30,7 @@ from restate_node.application.cluster_sockets import (
 )
 from restate_node.application.dialer import LinkOwner, accepted, encoded
 from restate_node.application.errors import EmbeddingError, NotNow
+from restate_node.application.happy_eyeballs import Dials, first_link
 from restate_node.application.node_log import logger
 from restate_node.application.socket_pipe import SocketPipe
 from restate_node.runtime.link.connection import LinkConnection
@@ -45,7 +46,6 @@ JOIN_S_MAX: Final = 5.0
 TICK_S: Final = 1.0
 
 Result = TypeVar("Result")
-Routes: TypeAlias = AsyncGenerator[tuple[NodeAddress, Route]]
 
 
 class ClusterDialer:
@@ -75,30 +75,19 @@ class ClusterDialer:
         self._sent = self._access.authorization()
         problems: list[Exception] = []
         for uses_proxy in (self._uses_proxy, not self._uses_proxy):
-            routes = self._proxy_routes() if uses_proxy else self._direct_routes(problems)
-            if (link := await self._join_first(routes, owner, problems)) is not None:
+            dials = self._proxy_dials(owner) if uses_proxy else self._direct_dials(owner, problems)
+            if (link := await first_link(dials, problems)) is not None:
                 self._uses_proxy = uses_proxy
                 self._has_joined = True
                 return link, 0
         raise max(problems, key=lambda problem: isinstance(problem, EmbeddingError))
 
-    async def _join_first(
-        self, routes: Routes, owner: LinkOwner, problems: list[Exception]
-    ) -> LinkConnection | None:
-        async with aclosing(routes):
-            async for address, route in routes:
-                try:
-                    return await self._join_at(address, route, owner.new_link())
-                except (NotNow, EmbeddingError) as problem:
-                    problems.append(problem)
-        return None
-
-    async def _proxy_routes(self) -> Routes:
+    async def _proxy_dials(self, owner: LinkOwner) -> Dials:
         for address in self._shuffled(self._access.addresses):
             if (route := proxy_route(address)) is not None:
-                yield address, route
+                yield partial(self._join_at, address, route, owner)
 
-    async def _direct_routes(self, problems: list[Exception]) -> Routes:
+    async def _direct_dials(self, owner: LinkOwner, problems: list[Exception]) -> Dials:
         lookups = {asyncio.create_task(_resolve(one)): one for one in self._access.addresses}
         try:
             while lookups:
@@ -108,7 +97,7 @@ class ClusterDialer:
                     problems.append(resolved)
                     continue
                 for target in self._shuffled(resolved):
-                    yield address, direct_route(target)
+                    yield partial(self._join_at, address, direct_route(target), owner)
         finally:
             for lookup in lookups:
                 lookup.cancel()
@@ -150,11 +139,13 @@ class ClusterDialer:
                 self._sent = token
 
     async def _join_at(
-        self, address: NodeAddress, route: Route, link: LinkConnection
+        self, address: NodeAddress, route: Route, owner: LinkOwner
     ) -> LinkConnection:
         connected, websocket = await _in_thread(
-            partial(open_socket, address, route, self._access, was_reached=self._has_joined)
+            partial(open_socket, address, route, self._access, was_reached=self._has_joined),
+            discard=lambda opened: opened[0].close(),
         )
+        link = owner.new_link()
         pipe = SocketPipe(connected, link, websocket)
         headers = [] if self._sent is None else [("authorization", self._sent)]
         joining = Joining(__version__, self._application, socket.gethostname(), os.getpid())
@@ -187,8 +178,10 @@ async def _resolve(address: NodeAddress) -> tuple[AddressInfo, ...] | NotNow:
         return NotNow(f"the name of {address} is not known ({error}): correct it")
 
 
-async def _in_thread(work: Callable[[], Result]) -> Result:
-    """Run it in a thread of its own: steps may fill the loop's pool, and Python may close it."""
+async def _in_thread(work: Callable[[], Result], discard: Callable[[Result], None]) -> Result:
+    """Run it in a thread of its own: steps may fill the loop's pool, and Python may close it.
+    `discard` gets a result that comes after a cancellation.
+    """
     result = Future[Result]()
 
     def run() -> None:
@@ -199,4 +192,9 @@ async def _in_thread(work: Callable[[], Result]) -> Result:
                 result.set_exception(error)
 
     threading.Thread(target=run, name="restate_node dials", daemon=True).start()
-    return await asyncio.wrap_future(result)
+    try:
+        return await asyncio.wrap_future(result)
+    except asyncio.CancelledError:
+        if not result.cancel():
+            result.add_done_callback(lambda late: late.exception() or discard(late.result()))
+        raise

@@ -29,6 +29,7 @@ TASK_EXCEPTIONS = {
     "restate_node/ctl/client/connection.py": "a command asks all nodes at once, and then ends",
     "restate_node/ctl/commands/invocations/batches.py": "Ctrl-C waits for the last request",
     "restate_node/application/cluster_dialer.py": "in an application: lookups end with the join",
+    "restate_node/application/happy_eyeballs.py": "in an application: dials end with the join",
     "restate_node/application/node_thread.py": "in an application: the main task of its thread",
     "restate_node/application/streams/passage.py": "in an application: it ends with its block",
     "restate_node/application/steps/step.py": "in an application: the step runner owns it",

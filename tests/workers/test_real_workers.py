@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import select
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -12,11 +14,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import restate
 
 import restate_node
+from restate_node.application import cluster_dialer, cluster_sockets
 from restate_node.application.cluster_dialer import ClusterDialer
 from restate_node.embedding import (
     ConfigurationError,
@@ -111,6 +115,19 @@ async def test_slow_names_do_not_delay_a_join(site: Site) -> None:
     with slow_names() as names:
         async with asyncio.timeout(10), site.connect(None, address=addresses):
             assert len(names.asked) == 20
+
+
+@pytest.mark.process
+async def test_a_silent_address_delays_no_other(site: Site, monkeypatch) -> None:
+    """Goal: the join does not wait for its timeout. How: dial a port that never answers first."""
+    monkeypatch.setattr(cluster_sockets, "CONNECT_S_MAX", 60)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        ports = silent.getsockname()[1], site.port
+        targets = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", one)) for one in ports]
+        monkeypatch.setattr(cluster_dialer, "_resolve", AsyncMock(return_value=targets))
+        monkeypatch.setattr(ClusterDialer, "_shuffled", lambda _, items: items)
+        async with asyncio.timeout(20), site.connect(None):
+            assert select.select([silent], [], [], 0)[0], "it was dialled"
 
 
 @pytest.mark.process

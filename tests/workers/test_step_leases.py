@@ -244,6 +244,24 @@ async def test_a_result_is_stored_without_an_attempt(lab, attempts):
 
 
 @in_lab
+async def test_silent_addresses_cost_no_lease(lab):
+    """Goal: the worker is back in time. How: its link drops, and only its last node answers."""
+
+    async def handler(ctx):
+        await lab.step(ctx, "long", 2 * LEASE_S)
+
+    await lab.open(handler, NAMES, NAMES, size=3, invocation_retry_policy=ONCE)
+    call = lab.call()
+    await lab.begun()
+    host = lab.worker_of["long"].host
+    lab.world.network.reset(host, NAMES[0])
+    for node in NAMES[:2]:
+        lab.world.network.cut(host, node)
+    await call
+    assert lab.starts == {"long": 1}
+
+
+@in_lab
 async def test_a_bug_in_a_task_group_spares_the_step(lab, caplog):
     """Goal: the retry joins it, and a warning names the blocks. How: a sibling raises once."""
     errors = [KeyError("bug")]

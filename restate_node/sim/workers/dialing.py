@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from restate_node import __version__
@@ -14,6 +14,7 @@ from restate_node.application.cluster_dialer import JOIN_S_MAX, ClusterDialer
 from restate_node.application.cluster_sockets import CONNECT_S_MAX
 from restate_node.application.dialer import LinkOwner, accepted, encoded
 from restate_node.application.errors import NotNow
+from restate_node.application.happy_eyeballs import Dials, first_link
 from restate_node.node.linking.link_guest import LinkGuest
 from restate_node.node.linking.port import WorkersPort
 from restate_node.node.node import Node
@@ -64,10 +65,11 @@ class SimDialer:
 
     async def join(self, owner: LinkOwner) -> tuple[LinkConnection, int]:
         """See `Dialer`."""
-        for node in self._nodes:
-            with suppress(Unreachable, TimeoutError, NotNow, StreamBroken):
-                return await self._join_at(node, owner.new_link()), 0
-        raise NotNow("no node admits this process")
+        problems: list[Exception] = []
+        if (link := await first_link(self._dials(owner), problems)) is not None:
+            return link, 0
+        refusals = (problem for problem in problems if not isinstance(problem, NotNow))
+        raise next(refusals, NotNow("no node admits this process"))
 
     async def watch(self, link: LinkConnection) -> None:
         """See `Dialer`."""
@@ -81,6 +83,16 @@ class SimDialer:
 
     def report_return(self) -> None:
         """Nothing, as for the loss."""
+
+    async def _dials(self, owner: LinkOwner) -> Dials:
+        for node in self._nodes:
+            yield partial(self._dial, node, owner)
+
+    async def _dial(self, node: str, owner: LinkOwner) -> LinkConnection:
+        try:
+            return await self._join_at(node, owner.new_link())
+        except (Unreachable, TimeoutError, StreamBroken):
+            raise NotNow(f"{node} does not answer") from None
 
     async def _join_at(self, node: str, link: LinkConnection) -> LinkConnection:
         async with asyncio.timeout(CONNECT_S_MAX):
