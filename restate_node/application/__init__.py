@@ -27,6 +27,7 @@ The handlers:
     liveness         shows that the process is alive while it cannot answer, with `watchdog`
     loop_hooks       follows their threads and tasks
     steps            the step runner
+    web_servers      keeps them out of a server's master, with `temporary_worker`
     program_end      stops them at SIGTERM, and before Python closes its thread pools
     sources          digests of their code, which tell versions apart; `loaded_code` checks them
     tracing          passes the caller's OpenTelemetry context on

@@ -149,11 +149,13 @@ def _outlast(thread: threading.Thread, link: KeptLink) -> None:
         )
 
 
-@atexit.register
-def _store_last_results() -> None:
-    """Python has waited for the threads of the steps by now."""
+def wait_for_last_steps(timeout_s: float | None = None) -> None:
+    """Wait until the steps that have outlasted their blocks have stored their results."""
     for thread in list(_outlasting):
-        thread.join(2 * STORED_S_MAX)
+        thread.join(timeout_s)
+
+
+atexit.register(wait_for_last_steps, 2 * STORED_S_MAX)  # Python has waited for the steps by then.
 
 
 @contextmanager

@@ -16,7 +16,7 @@ import threading
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from importlib import import_module
 from types import FrameType
@@ -27,6 +27,7 @@ from restate_node.application.errors import ConfigurationError
 from restate_node.application.node import EmbeddedNode
 from restate_node.application.node_thread import NodeThread
 from restate_node.application.opening import Opening
+from restate_node.application.temporary_worker import temporary_worker
 from restate_node.types.execution.streams import StreamEvent
 
 Result = TypeVar("Result")
@@ -60,7 +61,7 @@ def master_node(opening: Opening) -> MasterNode | None:
 
 class MasterNode(StartedNode, ABC):
     """The node of an application that a master has loaded. There, it links for each call, and takes
-    no attempts. Only a call that waits for a handler before there is any worker must run it.
+    no attempts. A call that waits for a handler before there is any worker needs `_served`.
     """
 
     @property
@@ -92,7 +93,10 @@ class MasterNode(StartedNode, ABC):
         if not self._is_master() or self._is_closed:
             yield from super().stream(invocation_id, after=after, status=status)
             return
-        with closing(BlockingNode(self._brief_opening(needs_handlers=True))) as node:
+        with (
+            self._brief_opening(needs_handlers=True) as opening,
+            closing(BlockingNode(opening)) as node,
+        ):
             yield from node.stream(invocation_id, after=after, status=status)
 
     def _run(
@@ -103,18 +107,29 @@ class MasterNode(StartedNode, ABC):
         with self._brief_thread(needs_handlers=needs_handlers) as thread:
             return thread.run(call)
 
-    def _brief_thread(self, *, needs_handlers: bool = False) -> closing[NodeThread]:
-        return closing(NodeThread(self._brief_opening(needs_handlers=needs_handlers)))
+    @contextmanager
+    def _brief_thread(self, *, needs_handlers: bool = False) -> Generator[NodeThread]:
+        with (
+            self._brief_opening(needs_handlers=needs_handlers) as opening,
+            closing(NodeThread(opening)) as thread,
+        ):
+            yield thread
 
-    def _brief_opening(self, *, needs_handlers: bool) -> Opening:
-        handlers = self._opening.handlers if self._delays_workers() else None
-        if handlers is not None and not needs_handlers:
-            handlers = replace(handlers, offer=replace(handlers.offer, slots=0))
-        return replace(self._opening, handlers=handlers)
+    def _brief_opening(self, *, needs_handlers: bool) -> AbstractContextManager[Opening]:
+        handlers = self._opening.handlers
+        if handlers is None or not self._delays_workers():
+            return nullcontext(replace(self._opening, handlers=None))
+        handlers = replace(handlers, offer=replace(handlers.offer, slots=0))
+        without_slots = replace(self._opening, handlers=handlers)
+        return self._served(without_slots) if needs_handlers else nullcontext(without_slots)
 
     def _delays_workers(self) -> bool:
         """The main thread loads the application, runs the hooks, and forks."""
         return threading.current_thread() is threading.main_thread()
+
+    @abstractmethod
+    def _served(self, without_slots: Opening) -> AbstractContextManager[Opening]:
+        """How the master links, in a block within which some process runs the handlers."""
 
     @abstractmethod
     def _is_master(self) -> bool: ...
@@ -125,6 +140,9 @@ class MasterNode(StartedNode, ABC):
 
 class UwsgiNode(MasterNode):
     """Without `--lazy-apps`."""
+
+    def _served(self, without_slots: Opening) -> AbstractContextManager[Opening]:
+        return nullcontext(self._opening)
 
     def _is_master(self) -> bool:
         return is_uwsgi_master()
@@ -148,6 +166,15 @@ class GunicornNode(MasterNode):
     """With `--preload`, or from gunicorn's configuration file."""
 
     _is_worker = False
+
+    @contextmanager
+    def _served(self, without_slots: Opening) -> Generator[Opening]:
+        def serve() -> closing[NodeThread]:
+            self._is_worker = True
+            return closing(self.thread())
+
+        with temporary_worker(serve):
+            yield without_slots
 
     def _is_master(self) -> bool:
         return not self._is_worker

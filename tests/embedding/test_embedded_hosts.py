@@ -89,6 +89,10 @@ jobs = restate.Service("Jobs")
 
 @jobs.handler()
 async def parent(ctx, title: str):
+    if not os.path.exists("crashed"):
+        open("crashed", "w").close()
+        os._exit(1)
+    print(title, "in", os.getpid(), flush=True)
     print(title, "under", os.getppid(), flush=True)
 
 node = restate_node.embedded(restate.app([jobs]), "../restate-data").start()
@@ -188,12 +192,15 @@ async def test_uwsgi(club: Club, uwsgi: Path, flags: str) -> None:
 
 
 async def test_preloaded_workers_serve_without_a_request(club: Club) -> None:
-    """Goal: the master runs only what its import waits for. Workers serve, also after SIGHUP."""
+    """Goal: the master runs no handler. Workers serve, also after SIGHUP. How: the import waits
+    for a call that crashes once, and sends another.
+    """
     (port,), release = free_ports(1), club.home / "release-0"
     (release / "plain.py").write_text(IN_MASTER)
     command = f"{GUNICORN} --preload plain".replace("PORT", str(port)).split()
     async with club.served(release, *command) as server:
         await until(lambda: f"sent under {server.pid}" in club.printed(), WITHIN_S)
+        assert "awaited in" in club.printed() and f" in {server.pid}" not in club.printed()
         server.send_signal(signal.SIGHUP)
         await until(lambda: "Worker exiting" in club.printed(), WITHIN_S)
         async with restate_node.embedded(None, club.data) as node, asyncio.timeout(WITHIN_S):
