@@ -12,6 +12,7 @@
     stalls         notices a blocked loop at the other end of a link
     presence       which node has which workers: soft state, never metadata
     leases         which worker still has steps of which invocation
+    holder_file    remembers the holders of leases through a restart
     version_states whether the workers of each version are connected, have left or have crashed
     relay          claims and exchanges through another node
     fabric_pipe    the bytes of a relay, as messages of the fabric

@@ -2,8 +2,8 @@
 
 Each node reports the workers that are connected to it, and those that it waits for: after their
 link has dropped, after their node has died, and after its own restart. For the last case it keeps
-their ids in a file, which changes only when a worker comes or goes. The file also has the workers
-of the other nodes, in case these do not return from an outage of all.
+a `HolderFile`. That also has the workers of the other nodes, in case these do not return from an
+outage of all.
 
 Drives `protocol.workers.leases`.
 """
@@ -12,21 +12,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
-import msgspec
 import structlog
 from msgspec.structs import replace
 
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S, GONE, LEASE_S, LeaseTable
-from restate_node.runtime.ports import Disk, StoreError
+from restate_node.runtime.ports import Disk
 from restate_node.runtime.services import Dispatch
 from restate_node.runtime.watch import Watch
-from restate_node.types.ids import GenerationalNodeId, PlainNodeId
+from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
 from restate_node.types.messages.workers import (
     FenceAttempts,
@@ -35,8 +33,8 @@ from restate_node.types.messages.workers import (
     ReleaseLease,
     WorkersHere,
 )
-from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.link import RELEASED
+from restate_node.workers.holder_file import HolderFile, Holders
 from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.worker import Worker
@@ -44,16 +42,10 @@ from restate_node.workers.worker import Worker
 logger = structlog.get_logger(__name__)
 
 SHOWN_ID_CHARACTERS: Final = 8
-HOLDERS_FILE: Final = ".workers"
 GONE_KEPT_S: Final = 60.0
 """So long after a crash, a new leader still learns of it."""
 FENCE_TIMEOUT_S: Final = 1.0
 FENCE_PAUSE_S: Final = 0.1
-PROMPT_HOLDERS_MAX: Final = 16
-STORE_DELAY_S: Final = 1.0
-"""A node with more workers writes its file with this delay, for many changes at once."""
-
-_Stored: TypeAlias = list[tuple[PlainNodeId, LeaseHolder]]
 
 
 class Leases:
@@ -71,14 +63,14 @@ class Leases:
         """`on_change` MUST call `refresh`, and so must each change of `presence`."""
         self.me = me
         self._fabric = fabric
-        self._disk = disk
         self._local = local
         self._presence = presence
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
-        self._stored = self._read_stored()
-        self._absent = {holder.process: holder for node, holder in self._stored if node == me.id}
-        self._unheard = [(node, holder) for node, holder in self._stored if node != me.id]
+        self._file = HolderFile(disk, self._holders_to_store)
+        stored = self._file.holders
+        self._absent = {holder.process: holder for node, holder in stored if node == me.id}
+        self._unheard = [(node, holder) for node, holder in stored if node != me.id]
         """The workers of the nodes that have not been alive since this one has started."""
         self._superseded: dict[str, LeaseHolder] = {}
         """Absent here, and connected to another node. Its report may reach a third node after
@@ -86,7 +78,6 @@ class Leases:
         """
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._is_refresh_due = False
-        self._is_store_due = False
         self.table = Watch(LeaseTable())
         fabric.router.on(FenceAttempts, self._on_fence)
         fabric.router.on(ReleaseLease, self._on_release)
@@ -97,7 +88,7 @@ class Leases:
 
     def open_port(self) -> None:
         """From now on, the workers from before the restart can reconnect."""
-        for node, holder in self._stored:
+        for node, holder in self._file.holders:
             if node == self.me.id and self._absent.get(holder.process) == holder:
                 self._timers.pop(holder.process).cancel()
                 self._await(holder, LEASE_S)
@@ -199,11 +190,7 @@ class Leases:
         own = (*connected, *self._absent.values(), *self._superseded.values())
         self._presence.announce(self._local.groups, own, self._local.departures)
         self.table.set(table)
-        if len(self._stored) <= PROMPT_HOLDERS_MAX:
-            self._store()
-        elif not self._is_store_due:
-            self._is_store_due = True
-            self._loop.call_later(STORE_DELAY_S, self._store)
+        self._file.update()
 
     def _changed(self) -> None:
         if not self._is_refresh_due:
@@ -272,10 +259,7 @@ class Leases:
             logger.info("lease of a worker has expired", uri=holder.uri, process=process)
         self._on_change()
 
-    # ------------------------------------------------------------ the file
-
-    def _store(self) -> None:
-        self._is_store_due = False
+    def _holders_to_store(self) -> Holders:
         own = {one.process: one for one in self._presence.own.holders if one.state not in GONE}
         own = {process: own[process] for process in sorted(own.keys() - self._superseded)}
         self._forget_heard_nodes()
@@ -286,17 +270,7 @@ class Leases:
             for process, holder in sorted(table.holders.items())
             if process not in own and holder.state not in GONE
         )
-        if holders != self._stored:
-            self._stored = holders
-            with suppress(StoreError):  # A full disk must not keep workers out.
-                self._disk.write_file(HOLDERS_FILE, msgspec.json.encode(holders))
-
-    def _read_stored(self) -> _Stored:
-        try:
-            content = self._disk.read_file(HOLDERS_FILE)
-            return msgspec.json.decode(content or b"[]", type=_Stored)
-        except (StoreError, *UNDECODABLE):
-            return []
+        return holders
 
 
 def _report_of(worker: Worker) -> LeaseHolder:
