@@ -34,6 +34,7 @@ TASK_EXCEPTIONS = {
     "restate_node/application/streams/passage.py": "in an application: it ends with its block",
     "restate_node/application/steps/step.py": "in an application: the step runner owns it",
     "restate_node/runtime/sdk_hooks.py": "in an application: the SDK ends them with the attempt",
+    "restate_node/runtime/step_function.py": "in an application: the step runner owns the thread",
     "restate_node/application/kept_link.py": "in an application: its tasks end with the link",
 }
 
