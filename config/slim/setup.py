@@ -15,7 +15,7 @@ settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
 project, files = settings["project"], settings["tool"]["setuptools"]
 extras = project["optional-dependencies"]
 separate = {line for name in SEPARATE for line in extras[name]}
-source = (ROOT / "restate_node" / "__init__.py").read_text("utf-8")
+source = (ROOT / "restate_node" / "version.py").read_text("utf-8")
 entry_points = project["entry-points"] | {"console_scripts": project["scripts"]}
 
 with TemporaryDirectory() as empty:  # `build/` may still have files of an earlier release.

@@ -19,7 +19,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
-from restate_node import __version__
 from restate_node.application.cluster_access import ClusterAccess, NodeAddress
 from restate_node.application.cluster_sockets import (
     Route,
@@ -38,6 +37,7 @@ from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
 from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
 from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, TOKEN, Joining
+from restate_node.version import __version__
 
 RESOLUTION_DELAY_S: Final = 0.05
 RESOLVE_S_MAX: Final = 3.0

@@ -19,7 +19,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from restate_node import __version__
 from restate_node.application.dialer import LinkOwner, accepted, encoded
 from restate_node.application.directory import prepare_home
 from restate_node.application.errors import (
@@ -41,6 +40,7 @@ from restate_node.types.workers.embedding import (
     LocalJoining,
 )
 from restate_node.types.workers.link import JOIN
+from restate_node.version import __version__
 
 NODE_PROGRAM: Final = "restate_node.node.embedded"
 STARTS_MAX: Final = 3

@@ -17,9 +17,9 @@ from typing import Annotated, Final
 
 import typer
 
-from restate_node import version_line
 from restate_node.ctl.command import accept_common_options, emit
 from restate_node.ctl.groups import prefix_group
+from restate_node.version import version_line
 
 NOUNS: Final = {
     "status": "Overview of the cluster: nodes, leaders, logs, metadata",

@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
-from restate_node import __version__
 from restate_node.ctl.errors import CtlError
 from restate_node.protocol.diagnosis.documents import without_users_text
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.diagnosis.findings import Diagnosis
+from restate_node.version import __version__
 
 VERSION: Final = 1
 BYTES_MAX: Final = 256 * 1024 * 1024

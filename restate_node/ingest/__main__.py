@@ -20,7 +20,6 @@ from urllib.parse import urlsplit
 
 import structlog
 
-from restate_node import __version__
 from restate_node.ingest.cluster import TOKEN_VARIABLE, CannotIngest, Cluster, open_channel
 from restate_node.ingest.credentials import (
     ClientSettings,
@@ -34,6 +33,7 @@ from restate_node.ingest.routes import Route
 from restate_node.installation import Extra
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.tasks import task_group
+from restate_node.version import __version__
 
 logger = structlog.get_logger(__name__)
 

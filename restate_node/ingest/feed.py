@@ -21,13 +21,13 @@ import msgspec
 import structlog
 from confluent_kafka import OFFSET_INVALID, Consumer, KafkaException, TopicPartition
 
-from restate_node import __version__
 from restate_node.ingest.brokers import Partition, is_end
 from restate_node.ingest.cluster import CannotIngest, Cluster
 from restate_node.ingest.opening import Opener, Opening
 from restate_node.ingest.producer import Producer
 from restate_node.ingest.routes import BadRecord, Route
 from restate_node.ingest.series import Bookmark, Series, checksum_of
+from restate_node.version import __version__
 from restate_node.wire.pb import ingestion_pb2 as pb
 
 logger = structlog.get_logger(__name__)

@@ -13,12 +13,12 @@ from typing import Final
 
 import msgspec
 
-from restate_node import RESTATE_VERSION, __version__
 from restate_node.protocol.cluster_format import binary_version_of
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Disk
 from restate_node.types.data_format import Format, objection
 from restate_node.types.texts.decoding import UNDECODABLE
+from restate_node.version import RESTATE_VERSION, __version__
 
 MARKER_FILE: Final = ".cluster-marker"
 STORE_OF_RESTATE: Final = "db/CURRENT"

@@ -15,7 +15,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from restate_node import __version__
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import (
     PROTOCOL_VERSION,
@@ -24,6 +23,7 @@ from restate_node.types.messages.fabric import (
     Refused,
     Welcome,
 )
+from restate_node.version import __version__
 
 KnownGeneration = Callable[[PlainNodeId], int]
 """Returns the newest known generation of a node, or 0 if the node is unknown."""

@@ -50,8 +50,10 @@ async def test_a_plain_script_stays_light(directory: Path) -> None:
         "import_hook",
         "installation",
         "protocol",
+        "renamed_names",
         "runtime",
         "types",
+        "version",
     ]
     assert (code, printed.splitlines()) == (0, ["['plain']", "['restate_node']", str(ours), "True"])
 

@@ -114,8 +114,10 @@ def test_whoever_does_not_use_it_is_left_alone(pytester: pytest.Pytester) -> Non
                 "restate_node.former_paths",
                 "restate_node.import_hook",
                 "restate_node.installation",
+                "restate_node.renamed_names",
                 "restate_node.testing",
                 "restate_node.testing.plugin",
+                "restate_node.version",
             }
             assert "msgspec" not in sys.modules and "structlog" not in sys.modules
         """

@@ -11,16 +11,25 @@ from importlib import import_module
 
 import pytest
 
-from restate_node.former_paths import PACKAGE, RENAMED, current_path
+from restate_node.former_paths import PACKAGE, current_path
 from restate_node.moved_modules import MOVED
+from restate_node.renamed_names import RENAMED
 from restate_node.runtime.log_filter import parse_log_filter
-from tests.process.released import RELEASES, modules_of
+from tests.process.released import RELEASES, classes_of, modules_of
 from tests.tidy.sources import ROOT, everything, imported
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated. use:DeprecationWarning")
 
 DELETED: frozenset[str] = frozenset()
 """Released modules whose code no longer exists anywhere, below the package."""
+DELETED_CLASSES = {
+    "application.sources": "Sources",
+    "protocol.workers.attendance": "Attendance",
+    "protocol.workers.code_versions": "Code CodeHistory CodeVersion Process",
+    "protocol.workers.draining": "Fate",
+    "roles.admin.invocation_list": "InvocationFilter ListedInvocation",
+}
+"""Internal classes of the last release that have no successor, by their modules in it."""
 
 
 @pytest.mark.parametrize("release", [release for release in RELEASES if release >= "0.4.0"])
@@ -33,6 +42,20 @@ def test_no_released_module_is_lost(release: str) -> None:
 
     lost = {module for module in modules_of(release) if not exists(current_path(module))}
     assert sorted({module.removeprefix(PACKAGE) for module in lost} - DELETED) == []
+
+
+def test_no_released_class_is_lost() -> None:
+    """Goal: a rename without its row in `RENAMED` fails here. How: import each class of the last
+    release, by the path and name that it has in git.
+    """
+    classes = classes_of(max(RELEASES))
+    lost = [
+        f"{module}.{name}"
+        for module, name in sorted(classes)
+        if name not in DELETED_CLASSES.get(module.removeprefix(PACKAGE), "").split()
+        if not hasattr(import_module(module), name)
+    ]
+    assert len(classes) > 1000 and lost == []
 
 
 @pytest.mark.parametrize("former", MOVED)

@@ -38,6 +38,18 @@ def test_no_modules_import_each_other() -> None:
     order.prepare()  # Raises CycleError, with the circle.
 
 
+def test_no_module_imports_the_root() -> None:
+    """Goal: no import goes up to the package, which imports `application`. How: read imports."""
+    upward = [
+        source.at(node)
+        for source in of_package()
+        if source.path != f"{PACKAGE}/__init__.py"
+        for node, name in imported(source.tree)
+        if PACKAGE in (name, name.rpartition(".")[0])
+    ]
+    assert upward == []
+
+
 def test_picture_is_the_contract() -> None:
     """Goal: ARCHITECTURE.md does not drift. How: first column of its picture against the layers."""
     picture = PICTURE.search((ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8"))

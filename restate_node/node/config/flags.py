@@ -13,11 +13,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
-from restate_node import version_line
 from restate_node.node.config.errors import CommandLineError
 from restate_node.node.config.restate_keys import renamed
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import walk
+from restate_node.version import version_line
 
 OVERRIDES = (
     "node-name",

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 import msgspec
 import structlog
 
-from restate_node import __version__
 from restate_node.node.embedded.idleness import until_idle
 from restate_node.node.embedded.log_relay import LogRelay
 from restate_node.node.embedded.running_code import RunningCode
@@ -42,6 +41,7 @@ from restate_node.types.workers.link import (
     Joining,
     Offer,
 )
+from restate_node.version import __version__
 from restate_node.workers.link_exchange import LinkedProcess
 from restate_node.workers.worker import Worker, WorkerOrigin
 

@@ -14,7 +14,6 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from restate_node import __version__
 from restate_node.node.config.resolution import Inferred
 from restate_node.node.log_setup import configure_log
 from restate_node.node.members.setup import MemberSettings
@@ -54,6 +53,7 @@ from restate_node.types.messages.processes import (
     RequestsEnded,
 )
 from restate_node.types.nodes import Role
+from restate_node.version import __version__
 
 logger = structlog.get_logger(__name__)
 

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from restate_node import __version__
 from restate_node.node.config.values import join_address
 from restate_node.types.cluster.hosts import DIRECTORY_PREFIX, MEMBERS_MAX, member_name
 from restate_node.types.nodes import MEMBER_ROLES
 from restate_node.types.options.node import NodeOptions
+from restate_node.version import __version__
 
 PORT_STEP: Final = 100
 """Not 1, because nodes on one machine often have neighbouring ports."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlsplit
 
-from restate_node import RESTATE_VERSION, __version__
 from restate_node.access.gate import Gate
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
@@ -43,6 +42,7 @@ from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.real.control_plane.application import SENDER
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.options.node import NodeOptions
+from restate_node.version import RESTATE_VERSION, __version__
 
 OPERATOR_CHARACTERS_MAX = 128
 """Of the name that `restatectl` claims: each invocation that it changes stores it."""

@@ -15,10 +15,10 @@ from urllib.request import getproxies_environment
 
 import aiohttp
 
-from restate_node import __version__
 from restate_node.runtime.real.threads import in_own_thread
 from restate_node.runtime.service_addresses import is_listed, without_credentials
 from restate_node.runtime.trust import client_context
+from restate_node.version import __version__
 
 KEY_SET_BYTES_MAX: Final = 512 * 1024
 REDIRECTS_MAX: Final = 5

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from restate_node import __version__
 from restate_node.application.cluster_dialer import JOIN_S_MAX, ClusterDialer
 from restate_node.application.cluster_sockets import CONNECT_S_MAX
 from restate_node.application.dialer import LinkOwner, accepted, encoded
@@ -27,6 +26,7 @@ from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.pipes import SimPipe, accept_links, dial
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, Joining
+from restate_node.version import __version__
 
 WORKERS_ADDRESS: Final = "192.0.2.1"
 """Where a node sees all workers come from."""

@@ -16,7 +16,6 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from restate_node import RESTATE_VERSION
 from restate_node.protocol.invocation.awaiting import is_runnable
 from restate_node.protocol.partition.flow.scheduler import queue_of
 from restate_node.protocol.partition.flow.tree import read_ticket
@@ -57,6 +56,7 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.rules import queue_id_text
+from restate_node.version import RESTATE_VERSION
 
 Values = Mapping[str, Any]
 Wanted = frozenset[str]

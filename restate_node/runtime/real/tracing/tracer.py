@@ -14,13 +14,13 @@ from opentelemetry.sdk.trace import Event, ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 
-from restate_node import __version__
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.runtime.real.tracing.exporters import ProbingExporter, Warnings, exporter_for
 from restate_node.runtime.tracing import Attributes, Span, Step
 from restate_node.types.execution.invocations import id_text
 from restate_node.types.execution.trace_context import SpanContext
 from restate_node.types.options.tracing import TracingOptions
+from restate_node.version import __version__
 
 CLOSE_TIMEOUT_S: Final = 1.0
 TEXT_CHARACTERS_MAX: Final = 1024

@@ -1,0 +1,25 @@
+"""The version of this package, and of what it runs on. Every layer may import it."""
+
+import sys
+
+__version__ = "0.6.0"
+
+RESTATE_VERSION = "1.7.12"
+"""The release of Restate whose interfaces and formats this node implements. Clients compare it."""
+
+
+def is_python_optimized() -> bool:
+    """Whether this interpreter was built with profile-guided optimization. Those of Debian and
+    Ubuntu are, but they report the options of another build.
+    """
+    import sysconfig
+
+    options = sysconfig.get_config_var("CONFIG_ARGS") or ""
+    return "--enable-optimizations" in options or "deb_system" in sysconfig.get_scheme_names()
+
+
+def version_line(program: str) -> str:
+    """What `--version` prints: all that a report of a fault needs to name."""
+    python = ".".join(map(str, sys.version_info[:3]))
+    python += " with PGO" if is_python_optimized() else " without PGO"
+    return f"{program} {__version__} (compatible with Restate {RESTATE_VERSION}, Python {python})\n"
