@@ -111,9 +111,11 @@ def _routes() -> Listing:
     async def described() -> dict[str, Any]:
         async with _module("testing").cluster() as restate:
             with await asyncio.to_thread(urlopen, f"{restate.admin_url}/openapi") as answer:
-                return json.load(answer)["paths"]
+                return json.load(answer)
 
-    for path, operations in asyncio.run(described()).items():
+    document = asyncio.run(described())
+    yield "admin API schemas", document["components"]["schemas"]
+    for path, operations in document["paths"].items():
         yield f"admin API {path}", operations
     yield "ingress", filter(_is_ingress_path, INGRESS_PATHS)
     for name, service in inspect.getmembers(_module("wire.pb.methods"), inspect.isclass):

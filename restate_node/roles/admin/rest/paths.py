@@ -25,6 +25,20 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 _JSON: Final = "application/json"
 _BEARER: Final = {"type": "http", "scheme": "bearer", "description": "Needed if [auth] is on."}
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
+_PUBLISHED_NAMES: Final = {
+    "DeploymentUsage": "DeploymentUse",
+    "DeploymentUsageList": "DeploymentUses",
+    "ErrorResponse": "ErrorAnswer",
+    "LimitsUpdate": "NewLimits",
+    "Mismatch": "Misfit",
+    "MismatchCause": "MisfitCause",
+    "MismatchGroup": "MisfitGroup",
+    "PausedMismatches": "PausedMisfits",
+    "RestartResponse": "Restarted",
+    "UseVersionResponse": "UsedVersion",
+}
+"""A schema keeps its name when its class is renamed: generated clients depend on it."""
+_SCHEMA_NAME: Final = re.compile(rf'(?<=["/])({"|".join(_PUBLISHED_NAMES)})(?=")')
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,9 +115,7 @@ def describe(paths: Iterable[AdminPath], version: str) -> dict[str, Any]:
     """The document, in OpenAPI 3.1."""
     named = [path for path in paths if path.name is not None]
     types = [ErrorAnswer, *(kind for path in named for kind in _types(path))]
-    schemas, components = msgspec.json.schema_components(
-        types, ref_template="#/components/schemas/{name}"
-    )
+    schemas, components = _schemas(types)
     schema_of = dict(zip(types, schemas, strict=True))
     operations: dict[str, dict[str, Any]] = {}
     for path in named:
@@ -114,6 +126,13 @@ def describe(paths: Iterable[AdminPath], version: str) -> dict[str, Any]:
         "paths": operations,
         "components": {"schemas": components, "securitySchemes": {"token": _BEARER}},
     }
+
+
+def _schemas(types: list[Any]) -> tuple[list[Any], dict[str, Any]]:
+    """The schema of each type, and the components that they refer to."""
+    found = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
+    text = msgspec.json.encode(found).decode()
+    return msgspec.json.decode(_SCHEMA_NAME.sub(lambda name: _PUBLISHED_NAMES[name[0]], text))
 
 
 def _types(path: AdminPath) -> list[Any]:
