@@ -133,9 +133,11 @@ async def in_tasks_and_threads_side_by_side(script: Script) -> None:
 
 
 async def beside_a_long_step(script: Script) -> None:
-    long = script.step("long", ". . . . . .")
-    await sdk.wait_completed(long, script.step("first", "a"))
-    await sdk.gather(long, script.step("second", "x . !", "b"))
+    async def answer() -> None:
+        await script.step("first", "a")
+        await script.step("second", "x . !", "b")
+
+    await asyncio.gather(script.step("long", ". . . . . ."), answer())
 
 
 async def outside_of_steps(script: Script) -> None:
