@@ -10,7 +10,6 @@ The transport sends all replies of one turn of the loop in one write.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -19,6 +18,7 @@ import msgspec
 import structlog
 
 from restate_node.fabric.directory import Directory
+from restate_node.fabric.handshake_timer import HandshakeTimer
 from restate_node.fabric.relay import Relay, Relays
 from restate_node.fabric.router import Router
 from restate_node.protocol.handshake import answer
@@ -89,8 +89,8 @@ class IncomingConnection:
         self._my_versions: MetadataVersions | None = None
         self._my_versions_bytes = b""
         self._closed = False
-        self._impatience = asyncio.get_running_loop().call_later(
-            GREETING_TIMEOUT_S, self._hang_up, "no greeting in time"
+        self._handshake_timer = HandshakeTimer(
+            GREETING_TIMEOUT_S, lambda: self._hang_up("no greeting in time")
         )
 
     @property
@@ -114,7 +114,7 @@ class IncomingConnection:
 
     def connection_lost(self, reason: str) -> None:
         self._closed = True
-        self._impatience.cancel()
+        self._handshake_timer.cancel()
         if self._relay is not None:
             self._relay.close(reason)
         self._on_closed(self)
@@ -139,7 +139,7 @@ class IncomingConnection:
         if isinstance(verdict, Refused):
             self._hang_up(verdict.reason)
         elif isinstance(verdict, Welcome) and isinstance(greeting, Hello):
-            self._impatience.cancel()
+            self._handshake_timer.cancel()
             self._peer = Peer(greeting.node, self._connection.peer)
 
     def _serve(self, peer: Peer, frame: Frame) -> None:
@@ -193,6 +193,6 @@ class IncomingConnection:
 
     def _hang_up(self, reason: str) -> None:
         self._closed = True
-        self._impatience.cancel()
+        self._handshake_timer.cancel()
         logger.info("connection refused", peer=self._connection.peer, reason=reason)
         self._connection.close(reason)

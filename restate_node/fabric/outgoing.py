@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from restate_node.fabric.directory import Directory
+from restate_node.fabric.handshake_timer import HandshakeTimer
 from restate_node.fabric.sweep import Sweep
 from restate_node.protocol.handshake import hello, objection
 from restate_node.protocol.secret_proofs import WRONG, Connecting
@@ -110,8 +111,10 @@ class OutgoingConnection:
 
     async def open(self, connect: Connect, address: str, lane: Swimlane, timeout_s: float) -> None:
         """Connect and shake hands; raises RpcFailure. Cancellation closes the connection."""
+        timeout = asyncio.timeout(None)
+        timer = HandshakeTimer(timeout_s, lambda: timeout.reschedule(self._loop.time()))
         try:
-            async with asyncio.timeout(timeout_s):
+            async with timeout:
                 self._connection = await connect(address, lane, self)
                 greeting = hello(self._directory.identity(), lane.value)
                 self._proofs = Connecting(self._secret, self._rng, greeting)
@@ -124,6 +127,7 @@ class OutgoingConnection:
         except TimeoutError:
             raise RpcFailure(RpcCode.UNREACHABLE, f"{address}: no reply to the handshake") from None
         finally:
+            timer.cancel()
             if self.peer is None:
                 self.close("handshake failed")
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from random import Random
 
 import pytest
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.ctl.commands.status import status_report
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Distance, available_key
@@ -229,7 +228,10 @@ def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: boo
     run(story, replication=replication)
 
 
-def test_restarts_and_overload_raise_no_alarm() -> None:
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 5, 47))]
+)
+def test_restarts_and_overload_raise_no_alarm(seed: int) -> None:
     """Goal: health and links stay quiet. How: restart each node, then slow all of them down."""
 
     async def story(cluster: Cluster) -> None:
@@ -240,12 +242,11 @@ def test_restarts_and_overload_raise_no_alarm() -> None:
             await cluster.until(lambda: cluster.world.all_ready)
         for host in cluster.world.hosts:
             cluster.world.slow_down(host, 0.02)
-        with suppress(Unanswered):  # This load outlasts a caller's patience in 1 of 20 seeds.
-            await cluster.write("n1", 120)
+        await cluster.write("n1", 120)
         await asyncio.sleep(20)
         assert not [line for line in cluster.lines if "cut off" in line or "link" in line]
 
-    run(story, seed=2)  # In 1 of 30 runs, turns get so long that no handshake ends in its time.
+    run(story, seed=seed)
 
 
 # ---------------------------------------------------------------- a stuck partition
