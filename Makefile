@@ -19,11 +19,12 @@ MINUTES ?= 5
 N ?= 1
 WORKERS ?= 2
 ARGS ?=
+COVERED ?= restate_node
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 UV_INSTALL := $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --constraint constraints.txt
 
 .DEFAULT_GOAL := help
-.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long sim chaos bench protos config docs screenshots dist audit clean
+.PHONY: help install dev run node cluster check check-decisions check-rules lint style lock types test test-processes test-units test-pure test-slow test-long coverage sim chaos bench protos config docs screenshots dist audit clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z][a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -85,6 +86,10 @@ test-slow: $(VENV)/installed-docs ## tests that take more than a few seconds
 
 test-long: $(VENV)/installed-docs ## slow tests, seeds, mutants and chaos; resumes: make test-long SEEDS=200 MINUTES=30
 	@exec $(BIN)/python -m tests.long_run --seeds $(SEEDS) --minutes $(MINUTES) $(ARGS)
+
+coverage: $(VENV)/installed-dev ## branch coverage of the quick tests: make coverage COVERED=restate_node/protocol
+	$(BIN)/pytest -n $(WORKERS) --dist loadfile $(COVERED:%=--cov=%) --cov-report term:skip-covered \
+	    --cov-report html:build/coverage/html --cov-report json:build/coverage/coverage.json $(ARGS)
 
 sim: $(VENV)/installed-dev ## all simulators, two seeds at a time: make sim SEEDS=200
 	$(BIN)/python -m restate_node.sim all --seeds 1-$(SEEDS) $(ARGS)
