@@ -1,6 +1,7 @@
 """Kubernetes' rolling update of ten real workers behind nginx, with default options.
 
-With `-s`, it prints the slowest call of each phase.
+With `-s`, it prints the slowest call of each phase, and apart from those the calls whose step a
+kill has interrupted.
 """
 
 from __future__ import annotations
@@ -9,11 +10,13 @@ import asyncio
 import json
 import os
 import shutil
+import signal
 import subprocess
 import time
 from collections import defaultdict
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
 import httpx
 import pytest
@@ -66,6 +69,16 @@ app = restate.app(services)
 """
 
 
+def watchdog_of(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
+
+
+class Call(NamedTuple):
+    name: str
+    seconds: float
+    version: str
+
+
 class Site:
     """A node, the pods of one Deployment, and callers. A call takes one second."""
 
@@ -78,8 +91,8 @@ class Site:
         self.ready: list[subprocess.Popen[bytes]] = []
         self.killed: list[int] = []
         self.phase: str | None = "steady"
-        self.calls = defaultdict[str, list[tuple[float, str]]](list)
-        """The duration and the version of those that began in each phase."""
+        self.calls = defaultdict[str, list[Call]](list)
+        """Those that began in each phase."""
         self.returned_s = 0.0
 
     async def pod(self, version: str) -> subprocess.Popen[bytes]:
@@ -118,16 +131,18 @@ class Site:
 
         self.ready = await asyncio.gather(*map(replace, self.ready))
         await self.progress(50)
-        assert self.calls[phase][-1][1] == version
+        assert self.calls[phase][-1].version == version
 
-    async def crash_loop(self) -> None:
+    async def crash_loop(self, phase: str, *, with_watchdog: bool) -> None:
         """Its pods never become ready, so the old ones stay."""
-        self.phase = "crash loop"
+        self.phase = phase
         for _ in range(4):
-            pods = await asyncio.gather(*(self.pod("crashing") for _ in range(SURGE)))
+            pods = await asyncio.gather(*(self.pod(phase) for _ in range(SURGE)))
             await self.progress(5)
             for pod in pods:
                 self.killed.append(pod.pid)
+                if with_watchdog:
+                    os.kill(watchdog_of(pod.pid), signal.SIGKILL)
                 pod.kill()
             await self.progress(100)
         assert "is in a crash loop" in (await asyncio.to_thread(self.node.ctl, "doctor")).out
@@ -145,9 +160,17 @@ class Site:
         await self.progress(100)
 
     def print_times(self) -> None:
+        repeated = ledger_app.repeated_steps(self.home / "ledger") if self.killed else ()
+        interrupted = {step.partition("/")[0] for step in repeated}
+        groups = defaultdict[str, list[float]](list)
         for phase, calls in self.calls.items():
-            if times := [seconds for seconds, _ in calls]:
-                print(f"{phase}: median {median(times):.1f} s, slowest {max(times):.1f} s")
+            for call in calls:
+                title = f"{phase}, interrupted" if call.name in interrupted else phase
+                groups[title].append(call.seconds)
+        for title, times in groups.items():
+            print(
+                f"{title} ({len(times)}): median {median(times):.1f} s, slowest {max(times):.1f} s"
+            )
 
     async def keep_calling(self) -> None:
         client = httpx.AsyncClient(
@@ -175,12 +198,12 @@ class Site:
         assert answer.status_code == 200, answer.text
         version = json.loads(answer.text)
         assert (phase, version, number % 4) != ("outage", "first", 0), "an object has fallen back"
-        self.calls[phase].append((time.monotonic() - began_s, version))
+        self.calls[phase].append(Call(str(number), time.monotonic() - began_s, version))
 
 
 async def test_callers_notice_no_deploy(tmp_path: Path) -> None:
-    """Goal: no call fails or is paused, and only a kill repeats a step. How: a good version, a
-    crash-looping one, an incompatible one, its undo, and an outage of a minute.
+    """Goal: no call fails or is paused, and only a kill repeats a step. How: a good version, two
+    crash-looping ones, an incompatible one, its undo, and an outage of a minute.
     """
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
     assert nginx is not None, "there is no nginx on PATH: install it"
@@ -193,7 +216,8 @@ async def test_callers_notice_no_deploy(tmp_path: Path) -> None:
                 group.create_task(site.keep_calling())
                 await site.progress(100)
                 await site.roll("good version", "good")
-                await site.crash_loop()
+                await site.crash_loop("crash loop of processes", with_watchdog=False)
+                await site.crash_loop("crash loop of containers", with_watchdog=True)
                 await site.roll("incompatible version", "incompatible")
                 await site.roll("undo", "good")
                 await site.outage()

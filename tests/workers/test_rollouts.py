@@ -10,6 +10,7 @@ import restate
 
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.types.options.workers import WorkersOptions
+from restate_node.types.workers.link import EXITED
 from tests.waiting import until
 from tests.workers.shop_app import Steps
 from tests.workers.test_kept_releases import Shop
@@ -80,6 +81,35 @@ def test_a_crash_loop_stops_no_call() -> None:
         assert "connect://shop/v2" in (await shop.findings())["version-crash-loops"]
         await shop.release("v2")
         assert await shop.serving() == "v1"
+
+    run(story)
+
+
+@pytest.mark.parametrize(("reported_s", "wait_s"), [(0.2, 1), (1.1, 1.5), (None, LEASE_S + 0.5)])
+def test_what_a_failed_rollout_adds(reported_s: float | None, wait_s: float) -> None:
+    """Goal: only the calls of the killed worker wait, side by side, until it is known to be dead.
+    How: its watchdog reports early or late, or has died with the container.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await shop.release("v1")
+        new = await shop.release("v2")
+        for name in "abcd":
+            await shop.begin(name, step_s=1)
+        shop.approvals.clear()
+        new.kill()
+        async with asyncio.timeout(wait_s):
+            await asyncio.sleep(0.1)
+            other = asyncio.ensure_future(asyncio.wait_for(shop.serving(), 1))
+            await asyncio.sleep((reported_s or LEASE_S - 0.1) - 0.1)
+            assert shop.approvals.keys().isdisjoint("abcd")
+            if reported_s is not None:
+                await shop.caller.run(
+                    shop.caller.link.ask("POST", EXITED, (), new.link.process.encode())
+                )
+            await until(lambda: shop.approvals.keys() >= set("abcd"))
+        assert await other == "v1"
 
     run(story)
 

@@ -7,6 +7,9 @@ Most crashes are no fault of any invocation, and thousands of long steps must no
 So a suspect waits only for a time, which grows with its suspicion, and then runs beside others. A
 crash with several suspects uses up no retry of theirs.
 
+The likely cause of a first crash in a rollout is the version. So its suspects do not wait for
+isolation on another one.
+
 Driven by `roles.worker.invoker.dispatcher`.
 """
 
@@ -43,6 +46,13 @@ def unseen_crash(suspicion: int) -> Crash:
     """
     reason = "the application's process has ended together with its node"
     return Crash(_failure(reason, suspicion + 1, delay_ms=0), uses_retry=False)
+
+
+def needs_isolation(last: AttemptFailure, deployment: str) -> bool:
+    """Whether the attempt after this failure waits for a worker without suspects."""
+    if last.suspicion == 1:
+        return last.crashed_deployment in (None, deployment)
+    return last.suspicion > 1
 
 
 def isolation_wait_s(suspicion: int, waiting: int) -> float:

@@ -23,6 +23,9 @@ from restate_node.types.messages.workers import WorkerState
 
 BACKOFF: Final = Backoff(0.25, 60.0)
 """Between passes that leave work."""
+ROUND_S: Final = 2.0
+HANDOVER_ROUND_S: Final = 0.5
+"""While invocations may wake in a version without workers."""
 
 
 class Handover(NamedTuple):
@@ -49,6 +52,20 @@ class Draining:
         """Handlers, as `Order/run`, with work that this pass and the last have left, and whether
         that is idle.
         """
+
+    @property
+    def awaits_lease(self) -> bool:
+        """Whether calls are left that a lost worker may release at any moment: then no backoff."""
+        return any(not is_idle for _, is_idle in self._repeated) and any(
+            one.cause > WorkerState.DRAINING and not one.pauses for one in self.handovers.values()
+        )
+
+    @property
+    def round_s(self) -> float:
+        """The pause until the driver looks for work again."""
+        if self.awaits_lease:
+            return 0
+        return ROUND_S if all(one.pauses for one in self.handovers.values()) else HANDOVER_ROUND_S
 
     def is_due(self, now_s: float) -> bool:
         return now_s >= self._due_s
@@ -84,11 +101,10 @@ class Draining:
         self._repeated, self._postponed = self._postponed, set()
         self._runnable = max(0, runnable - self._settled)
         self._settled = 0
-        self._due_s = now_s + BACKOFF.exact_pause_s(self._setbacks)
-        is_lease_ending = bool(self._repeated) and any(
-            one.cause > WorkerState.DRAINING and not one.pauses for one in self.handovers.values()
-        )
-        self._setbacks += not is_lease_ending
+        self._due_s = now_s
+        if not self.awaits_lease:
+            self._due_s += BACKOFF.exact_pause_s(self._setbacks)
+            self._setbacks += 1
 
 
 def is_drained(use: DeploymentUse) -> bool:

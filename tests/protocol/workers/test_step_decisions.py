@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.invocation.crashes import crash_of, isolation_wait_s
+from restate_node.protocol.invocation.crashes import crash_of, isolation_wait_s, needs_isolation
 from restate_node.protocol.workers.backpressure import HandlerLoad, free_threads, next_limit
 from restate_node.protocol.workers.leases import LeaseTable
+from restate_node.types.execution.attempts import AttemptFailure
 from restate_node.types.messages.workers import HolderState, LeaseHolder
 
 EXPIRED, MISSING, DISCONNECTED, CONNECTED, DEAD = HolderState
@@ -79,3 +80,13 @@ def test_what_a_crash_costs(suspicion, is_shared, uses_retry, waits_s):
     crash = crash_of("ended", suspicion, is_shared=is_shared)
     assert crash.uses_retry == uses_retry
     assert tuple(isolation_wait_s(crash.failure.suspicion, queue) for queue in (0, 99)) == waits_s
+
+
+@pytest.mark.parametrize(
+    ("suspicion", "crashed", "waits"),
+    [(0, None, False), (1, "this", True), (1, None, True), (1, "other", False), (2, "other", True)],
+)
+def test_which_suspects_wait_for_isolation(suspicion, crashed, waits):
+    """Goal: all, except after a first crash of another version. How: a table."""
+    last = AttemptFailure(500, "ended", suspicion=suspicion, crashed_deployment=crashed)
+    assert needs_isolation(last, "this") == waits

@@ -22,7 +22,13 @@ import structlog
 
 from restate_node.access.audit import Change, audited
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.protocol.workers.draining import Draining, Handover, is_drained, why_stranded
+from restate_node.protocol.workers.draining import (
+    ROUND_S,
+    Draining,
+    Handover,
+    is_drained,
+    why_stranded,
+)
 from restate_node.protocol.workers.releases import Application, application_named, dropped_handlers
 from restate_node.protocol.workers.rollout import Rollout
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
@@ -44,9 +50,6 @@ from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
 
-ROUND_S: Final = 2.0
-HANDOVER_ROUND_S: Final = 0.5
-"""While invocations may wake in a version without workers."""
 RETRY_S: Final = 5.0
 
 _Counts: TypeAlias = Counter[tuple[str, str, str | None]]
@@ -106,8 +109,7 @@ class Drain:
             return
         self._drainings = {name: one for name, one in found.items() if one is not None}
         self._needed.intersection_update(self._drainings)
-        handovers = (one for each in self._drainings.values() for one in each.handovers.values())
-        pause_s = ROUND_S if all(one.pauses for one in handovers) else HANDOVER_ROUND_S
+        pause_s = min((one.round_s for one in self._drainings.values()), default=ROUND_S)
         self._due_s = self.rollout.now_s + pause_s if len(application.versions) > 1 else inf
 
     def _situation(self) -> object:

@@ -101,6 +101,7 @@ class Reconciler:
         except (RegistryRefused, MetadataError, CodecError) as error:
             logger.warning("current version not changed", application=name, reason=str(error))
             await asyncio.sleep(RETRY_S)
+        self._tick()  # The open invocations follow at once.
 
 
 def _report(before: Application, service: str, version: str) -> None:

@@ -17,7 +17,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.cluster.destination import Destination
-from restate_node.protocol.invocation.crashes import Crash, crash_of, isolation_wait_s, unseen_crash
+from restate_node.protocol.invocation.crashes import (
+    Crash,
+    crash_of,
+    isolation_wait_s,
+    needs_isolation,
+    unseen_crash,
+)
 from restate_node.protocol.invocation.interruptions import Interrupted
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S
@@ -90,15 +96,19 @@ class Dispatcher:
         return destination
 
     async def open(
-        self, destination: Destination, head: RequestHead, suspicion: int, redirect: Redirect | None
+        self,
+        destination: Destination,
+        head: RequestHead,
+        last: AttemptFailure | None,
+        redirect: Redirect | None,
     ) -> Exchange:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         pool, uri = self._context.services.pool, destination.deployment.uri
         assert pool is not None, "leases need a pool"
         dispatch = self.dispatch
-        if suspicion and not dispatch.holder:
+        if last and needs_isolation(last, destination.deployment.id) and not dispatch.holder:
             service = destination.handler.service
-            wait_s = isolation_wait_s(suspicion, pool.waiting_suspects(uri))
+            wait_s = isolation_wait_s(last.suspicion, pool.waiting_suspects(uri))
             self.dispatch = replace(dispatch, is_isolated=True)
             with suppress(TimeoutError):
                 async with _unless_moving(wait_s, pool, uri, service):

@@ -199,9 +199,8 @@ class InvocationRun:
                 elif isinstance(result, AttemptFailure):
                     await self._wait_after_failure(result)
                 elif isinstance(result, Crash):
-                    await self._wait_after_failure(
-                        result.failure, is_interruption=not result.uses_retry
-                    )
+                    failure = replace(result.failure, crashed_deployment=self.deployment)
+                    await self._wait_after_failure(failure, is_interruption=not result.uses_retry)
                 if self._end is not None:
                     return
         except RunIsOver:
@@ -459,7 +458,8 @@ class InvocationRun:
         head: RequestHead,
         redirect: Redirect | None,
     ) -> Exchange:
-        exchange = await dispatcher.open(destination, head, self._suspicion, redirect)
+        last = self._failures and self._failures.last
+        exchange = await dispatcher.open(destination, head, last, redirect)
         if not dispatcher.follows_unseen_crash:
             return exchange
         is_counted = dispatcher.dispatch.is_isolated
