@@ -19,6 +19,7 @@ from restate_node.application.blocking_node import BlockingNode, StartedNode
 from restate_node.application.cluster_access import ClusterAccess, FileName
 from restate_node.application.cluster_dialer import ClusterDialer
 from restate_node.application.errors import ConfigurationError
+from restate_node.application.kept_link import KeptLink
 from restate_node.application.liveness import with_lock, with_watchdog
 from restate_node.application.local_dialer import LocalDialer
 from restate_node.application.node import EmbeddedNode
@@ -233,8 +234,8 @@ class Embedding:
 
     def __init__(self, opening: Opening) -> None:
         self._opening = opening
-        self._blocks: list[AsyncExitStack] = []
-        self._blocking_blocks: list[ExitStack] = []
+        self._blocks: list[tuple[KeptLink, AsyncExitStack]] = []
+        self._blocking_blocks: list[tuple[BlockingNode, ExitStack]] = []
 
     @property
     def runs_handlers(self) -> bool:
@@ -252,18 +253,23 @@ class Embedding:
             end.opened()
             if opening.is_lazy:
                 link.spawn(end.follow_sdk(link))
-            self._blocks.append(block.pop_all())
+            self._blocks.append((link, block.pop_all()))
         return node
 
-    async def __aexit__(self, *_: object) -> None:
-        await self._blocks.pop().aclose()
+    async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        link, block = self._blocks.pop()
+        link.note_end(error)
+        await block.aclose()
 
     def __enter__(self) -> BlockingNode:
-        self._blocking_blocks.append(_opened(node := BlockingNode(self._opening)))
+        node = BlockingNode(self._opening)
+        self._blocking_blocks.append((node, _opened(node)))
         return node
 
-    def __exit__(self, *_: object) -> None:
-        self._blocking_blocks.pop().close()
+    def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        node, block = self._blocking_blocks.pop()
+        node._note_end(error)  # pyright: ignore[reportPrivateUsage]
+        block.close()
 
     def start(self) -> BlockingNode:
         """Enter the blocking form until the program ends, or until `close` of the result. Its

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from concurrent.futures import CancelledError
@@ -179,6 +180,11 @@ class BlockingNode:
                 self._threads[pid] = NodeThread(self._opening)
             return self._threads[pid]
 
+    def _note_end(self, error: object) -> None:
+        """See `KeptLink.note_end`."""
+        with suppress(KeyError):
+            self._threads[os.getpid()].link.note_end(error)
+
     def _run(
         self, call: Callable[[EmbeddedNode], Awaitable[Result]], *, needs_handlers: bool = False
     ) -> Result:
@@ -221,6 +227,8 @@ class StartedNode(BlockingNode):
 
     def wind_down(self) -> None:
         """End the attempts for the end of the program, unless a thread waits for a call."""
+        if not hasattr(sys, "ps1"):  # An interactive session outlives its uncaught exceptions.
+            self._note_end(getattr(sys, "last_value", None))
         thread = self._threads.get(os.getpid())
         if thread is not None and thread.is_alive and not thread.calls:
             thread.run(lambda _: thread.link.leave())

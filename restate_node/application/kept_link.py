@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import signal
 from collections.abc import Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
@@ -40,6 +41,7 @@ from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.workers.link import (
+    FAILED_HEADER,
     INVOCATION_HEADER,
     LEASE,
     LEAVE,
@@ -71,6 +73,7 @@ OTHER_LOOP: Final = (
     "the node was opened on another event loop, or before a fork: open it where it is used, or use "
     "the blocking form"
 )
+_GRACEFUL_EXITS: Final = (None, 0, 128 + signal.SIGINT, 128 + signal.SIGTERM)
 _NO_CALL: Final = (TICKET_HEADER, "00" * TICKET_BYTES)
 """Each request to the ingress needs a ticket."""
 
@@ -110,6 +113,7 @@ class KeptLink:
         self._reported_slots: int | None = None
         self._is_serving = handlers is not None and not handlers.offer.is_leaving
         self.process = handlers.offer.process if handlers else ""
+        self._has_failed = handlers is not None and handlers.offer.has_failed
         self.node_pid = 0
 
     async def open(self) -> None:
@@ -210,12 +214,20 @@ class KeptLink:
         """See `Carrier`."""
         run_on(self.loop, work)
 
+    def note_end(self, error: object) -> None:
+        """Before `leave`, from any thread: the program ends with this exception, or with None."""
+        if isinstance(error, SystemExit):
+            self._has_failed = error.code not in _GRACEFUL_EXITS
+        else:
+            self._has_failed = isinstance(error, Exception)
+
     async def leave(self) -> None:
         """Take no further attempts, and end the running ones, in bounded time. Calls still work."""
         was_serving, self._is_serving = self._is_serving, False
         if self._attempts is None:
             return
-        leaves = [link.open("POST", LEAVE) for link in self._links if was_serving]
+        headers = [(FAILED_HEADER, "1")] if self._has_failed else []
+        leaves = [link.open("POST", LEAVE, headers) for link in self._links if was_serving]
         for stream in leaves:
             stream.finish()
         await self._attempts.end()
@@ -236,7 +248,8 @@ class KeptLink:
         """The handlers for a link on another loop, which continues as the same process."""
         assert self._handlers is not None, "it has run steps"
         offer = replace(self._handlers.offer, since=self._since, connection=self._offer_count)
-        return replace(self._handlers, offer=replace(offer, is_leaving=True))
+        offer = replace(offer, is_leaving=True, has_failed=self._has_failed)
+        return replace(self._handlers, offer=offer)
 
     def adopt(self, executions: Sequence[Execution]) -> None:
         """See `StepRunner`."""
@@ -375,6 +388,7 @@ class KeptLink:
             leases=leases,
             handler_slots=FIRST_LIMIT if self._reported_slots is None else None,
             is_leaving=not self._is_serving,
+            has_failed=self._has_failed and not self._is_serving,
         )
         answer = accepted(await ask(link, "POST", SERVE, (), encoded(offer)))
         self._since = answer.get("since")

@@ -216,7 +216,8 @@ class LocalWorkers:
         if departure in self._departed:
             self._departed.remove(departure)
         self._departed.append(departure)
-        if worker.departure is WorkerState.LEFT and worker.exchanges:
+        is_leaving = worker.process is not None and worker.process.is_leaving
+        if (is_leaving or worker.departure is WorkerState.LEFT) and worker.exchanges:
             self._draining[worker] = Departure(worker.uri, worker.services, WorkerState.DRAINING)
 
     def _count(self, worker: Worker, change: int) -> None:

@@ -114,6 +114,38 @@ def test_what_a_failed_rollout_adds(reported_s: float | None, wait_s: float) -> 
     run(story)
 
 
+@pytest.mark.parametrize(
+    ("error", "is_crash"),
+    [
+        (KeyError(), True),
+        (SystemExit(1), True),
+        (SystemExit(143), False),
+        (KeyboardInterrupt(), False),
+    ],
+    ids=repr,
+)
+def test_a_program_that_fails_has_crashed(error: BaseException, is_crash: bool) -> None:
+    """Goal: `doctor` counts it, although it finishes its calls. How: three ends: with a call, with
+    a call and a reset, and idle.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await shop.release("v1")
+        for name in ("busy", "reset", "idle"):
+            assert "version-crash-loops" not in await shop.findings()
+            new = await shop.release("v2")
+            await shop.begin(name, step_s=0 if name == "idle" else 0.5)
+            new.link.note_end(error)
+            if name == "reset":
+                world.loop.call_later(0.1, world.network.reset, new.life.host, "node-1")
+            await new.stop()
+            assert shop.shipped[name] == "v2"
+        assert ("version-crash-loops" in await shop.findings()) == is_crash
+
+    run(story)
+
+
 def test_a_returning_version_gets_its_own_first_call() -> None:
     """Goal: the old one may lack the handler. How: register and leave, like gunicorn's master."""
 

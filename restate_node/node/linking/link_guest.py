@@ -154,7 +154,8 @@ class LinkGuest:
             process, credentials, name, version, uri, offer.slots, origin, offer.digest
         )
         worker = await self._port.admission.admit(candidate)
-        self._port.employ(self, worker)
+        if not offer.has_failed:  # It returns only for its leases, and its crash still counts.
+            self._port.employ(self, worker)
         found = application_named(self._node.cache.schema.value, name)
         return worker, Accepted(notice=found.why_no_new_calls(version) if found else "")
 

@@ -249,7 +249,9 @@ class LinkSession:
 
     async def _leave(self, stream: LinkStream) -> None:
         self._process.is_leaving = True
-        if (worker := self.withdraw(WorkerState.LEFT)) is not None:
+        has_failed = paths.FAILED_HEADER in dict(stream.head[2])
+        worker = self.withdraw(WorkerState.CRASHED if has_failed else WorkerState.LEFT)
+        if worker is not None:
             await worker.drain(self._at_shutdown(worker))
         respond(stream, 200)
 

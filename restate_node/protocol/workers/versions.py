@@ -4,7 +4,7 @@
 nodes report of each version's workers. `choose` combines both under a `Policy`.
 
     STARTING ─▶ CONNECTED ─┬▶ DRAINING ─▶ LEFT     the last worker has shut down
-                           ├▶ CRASHED              its connection has ended without that
+                           ├▶ CRASHED              its program has failed, or its link has dropped
                            └▶ RECONNECTING         its node has stopped or died, or this one has
     any state ─▶ CONNECTED
 

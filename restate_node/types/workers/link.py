@@ -94,6 +94,8 @@ LEASE_HEADER: Final = "x-restate-lease"
 JOINS_THREAD_HEADER: Final = "x-restate-joins-thread"
 """In the response to an attempt: a thread of an earlier attempt still runs."""
 STEP_HEADER: Final = "x-restate-step"
+FAILED_HEADER: Final = "x-restate-failed"
+"""With `LEAVE`: the program ends with an error. Nodes of 0.5.0 ignore it."""
 TICKET_HEADER: Final = "x-restate-ticket"
 """Random bytes in hexadecimal digits. Calls with the same ticket are one invocation."""
 TICKET_BYTES: Final = 26
@@ -153,6 +155,8 @@ class Offer:
     """For an embedded node, if the version is derived: a digest of each file that the program can
     reach. A change elsewhere in the source tree, such as a new script, replaces no running process.
     """
+    has_failed: bool = False
+    """It is leaving because its program ends with an error."""
 
 
 @dataclass(frozen=True, slots=True)
