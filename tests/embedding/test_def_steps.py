@@ -136,6 +136,8 @@ async def test_the_retry_joins_a_thread_that_has_timed_out(directory, gate, is_a
         call = asyncio.ensure_future(node.client.service_call(read, None))
         await until(lambda: incidents)
         await until(doctor_reports, WAIT_S)
+        status = await asyncio.to_thread(ctl, ["--data-dir", str(directory), "status"])
+        assert "`restatectl --data-dir " in " ".join(status.out.split())
         gate.set()
         assert await call is True
     assert runs == [1] and incidents == [("timed-out", "recognize")]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from zipfile import ZipFile, ZipInfo
 
 import pytest
 
+from tests.ctl.output.test_remedies import remedy_commands
 from tests.dev.running_command import running
 from tests.dev.test_dev_sessions import SHOP, call, ready
 from tests.page.shop import WITHIN_S, cluster
@@ -29,6 +31,7 @@ UV = Path(sys.executable).with_name("uv")
 SDK = "restate-sdk[client]"
 STALE = "restate_node/deleted.py"
 NODE_BYTES_MAX = 185_000_000
+UNAVAILABLE = re.compile("pip install|Traceback|Usage:|unimplemented|no node answer", re.IGNORECASE)
 APPLICATION = """
 import datetime, json, subprocess, sys, restate, restate_node
 
@@ -51,7 +54,7 @@ with restate_node.connect(app, sys.argv[1], name="shop", version="1") as node:
 EMBEDDING = f"""{APPLICATION}
 def ctl(*words):
     command = [f"{{sys.prefix}}/bin/restatectl", "--data-dir", "data", *words]
-    done = subprocess.run(command, capture_output=True, text=True)
+    done = subprocess.run(command, input="", capture_output=True, text=True)
     return done.stdout + done.stderr
 
 with restate_node.embedded(app, "data", version="1") as node:
@@ -67,6 +70,7 @@ with restate_node.embedded(app, "data", version="1") as node:
     said["where"] = ctl("invocations", "list", "--where", "true")
     said["sql"] = ctl("sql", "select name from nodes")
     said["doctor"] = ctl("doctor")
+    said["remedies"] = {{line: ctl(*line.split()[1:]) for line in sys.argv[1:]}}
     print(json.dumps(said))
 """
 
@@ -170,13 +174,18 @@ def test_the_slim_one_runs_a_worker(tmp_path: Path, wheels: list[Path]) -> None:
 
 
 def test_the_extra_node_embeds_one(tmp_path: Path, wheels: list[Path]) -> None:
-    """Goal: it is small, runs `embedded` and `dev`, and an operator needs no SQL. How: try each."""
+    """Goal: it is small, runs `embedded` and `dev`, and neither an operator nor a remedy of
+    `doctor` needs SQL or a port. How: try each.
+    """
     locked = ("--constraint", ROOT / "constraints.txt")
     node = installed(tmp_path, "--compile-bytecode", *locked, f"{wheels[1]}[node]")
     files = [path for path in (tmp_path / "venv/lib").rglob("*") if path.is_file()]
     assert sum(path.stat().st_size for path in files) < NODE_BYTES_MAX
     node.uv("install", SDK)
-    said = json.loads(node.output("python", "-c", EMBEDDING))
+    remedies = [line for line in remedy_commands() if "--addresses" not in line]
+    said = json.loads(node.output("python", "-c", EMBEDDING, *remedies))
+    for line in remedies:
+        assert not UNAVAILABLE.search(said["remedies"][line]), line
     assert (said["call"], said["open"]) == ("shipped a lamp", 3)
     assert "waits for" in said["why"] and "Shop/order" in said["list"], said
     assert all("Cancelled 1 of 1 " in said[way] for way in ("by id", "by filter")), said

@@ -22,7 +22,7 @@ from restate_node.ctl.commands.nodes.configuration import (
 )
 from restate_node.ctl.commands.partitions.listing import processors
 from restate_node.ctl.errors import CtlError, NotProvisioned
-from restate_node.ctl.output.findings import verdict_lines
+from restate_node.ctl.output.findings import for_directory, verdict_lines
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
 from restate_node.ctl.output.times import compact
 from restate_node.protocol.diagnosis.judge import judge
@@ -84,7 +84,7 @@ async def status(
         )
         metadata = await _metadata_states(session, configuration, state, facts)
         report = status_report(configuration, logs, state, metadata)
-    return _with_verdict(report, judge(facts))
+    return _with_verdict(report, for_directory(judge(facts), session.settings.data_dir))
 
 
 def _with_verdict(report: Report, diagnosis: Diagnosis) -> Report:
