@@ -14,6 +14,8 @@ import pytest
 
 from restate_node.roles.admin.page import activity
 from restate_node.roles.admin.page.files import STATIC, security_policy
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.selections import Selection, Status
 from tests.page.shop import JSON, WITHIN_S, cluster
 from tests.process.node_processes import HOST, NodeProcess
 from tests.tidy.sources import ROOT
@@ -52,6 +54,16 @@ def test_foreign_pages_are_refused(node: NodeProcess, path: str) -> None:
 
 
 @pytest.mark.process
+def test_the_filter_is_that_of_all_clients(node: NodeProcess) -> None:
+    """Goal: "failed" has one definition. How: ask for its SQL, and search the scripts."""
+    answer = json.loads(ask(node, "/ui/api/condition", {"status": "failed", "key": "a'b"})[2])
+    shared = Selection(status=Status.FAILED, key="a'b").condition(Feature.STOPS.since)
+    assert answer == {"sql": shared.sql}
+    assert ask(node, "/ui/api/condition", {"status": "unknown"})[0] == 422
+    assert not any("completion_result = " in file.read_text() for file in STATIC.rglob("*.js"))
+
+
+@pytest.mark.process
 def test_handlers_get_no_headers_of_the_operator(node: NodeProcess) -> None:
     """Goal: a proxy's login headers do not reach the handler. How: read the journal."""
     sent = json.loads(ask(node, SEND, "Ada", **{"x-login": "private"})[2])["invocationId"]
@@ -71,6 +83,7 @@ def test_options(tmp_path: Path) -> None:
         changes = (SEND, "/deployments", "/schedules", "/limits/rules/bulk-delete")
         preview = "/internal/services/None/serdes/decode/run/input"
         reads = {"/query": 400, "/ui/api/next-runs": 422, "/ui/api/why": 400, preview: 404}
+        reads["/ui/api/condition"] = 200
         for path, status in (dict.fromkeys(changes, 403) | reads).items():
             assert ask(node, path, {}, origin=node.admin)[0] == status
         assert ask(node, "/deployments", {})[0] == 422

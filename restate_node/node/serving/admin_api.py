@@ -95,6 +95,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             read_only=node.options.admin.web_ui_read_only,
             rule=_page_rule(node.options),
             cluster=admin.sources,
+            cluster_format=node.cluster_format,
             facts=node.doctor.recent,
             activity=Activity(
                 _query_engine(node), _controls(node), node.cluster_format, node.clock

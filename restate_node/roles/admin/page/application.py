@@ -4,6 +4,7 @@
     GET  /ui/…                   page.files
     POST /ui/api/cluster         page.cluster_map, page.peers, and the diagnosis
     POST /ui/api/activity        page.activity
+    POST /ui/api/condition       the SQL of a `Selection`, the filter that all clients share
     POST /ui/api/why?id=…        what an invocation waits for: grpc.invocation_reasons
     GET  /ui/api/stream?id=…     page.stream_events; `EventSource` has no other method
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
@@ -34,6 +35,7 @@ from starlette.responses import RedirectResponse, Response
 
 from restate_node.access.gate import Gates
 from restate_node.protocol.access.credentials import credentials_of
+from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
@@ -59,12 +61,13 @@ from restate_node.types.cluster.access import AccessRole
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.execution.schedule_documents import NewSchedule
 from restate_node.types.execution.schema import HandlerDefaults
+from restate_node.types.execution.selections import Selection
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 
 _ONLY_READS: Final = re.compile(
     r"(/v\d)?/(query|internal/batches/(list|plan)|internal/services/[^/]+/serdes/.+)"
-    r"|/ui/api/(cluster|activity|why|next-runs|login|logout)"
+    r"|/ui/api/(cluster|activity|condition|why|next-runs|login|logout)"
 )
 _CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)
 """The roles that controls of the page need."""
@@ -82,6 +85,7 @@ class PageSources:
     read_only: bool
     rule: PageRule
     cluster: ClusterSources
+    cluster_format: ClusterFormat
     facts: Callable[[], Awaitable[ClusterFacts]]
     activity: Activity
     defaults: Watch[HandlerDefaults]
@@ -109,6 +113,7 @@ class PageApplication:
         self.paths = [
             AdminPath("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
             AdminPath("POST", "/ui/api/activity", self._activity, "Recent calls", role=read),
+            AdminPath("POST", "/ui/api/condition", self._condition, "A filter as SQL", role=read),
             AdminPath("POST", "/ui/api/why", self._why, "Explain an invocation", role=read),
             AdminPath("GET", "/ui/api/stream", sources.streams.answer, "A stream", role=read),
             AdminPath("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
@@ -184,6 +189,10 @@ class PageApplication:
             return json_response(200, await self._sources.activity.summary())
         except QueryError as error:
             raise RequestRefused(503, str(error)) from None
+
+    async def _condition(self, request: Request) -> Response:
+        selection = await read(request, Selection)
+        return json_response(200, {"sql": selection.condition(self._sources.cluster_format()).sql})
 
     async def _why(self, request: Request) -> Response:
         asked = ExplainInvocationRequest(id=request.query_params.get("id"))

@@ -91,4 +91,8 @@ function quoted(value) {
 /** The conjunction of those conditions that are given. */
 export const all = (...conditions) => new Sql(conditions.filter(Boolean).join(" and ") || "true");
 
+/** The node's SQL for a `Selection`: the filter of Python and `restatectl`. */
+export const conditionOf = async (selection) =>
+  new Sql((await request("POST", "ui/api/condition", selection)).sql);
+
 export const inScope = (scope) => (scope ? sql`scope = ${scope}` : sql`scope is null`);

@@ -1,7 +1,7 @@
 // The status of an invocation as a word, and the node's reason for it as a sentence.
 
 import { search, to, toInvocation } from "./address.js";
-import { request, sql } from "./api.js";
+import { request } from "./api.js";
 import { h } from "./dom.js";
 import { count, duration, firstLine } from "./format.js";
 import { badge, link, moment, notice } from "./widgets.js";
@@ -23,7 +23,6 @@ const STATUSES = {
 };
 
 /** Killed, or cancelled and ended with 409, as in `selections.py`. That is no failure. */
-export const STOPPED = sql`(stop_reason is not null and left(completion_failure, 5) = '[409]')`;
 const isStopped = (row) => row.stop_reason && row.completion_failure?.startsWith("[409]");
 
 const stateOf = (row) =>

@@ -2,12 +2,12 @@
 
 import { bulkButtons, UNFINISHED } from "../actions.js";
 import { filled, remember, to } from "../address.js";
-import { all, query, sql } from "../api.js";
+import { all, conditionOf, query, sql } from "../api.js";
 import { h } from "../dom.js";
 import { count, duration, number, shortId, sum } from "../format.js";
 import { refresh } from "../poller.js";
 import { may, now, session } from "../session.js";
-import { failureLine, invocationLink, statusBadge, STOPPED } from "../status.js";
+import { failureLine, invocationLink, statusBadge } from "../status.js";
 import {
   button,
   card,
@@ -31,7 +31,7 @@ const COLUMNS = sql`id, target, status, scope, limit_key, created_at, completed_
   completion_result, left(completion_failure, 300) as completion_failure, stop_reason,
   left(last_failure, 600) as last_failure`;
 
-/** The values of the filter `status`. Any other value is taken as a status of the SQL table. */
+/** The offered values of the filter `status`, each with the statuses that it counts. */
 export const GROUPS = {
   unfinished: UNFINISHED,
   running: ["ready", "running"],
@@ -43,6 +43,8 @@ export const GROUPS = {
   succeeded: ["completed"],
   completed: ["completed"],
 };
+/** Only the web UI has these groups. The node knows all other values. */
+const OWN_GROUPS = ["running", "waiting"];
 const TONES = { retrying: "warn", paused: "bad" };
 const RANGES = [
   ["", "At any time"],
@@ -68,31 +70,26 @@ function timeCondition({ created, from, until }) {
   return sql`created_at >= ${new Date(now() - amount * UNITS_MS[unit]).toJSON()}`;
 }
 
-const conditionOf = ({ status, service, handler, key, scope, deployment, queue, text, ...times }) =>
-  all(
-    status && sql`status in ${GROUPS[status] ?? [status]}`,
-    status === "succeeded" && sql`completion_result = 'success'`,
-    ["failed", "stopped"].includes(status) && sql`completion_result = 'failure'`,
-    status === "failed" && sql`not ${STOPPED}`,
-    status === "stopped" && STOPPED,
+/** The node's `Selection`. Its `where` has the filters for which that has no field. */
+function selectionOf({ status, service, handler, key, deployment, scope, queue, text, ...times }) {
+  const isOwn = OWN_GROUPS.includes(status);
+  const where = [
+    isOwn && sql`status in ${GROUPS[status]}`,
     times.created && timeCondition(times),
     queue && sql`vqueue_id = ${queue}`,
-    service && sql`target_service_name = ${service}`,
-    handler && sql`target_handler_name = ${handler}`,
-    key && sql`target_service_key = ${key}`,
     scope && sql`scope = ${scope}`,
-    deployment && sql`pinned_deployment_id = ${deployment}`,
     text &&
       sql`strpos(lower(concat_ws(' ', id, target, scope, idempotency_key,
       last_failure, completion_failure)), lower(${text})) > 0`,
-  );
-
-/** The filter for a batch. The node applies its defaults unless a kind of ending is chosen. */
-function selectionOf({ status, service, handler, deployment, ...others }) {
-  const isEnding = GROUPS[status]?.includes("completed");
-  const where = [String(conditionOf({ ...others, status: !isEnding && status }))];
-  return { service, handler, deployment, status: isEnding ? status : undefined, where };
+  ].filter(Boolean);
+  return { service, handler, key, deployment, status: isOwn ? undefined : status, where };
 }
+
+/** A batch gets the defaults of its action, unless a kind of ending is chosen. */
+const forBatch = (selection, condition) =>
+  GROUPS[selection.status]?.includes("completed")
+    ? selection
+    : { ...selection, status: undefined, where: [condition] };
 
 export function invocationsView(parameters) {
   const form = { ...parameters };
@@ -103,16 +100,16 @@ export function invocationsView(parameters) {
   /** While the user points at the rows or moves through them, they change but stay in place. */
   async function load() {
     const asked = wanted;
+    const selection = selectionOf(asked.filter);
+    const condition = await conditionOf(selection);
     const isHeld = () =>
       shown?.asked === asked &&
       shown.rows.length > 0 &&
       (isPointing || document.activeElement.closest("tbody"));
     const wasHeld = isHeld();
     const byId = wasHeld && shown.rows.length <= HELD_MAX;
-    const condition = byId
-      ? sql`id in ${shown.rows.map(({ id }) => id)}`
-      : conditionOf(asked.filter);
-    const found = await query(sql`select ${COLUMNS} from sys_invocation where ${condition}
+    const where = byId ? sql`id in ${shown.rows.map(({ id }) => id)}` : condition;
+    const found = await query(sql`select ${COLUMNS} from sys_invocation where ${where}
       order by created_at desc, id limit ${asked.limit}`).catch(
       withAdvice("Choose a service, a status or a key."),
     );
@@ -124,8 +121,8 @@ export function invocationsView(parameters) {
       asked,
       rows,
       holds,
-      condition: conditionOf(asked.filter),
-      selection: selectionOf(asked.filter),
+      condition,
+      selection: forBatch(selection, condition),
       counts: await readCounts(asked.filter),
     };
   }
@@ -242,7 +239,7 @@ export function invocationsView(parameters) {
 async function readCounts({ status, service, handler, ...others }) {
   if (Object.keys(others).length) return [];
   return query(sql`select status, count(*) as amount from sys_invocation
-    where ${conditionOf({ status: "unfinished", service, handler })} group by status`);
+    where ${await conditionOf({ status: "unfinished", service, handler })} group by status`);
 }
 
 const elapsed = (row) => (Date.parse(row.completed_at) || now()) - Date.parse(row.created_at);
