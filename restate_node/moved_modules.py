@@ -2,12 +2,10 @@
 
 from typing import Final
 
-MOVED: Final = {
+_TO_OTHER_PACKAGE: Final = {
     "application.step_threads": "application.steps.threads",
-    "cluster.places": "cluster.address_round",
     "ctl.address": "ctl.client.address",
     "ctl.chain_rows": "ctl.output.chain_rows",
-    "ctl.client.link": "ctl.client.node_client",
     "ctl.columns": "ctl.output.columns",
     "ctl.commands.log_changes": "ctl.commands.logs.changes",
     "ctl.commands.log_template": "ctl.commands.logs.changes",
@@ -17,8 +15,6 @@ MOVED: Final = {
     "ctl.commands.partition_integrity": "ctl.commands.partitions.integrity",
     "ctl.commands.partition_leadership": "ctl.commands.partitions.leadership",
     "ctl.commands.partition_placement": "ctl.commands.partitions.placement",
-    "ctl.commands.partition_policies": "ctl.commands.partitions",
-    "ctl.commands.partition_template": "ctl.commands.partitions",
     "ctl.configuration_edit": "ctl.edits.configuration",
     "ctl.configuration_rows": "ctl.output.configuration_rows",
     "ctl.connection": "ctl.client.connection",
@@ -60,10 +56,7 @@ MOVED: Final = {
     "node.config_text": "node.config.text",
     "node.config_values": "node.config.values",
     "node.edges": "node.serving.edges",
-    "node.embedded.code": "node.embedded.running_code",
-    "node.hash_child": "node.job_child",
     "node.http_ports": "node.serving.http_ports",
-    "node.ingress": "node.serving",
     "node.ingress.server": "node.serving.ingress_api",
     "node.metrics": "node.serving.metrics",
     "node.node_ctl": "node.serving.node_ctl",
@@ -73,7 +66,7 @@ MOVED: Final = {
     "protocol.chain": "protocol.log.chain",
     "protocol.cluster_view": "protocol.controller.cluster_view",
     "protocol.durability": "protocol.log.durability",
-    "protocol.founding": "protocol.controller.founding",
+    "protocol.founding": "protocol.controller.initial_placement",
     "protocol.gossip_effects": "protocol.gossip.effects",
     "protocol.gossip_leaders": "protocol.gossip.leaders",
     "protocol.gossip_peer": "protocol.gossip.peer",
@@ -86,8 +79,7 @@ MOVED: Final = {
     "protocol.nodesets": "protocol.log.nodesets",
     "protocol.partition.backlog_table": "protocol.partition.rows.backlog_table",
     "protocol.partition.bookmark_table": "protocol.partition.rows.bookmark_table",
-    "protocol.partition.carried_table": "protocol.partition.rows.carried_table",
-    "protocol.partition.commands.news": "protocol.partition.commands.notifications",
+    "protocol.partition.carried_table": "protocol.partition.rows.workflow_transfer_table",
     "protocol.partition.incidents": "protocol.partition.invocations.incidents",
     "protocol.partition.invocation_table": "protocol.partition.rows.invocation_table",
     "protocol.partition.journal_events": "protocol.partition.invocations.journal_events",
@@ -111,15 +103,12 @@ MOVED: Final = {
     "protocol.read_cursor": "protocol.log.read_cursor",
     "protocol.repair": "protocol.log.repair",
     "protocol.replica_sets": "protocol.controller.replica_sets",
-    "protocol.rule_slips": "protocol.rule_mistakes",
     "protocol.seal": "protocol.log.seal",
     "protocol.sequencer": "protocol.log.sequencer",
     "protocol.server_repair": "protocol.log.server_repair",
     "protocol.spread": "protocol.log.spread",
     "protocol.storage_start": "protocol.log.storage_start",
     "protocol.tail": "protocol.log.tail",
-    "protocol.workers.attendance": "protocol.workers.rollout",
-    "protocol.workers.code_versions": "protocol.workers.versions",
     "roles.admin.cluster_ctrl": "roles.admin.grpc.cluster_ctrl",
     "roles.admin.cluster_state": "roles.admin.controller.cluster_state",
     "roles.admin.cluster_state_message": "roles.admin.grpc.cluster_state_message",
@@ -132,7 +121,6 @@ MOVED: Final = {
     "roles.admin.liveness": "roles.admin.controller.liveness",
     "roles.admin.operator_service": "roles.admin.grpc.operator_service",
     "roles.admin.plans": "roles.admin.controller.plans",
-    "roles.admin.releases.keeper": "roles.admin.releases.reconciler",
     "roles.admin.repair_service": "roles.admin.grpc.repair_service",
     "roles.admin.schedule_service": "roles.admin.grpc.schedule_service",
     "roles.admin.snapshot_requests": "roles.admin.controller.snapshot_requests",
@@ -143,10 +131,7 @@ MOVED: Final = {
     "roles.admin.storage_states": "roles.admin.controller.storage_states",
     "roles.admin.why": "roles.admin.controller.why",
     "roles.admin.worker_states": "roles.admin.controller.worker_states",
-    "roles.metadata_server.member": "roles.metadata_server.participant",
-    "roles.metadata_server.post": "roles.metadata_server.raft_transport",
     "roles.worker.absences": "roles.worker.leader.unknown_invocations",
-    "roles.worker.backlog_pace": "roles.worker.surge_pace",
     "roles.worker.bootstrap": "roles.worker.replica.bootstrap",
     "roles.worker.buffered_rows": "roles.worker.replica.buffered_rows",
     "roles.worker.control_plane": "roles.worker.snapshots.control_plane",
@@ -179,8 +164,6 @@ MOVED: Final = {
     "roles.worker.term": "roles.worker.leader.term",
     "roles.worker.timers": "roles.worker.leader.timers",
     "roles.worker.unknown_invocations": "roles.worker.leader.unknown_invocations",
-    "runtime.asgi_extensions": "runtime.asgi",
-    "runtime.connection_places": "runtime.connection_slots",
     "runtime.real.asgi": "runtime.asgi",
     "runtime.real.certificates": "runtime.real.sockets.certificates",
     "runtime.real.control_groups": "runtime.real.host.control_groups",
@@ -259,8 +242,6 @@ MOVED: Final = {
     "sim.service_trouble": "sim.faults.service_trouble",
     "sim.state_hash": "sim.probes.state_hash",
     "sim.timeline": "sim.history.timeline",
-    "sim.workloads.wishes": "sim.workloads.call_planner",
-    "testing.embedded": "testing.cluster_handle",
     "types.access": "types.cluster.access",
     "types.attempts": "types.execution.attempts",
     "types.backups": "types.archives.backups",
@@ -271,8 +252,8 @@ MOVED: Final = {
     "types.durations": "types.texts.durations",
     "types.embedding": "types.workers.embedding",
     "types.fabric": "types.messages.fabric",
-    "types.failure_texts": "types.execution.failure_texts",
-    "types.forming_messages": "types.messages.forming",
+    "types.failure_texts": "types.execution.failure_messages",
+    "types.forming_messages": "types.messages.formation",
     "types.function_arns": "types.execution.function_arns",
     "types.gossip": "types.messages.gossip",
     "types.grpc_methods": "types.messages.grpc_methods",
@@ -291,7 +272,7 @@ MOVED: Final = {
     "types.metadata_messages": "types.messages.metadata",
     "types.metric": "types.monitoring.metric",
     "types.metrics": "types.monitoring.metrics",
-    "types.moments": "types.texts.moments",
+    "types.moments": "types.texts.time_parsing",
     "types.node_row_messages": "types.messages.node_rows",
     "types.offsets": "types.log.offsets",
     "types.option_choices": "types.options.choices",
@@ -302,7 +283,7 @@ MOVED: Final = {
     "types.replication": "types.log.replication",
     "types.retry_options": "types.options.retry",
     "types.rules": "types.execution.rules",
-    "types.schedule_documents": "types.execution.schedule_documents",
+    "types.schedule_documents": "types.execution.schedule_models",
     "types.schedules": "types.execution.schedules",
     "types.schema": "types.execution.schema",
     "types.scopes": "types.execution.scopes",
@@ -316,5 +297,52 @@ MOVED: Final = {
     "types.tls_options": "types.options.tls",
     "types.trace_context": "types.execution.trace_context",
     "types.tracing_options": "types.options.tracing",
+}  # fmt: skip
+_WITHIN_PACKAGE: Final = {
+    "cluster": "places=address_round",
+    "ctl.client": "link=node_client",
+    "ctl.commands": "partition_policies=partitions partition_template=partitions",
+    "node": "hash_child=job_child ingress=serving",
+    "node.embedded": "code=running_code",
+    "protocol": "forming=formation memory_shares=memory_quotas peer_names=peer_verification "
+        "rule_mistakes=rule_validation rule_slips=rule_validation schema_differences=schema_diff "
+        "secret_proofs=challenge_response",
+    "protocol.access": "refusals=denial_sampling",
+    "protocol.backup": "claims=ownership cut=consistent_cut due=scheduling "
+        "founding=initial_metadata outlook=pending_work ranges=recovery_windows "
+        "series=log_continuity shares=upload_assignment window=cut_bounds",
+    "protocol.comparison": "key_texts=key_formatting",
+    "protocol.controller": "founding=initial_placement turn=election",
+    "protocol.gossip": "contact=isolation",
+    "protocol.invocation": "awaiting=await_points chains=call_chains endings=replay_continuation "
+        "failure_tally=failure_counter headway=retry_progress own_steps=run_steps "
+        "slot_shares=fair_share stored_input=input_compatibility stream_reading=stream_cursor",
+    "protocol.partition": "invoked_now=running_invocations machine=apply_context",
+    "protocol.partition.commands": "news=notifications operate=invocation_control",
+    "protocol.partition.flow": "reasons=wait_reasons",
+    "protocol.partition.invocations": "kept_journal=journal_prefix passages=stream_commits "
+        "stops=termination",
+    "protocol.partition.rows": "carried_table=workflow_transfer_table",
+    "protocol.schedules": "spellings=cron_dialects timetable=recurrence",
+    "protocol.workers": "attendance=rollout code_versions=versions",
+    "roles.admin.releases": "keeper=reconciler",
+    "roles.metadata_server": "member=participant post=raft_transport",
+    "roles.worker": "backlog_pace=surge_pace",
+    "runtime": "asgi_extensions=asgi connection_places=connection_slots",
+    "sim.workloads": "wishes=call_planner",
+    "testing": "embedded=cluster_handle",
+    "types": "steps=cooperative",
+    "types.execution": "failure_texts=failure_messages kept_parts=workflow_transfer "
+        "replay_documents=replay_models schedule_documents=schedule_models "
+        "selections=invocation_filters",
+    "types.messages": "forming=formation",
+    "types.texts": "moments=time_parsing",
+    "wire": "journal_texts=journal_rendering service_pieces=value_splitter",
+}  # fmt: skip
+"""For each package, `former=current`."""
+
+MOVED: Final = _TO_OTHER_PACKAGE | {
+    f"{package}.{former}": f"{package}.{current}"
+    for package, row in _WITHIN_PACKAGE.items()
+    for former, current in (pair.split("=") for pair in row.split())
 }
-"""The former and the current path, below the package."""

@@ -14,8 +14,8 @@ from typing import Final
 
 import structlog
 
+from restate_node.protocol.access.denial_sampling import DenialLogSampler
 from restate_node.protocol.access.principals import Denial
-from restate_node.protocol.access.refusals import RefusalLines
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
@@ -74,7 +74,7 @@ class Refusals:
         self._port = port
         self._clock = clock
         self._meters = meters
-        self._lines = RefusalLines()
+        self._lines = DenialLogSampler()
 
     def report(
         self, who: str, address: str, what: str, denial: Denial, *, is_enforced: bool = True

@@ -18,7 +18,7 @@ from restate_node.protocol.access.credentials import (
     without_cookie,
 )
 from restate_node.protocol.access.keyring import NO_TOKEN, Keyring
-from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Stranger
+from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Unauthenticated
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
@@ -69,7 +69,7 @@ class Gate:
                 has_cookie = has_cookie or header[0] == b"cookie"
             elif authorization is None:
                 authorization = header[1]
-        caller: Principal | Stranger = NO_TOKEN
+        caller: Principal | Unauthenticated = NO_TOKEN
         is_ours = self.is_for_page or self.mode is _REQUIRE
         if self.mode is not _OFF:
             token = None if authorization is None else bearer_token(authorization)
@@ -83,7 +83,7 @@ class Gate:
         headers = others if is_ours else scope["headers"]
         return Visit(self, scope, caller, without_cookie(headers) if has_cookie else headers)
 
-    def identify(self, token: bytes, grace_ms: int = 0) -> Principal | Stranger:
+    def identify(self, token: bytes, grace_ms: int = 0) -> Principal | Unauthenticated:
         return self.keyring.by_token(token, self._unix_ms(), grace_ms)
 
 
@@ -96,7 +96,7 @@ class Visit:
         self,
         gate: Gate,
         scope: Scope,
-        caller: Principal | Stranger,
+        caller: Principal | Unauthenticated,
         headers: Fields,
     ) -> None:
         self._gate = gate

@@ -24,7 +24,7 @@ Status: TypeAlias = Literal[
     "failed",
     "stopped",
 ]
-"""As `types.execution.selections.Status`. The last five are only filters."""
+"""As `types.execution.invocation_filters.Status`. The last five are only filters."""
 
 
 @dataclass(frozen=True, slots=True)

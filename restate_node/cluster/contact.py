@@ -1,5 +1,5 @@
 """Tells the health page of the ingress whether this node is cut off from its cluster.
-`protocol.gossip.contact` decides.
+`protocol.gossip.isolation` decides.
 
 A peer is *missing* from when it is out of reach until it counts as alive again. So a node that
 returns stays unhealthy during the probation of its peers, in which it would send them no calls.
@@ -13,7 +13,7 @@ import structlog
 
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.protocol.gossip.contact import is_cut_off
+from restate_node.protocol.gossip.isolation import is_cut_off
 from restate_node.runtime.watch import first_change, revisions
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.chains import Segment

@@ -1,11 +1,11 @@
 """Finds the cluster of a starting node, or decides when to found one.
 
-    look ──▶ address_round.py asks ──▶ protocol/forming.py decides ──▶ Join, Found: node acts
+    look ──▶ address_round.py asks ──▶ protocol/formation.py decides ──▶ JoinCluster, BootstrapCluster: node acts
       ▲                                        │
       └──────── pause, ended by news ──────────┘ Wait
 
-Every node answers `Meet` as long as it runs. A node that has joined answers with the addresses of
-the metadata servers, so one address of any such node is enough.
+Every node answers `DiscoverPeer` as long as it runs. A node that has joined answers with the
+addresses of the metadata servers, so one address of any such node is enough.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.addresses import is_loopback_address
-from restate_node.protocol.forming import (
+from restate_node.protocol.formation import (
     ABSENT_AFTER_S,
-    Claim,
-    Found,
-    Join,
+    BootstrapCluster,
+    ClaimBootstrap,
+    JoinCluster,
     KnownProcess,
-    Poll,
+    PollResult,
     Wait,
     WrongCluster,
     contact_of,
@@ -40,7 +40,12 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.messages.forming import Introduction, Meet, Met, Standing
+from restate_node.types.messages.formation import (
+    DiscoverPeer,
+    DiscoverPeerReply,
+    FormationState,
+    PeerInfo,
+)
 from restate_node.types.nodes import MetadataServerState, Role
 
 ROUND_S_MAX: Final = 5.0
@@ -59,7 +64,7 @@ class Starter(msgspec.Struct, frozen=True):
     name: str
     address: Callable[[], str]
     configured: tuple[str, ...]
-    goal: Standing
+    goal: FormationState
     """CANDIDATE with auto-provision, otherwise LOOKING."""
     belongs: Callable[[], bool | None]
     """Returns whether its data belongs to a cluster. None while that is unknown."""
@@ -103,7 +108,7 @@ class Forming:
         self._clock = clock
         self._rng = rng
         self.process = rng.getrandbits(63) | 1
-        self._standing = Standing.LOOKING
+        self._standing = FormationState.LOOKING
         self._changes = 0
         self._known: dict[str, KnownProcess] = {}
         """Other processes, by node name."""
@@ -111,15 +116,17 @@ class Forming:
         self._pauses = 0
         self._reason = "no other node has been asked yet"
         self._news = asyncio.Event()
-        fabric.router.on(Meet, self._on_meet)
+        fabric.router.on(DiscoverPeer, self._on_meet)
 
     @property
     def nodes_known(self) -> int:
         """How many nodes are known to exist, including this one."""
         return 1 + len(self._known)
 
-    async def poll(self) -> Join | Found | Wait | WrongCluster:
-        """Ask all addresses, and decide. After `Found` the node MUST found the cluster."""
+    async def poll(self) -> JoinCluster | BootstrapCluster | Wait | WrongCluster:
+        """Ask all addresses, and decide. After `BootstrapCluster` the node MUST found the
+        cluster.
+        """
         while True:
             me, started = self._introduction(), self._clock.monotonic()
             addresses = [other.who.address for other in self._known.values()]
@@ -130,24 +137,28 @@ class Forming:
             self.contact = contact_of(me, asked)
             known = tuple(self._known.values())
             self._note_addresses(me)
-            step = decide(Poll(me, self._goal(), asked, known, self._looking_since, started, now))
+            step = decide(
+                PollResult(me, self._goal(), asked, known, self._looking_since, started, now)
+            )
             if isinstance(step, Wait) and (objection := self.present_objection()) is not None:
                 step = Wait(objection, step.standing)
             if isinstance(step, Wait):
                 self._reason = step.reason
-            if isinstance(step, Claim | Wait):
+            if isinstance(step, ClaimBootstrap | Wait):
                 self._stand(step.standing)
-            elif isinstance(step, Found):
-                self._stand(Standing.FOUNDING)
+            elif isinstance(step, BootstrapCluster):
+                self._stand(FormationState.FOUNDING)
                 self.is_founding = True
-            if not isinstance(step, Claim):
+            if not isinstance(step, ClaimBootstrap):
                 return step
 
     async def why_not_at(self, address: str, process: int) -> str | None:
         """Connect to the address. Returns None if that process answers, and else the problem."""
-        question = Meet(self._introduction())
+        question = DiscoverPeer(self._introduction())
         try:
-            met = await self._fabric.call(address, question, Met, timeout_s=MEET_TIMEOUT_S)
+            met = await self._fabric.call(
+                address, question, DiscoverPeerReply, timeout_s=MEET_TIMEOUT_S
+            )
         except RpcFailure as failure:
             return failure.message
         return None if met.me.process == process else f"node '{met.me.name}' answers there"
@@ -178,7 +189,7 @@ class Forming:
             async with asyncio.timeout(ORDER_S_MAX):
                 return await order.done
         except TimeoutError:
-            is_under_way = self._standing is Standing.FOUNDING
+            is_under_way = self._standing is FormationState.FOUNDING
             raise MetadataUnavailable(self._reason, maybe_executed=is_under_way) from None
         finally:
             self.order = None
@@ -194,31 +205,31 @@ class Forming:
             return None
         return "this node restores a backup" if self.is_restoring else self.objection
 
-    def _note_addresses(self, me: Introduction) -> None:
+    def _note_addresses(self, me: PeerInfo) -> None:
         """Voters that start at new addresses must reach each other before they can register them.
         Loopback does not count: that node may not have chosen its address yet.
         """
         met = {name: other.who for name, other in self._known.items() if other.in_person}
         for who in {**met, me.name: me}.values():
-            if who.standing is Standing.JOINED and not is_loopback_address(who.address):
+            if who.standing is FormationState.JOINED and not is_loopback_address(who.address):
                 self._cache.note_address(who.name, who.address)
 
-    def _goal(self) -> Standing:
+    def _goal(self) -> FormationState:
         if self.order is not None:
-            return Standing.ORDERED
-        return self._starter.goal if self.present_objection() is None else Standing.LOOKING
+            return FormationState.ORDERED
+        return self._starter.goal if self.present_objection() is None else FormationState.LOOKING
 
-    def _introduction(self) -> Introduction:
+    def _introduction(self) -> PeerInfo:
         starter = self._starter
         servers: tuple[str, ...] = ()
         if starter.belongs():
-            self._stand(Standing.JOINED)
+            self._stand(FormationState.JOINED)
             servers = self._servers()
-        return Introduction(
+        return PeerInfo(
             self.process, starter.name, starter.address(), self._standing, servers, self._changes
         )
 
-    def _stand(self, standing: Standing) -> None:
+    def _stand(self, standing: FormationState) -> None:
         self._changes += standing is not self._standing
         self._standing = standing
 
@@ -229,21 +240,21 @@ class Forming:
         ordered = sorted(nodes, key=lambda node: node.metadata_server_state is not entry)
         return tuple(node.address for node in ordered[:SERVERS_MAX])
 
-    def _on_meet(self, _: Peer, request: Meet, reply: Reply) -> None:
+    def _on_meet(self, _: Peer, request: DiscoverPeer, reply: Reply) -> None:
         if self._starter.belongs() is None:
             reply(RpcFailure(RpcCode.OVERLOADED, "the node is starting"))
             return
         others = tuple(other.who for other in self._known.values())
         self._remember(request.me)
-        reply(Met(self._introduction(), others))
+        reply(DiscoverPeerReply(self._introduction(), others))
 
-    def _on_met(self, answer: Met) -> None:
+    def _on_met(self, answer: DiscoverPeerReply) -> None:
         self._remember(answer.me)
         for other in answer.others:
             if other.name not in self._known:
                 self._remember(other, in_person=False)
 
-    def _remember(self, who: Introduction, *, in_person: bool = True) -> None:
+    def _remember(self, who: PeerInfo, *, in_person: bool = True) -> None:
         was_me = who.name == self._starter.name and not in_person
         if who.process == self.process or was_me:
             return

@@ -35,12 +35,12 @@ from restate_node.protocol.clock_skew import ClockSkews, shared_clocks
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.gossip.detector import FailureDetector
 from restate_node.protocol.gossip.effects import (
-    Ask,
     Effect,
     LeadersChanged,
     LinksChanged,
     Probe,
-    Send,
+    RequestGossip,
+    SendGossip,
     StatesChanged,
 )
 from restate_node.runtime.ports import Clock
@@ -56,14 +56,14 @@ from restate_node.types.ids import (
 )
 from restate_node.types.messages.fabric import Peer, RpcFailure, Swimlane
 from restate_node.types.messages.gossip import (
-    AskGossip,
     BrokenLink,
     DiskReport,
-    DiskVerdicts,
     Gossip,
+    GossipRequest,
     Leadership,
+    LifecyclePhase,
     NodeLiveness,
-    Phase,
+    NodesByDiskHealth,
 )
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.options.gossip import GossipOptions
@@ -113,13 +113,13 @@ class Membership:
         self.leaders: Watch[Mapping[PartitionId, Leadership]] = Watch({})
         self.out_of_reach: Watch[frozenset[PlainNodeId]] = Watch(frozenset())
         """The nodes that this node can call neither directly nor through a third node."""
-        self.disks = Watch(DiskVerdicts())
+        self.disks = Watch(NodesByDiskHealth())
 
     def start(self, tasks: TaskCenter) -> None:
         """Start to receive gossip and to tick."""
         self._fabric.reroute({})
         self._fabric.router.on(Gossip, self._on_gossip)
-        self._fabric.router.on(AskGossip, self._on_ask)
+        self._fabric.router.on(GossipRequest, self._on_ask)
         tasks.spawn(TaskKind.MEMBERSHIP, "membership", self._run())
 
     async def compare_clocks(self) -> None:
@@ -140,13 +140,13 @@ class Membership:
 
     def ready(self) -> None:
         """Announce that this node serves all its roles. Others may use it at once."""
-        self._enter(Phase.READY)
+        self._enter(LifecyclePhase.READY)
 
     def failing_over(self) -> None:
         """Announce that this node is about to stop, so that others move its work. Call it before
         the roles stop.
         """
-        self._enter(Phase.FAILING_OVER)
+        self._enter(LifecyclePhase.FAILING_OVER)
 
     def announce_leadership(self, partition: PartitionId, epoch: LeaderEpoch) -> None:
         """Announce that this node leads the partition in this epoch. All nodes learn it within
@@ -231,7 +231,7 @@ class Membership:
         self._act(self._detector.judge_links(answered, self._clock.monotonic()))
         reports = self._detector.disk_reports()
         failing = frozenset(node for node, report in reports.items() if report.is_failing)
-        self.disks.set(DiskVerdicts(frozenset(reports) - failing, failing))
+        self.disks.set(NodesByDiskHealth(frozenset(reports) - failing, failing))
 
     def _is_connected(self, node: PlainNodeId) -> bool:
         return self._fabric.is_connected(node, Swimlane.GOSSIP)
@@ -240,7 +240,7 @@ class Membership:
         reply(None)
         self._receive(gossip)
 
-    def _on_ask(self, peer: Peer, ask: AskGossip, reply: Reply) -> None:
+    def _on_ask(self, peer: Peer, ask: GossipRequest, reply: Reply) -> None:
         self._receive(ask.gossip)
         reply(self._detector.answer(*self._now()))
 
@@ -265,7 +265,7 @@ class Membership:
             self._clocks.keep_only(life.id for life in lives)
             self._act(self._detector.nodes_changed(lives, *self._now()))
 
-    def _enter(self, phase: Phase) -> None:
+    def _enter(self, phase: LifecyclePhase) -> None:
         self._follow_nodes()
         self._act(self._detector.enter(phase, *self._now()))
 
@@ -285,12 +285,12 @@ class Membership:
     def _act(self, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Send(peers, gossip):
+                case SendGossip(peers, gossip):
                     for peer in peers:
                         self._fabric.notify(peer, gossip)
-                case Ask(peers, gossip):
+                case RequestGossip(peers, gossip):
                     for peer in peers:
-                        request = AskGossip(gossip)
+                        request = GossipRequest(gossip)
                         self._fabric.submit(peer, request, self._on_answer, timeout_s=ASK_TIMEOUT_S)
                 case Probe(peers):
                     for peer in peers:

@@ -20,18 +20,18 @@ from restate_node.cluster.chain_changes import ChainChanges
 from restate_node.protocol.handshake import Identity
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
+from restate_node.types.cooperative import Steps, at_once
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import INVALID_VERSION, GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.steps import Steps, at_once
 from restate_node.wire import metadata_keys
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 from restate_node.wire.partitions import decode_partition_table, encode_partition_table
-from restate_node.wire.schema import KnownServices, decode_schema_in_steps, encode_schema
+from restate_node.wire.schema import ServiceCache, decode_schema_in_steps, encode_schema
 from restate_node.wire.storage_codec import CodecError, decode_version
 
 
@@ -83,7 +83,7 @@ class MetadataCache:
         """Called when that has changed, before any other task runs."""
         self.address_listeners: list[Callable[[PlainNodeId], None]] = []
         """Called when `address_of` has changed for that node."""
-        self.known_services = KnownServices()
+        self.known_services = ServiceCache()
         self._identity = Identity(cluster_name, 0, None)
         self._versions = MetadataVersions()
         self._blobs: dict[MetadataKind, tuple[Version, bytes]] = {}

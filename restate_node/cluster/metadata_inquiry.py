@@ -32,8 +32,8 @@ from restate_node.types.messages.metadata import (
     Executed,
     KvReply,
     LeaderHint,
-    NotFounded,
-    NotLeading,
+    NotLeaderReply,
+    NotProvisionedReply,
     NotVoter,
     TryAgain,
     ValueFound,
@@ -108,7 +108,7 @@ class Inquiry:
         match answer:
             case ValueFound() | VersionFound() | Executed():
                 return Answered(answer, address)
-            case NotLeading(leader):
+            case NotLeaderReply(leader):
                 self._cluster_exists = True
                 self._note(address, "is not the leader" if leader else "knows no leader")
                 return leader
@@ -116,7 +116,7 @@ class Inquiry:
                 self._cluster_exists = True
                 self._note(address, NOT_VOTER_TEXT)
                 return leader
-            case NotFounded():
+            case NotProvisionedReply():
                 self._note(address, NOT_PROVISIONED_TEXT, Finding.NOT_FOUNDED)
                 return None
             case TryAgain(reason, maybe_executed):

@@ -26,7 +26,7 @@ import msgspec
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.disk_space import disks_blocking_partition
-from restate_node.protocol.sticky_keys import Distance
+from restate_node.protocol.sticky_keys import Locality
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
@@ -116,14 +116,14 @@ class PartitionCalls:
     def waiting_count(self) -> int:
         return len(self._rounds)
 
-    def distance(self, partition_key: int) -> Distance:
+    def distance(self, partition_key: int) -> Locality:
         """How far away the leader for a key is."""
         partition, leader = self._route(partition_key)
         if partition is None or leader is None:
-            return Distance.UNAVAILABLE
+            return Locality.UNAVAILABLE
         if self._leaders.leaders.value[partition.id].has_ended or self.no_room(partition_key):
-            return Distance.UNAVAILABLE
-        return Distance.LOCAL if leader == self._metadata.me else Distance.REMOTE
+            return Locality.UNAVAILABLE
+        return Locality.LOCAL if leader == self._metadata.me else Locality.REMOTE
 
     def no_room(self, partition_key: int) -> str | None:
         """Why the partition takes no new work; None if it does. A leader whose disk is full leads

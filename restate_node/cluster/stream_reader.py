@@ -1,6 +1,6 @@
 """Reads a stream from the leader of its partition, whichever node that is.
 
-Drives `protocol.invocation.stream_reading`, for the ingress, the page and the clusters of tests.
+Drives `protocol.invocation.stream_cursor`, for the ingress, the page and the clusters of tests.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.cluster.partition_calls import PartitionCalls
-from restate_node.protocol.invocation.stream_reading import StreamReading
+from restate_node.protocol.invocation.stream_cursor import StreamCursor
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.streams import HEARTBEAT
 from restate_node.types.messages.streams import StreamPage
@@ -17,8 +17,10 @@ OPENING: Final = b"retry: 1000\n\n"
 """A browser connects again after a second."""
 
 
-async def next_events(calls: PartitionCalls, reading: StreamReading) -> bytes:
-    """The next server-sent events, or a comment. Raises NoStream, Unanswered. Cancellation-safe."""
+async def next_events(calls: PartitionCalls, reading: StreamCursor) -> bytes:
+    """The next server-sent events, or a comment. Raises StreamUnavailable, Unanswered.
+    Cancellation-safe.
+    """
     key = partition_key_of_id(reading.invocation)
     while True:
         events = reading.take(await calls.call(key, reading.request, StreamPage, waits=True))

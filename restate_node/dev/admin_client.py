@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 import aiohttp
 import msgspec
 
-from restate_node.types.execution.selections import (
+from restate_node.types.execution.invocation_filters import (
     LIST_PATH,
     SELECTED_MAX,
     ListRequest,

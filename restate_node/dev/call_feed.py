@@ -16,7 +16,7 @@ from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
 from restate_node.dev.console import say
 from restate_node.dev.tracebacks import NewTracebacks
 from restate_node.types.execution.attempts import ErrorCode
-from restate_node.types.execution.failure_texts import failure_text, headline
+from restate_node.types.execution.failure_messages import failure_text, headline
 from restate_node.types.texts.timestamps import moment_text
 
 POLL_S: Final = 0.5

@@ -27,7 +27,7 @@ from restate_node.dev.saves import Saves, forget_compiled
 from restate_node.dev.services import Service
 from restate_node.installation import Extra
 from restate_node.runtime.tasks import task_group
-from restate_node.types.execution.selections import Status
+from restate_node.types.execution.invocation_filters import Status
 from restate_node.types.texts.plurals import counted
 
 POLL_S: Final = 0.05

@@ -25,7 +25,7 @@ from restate_node.fabric.outgoing import OPENING_TIMEOUT_S, OnReply, PendingCall
 from restate_node.fabric.pool import LanePool
 from restate_node.fabric.relay import Relays
 from restate_node.fabric.router import Router
-from restate_node.protocol.secret_proofs import Accepting
+from restate_node.protocol.challenge_response import AuthResponder
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Route, Transport
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster.cluster_secret import ClusterSecret
@@ -185,7 +185,7 @@ class Fabric:
         strangers = [known for known in self._incoming if known.is_stranger]
         if len(strangers) >= STRANGERS_MAX:
             strangers[0].close("no first frame, and too many new connections")
-        proofs = Accepting(self._secret, self._rng)
+        proofs = AuthResponder(self._secret, self._rng)
         incoming = IncomingConnection(
             connection, self._directory, self.router, self._relays, self._forget, proofs
         )

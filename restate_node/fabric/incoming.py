@@ -21,16 +21,16 @@ from restate_node.fabric.directory import Directory
 from restate_node.fabric.handshake_timer import HandshakeTimer
 from restate_node.fabric.relay import Relay, Relays
 from restate_node.fabric.router import Router
+from restate_node.protocol.challenge_response import AuthResponder
 from restate_node.protocol.handshake import answer
-from restate_node.protocol.secret_proofs import Accepting
 from restate_node.runtime.ports import FrameConnection, FrameLimits
 from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.messages.fabric import (
+    ChallengeResponse,
+    HandshakeRejected,
     Hello,
     OpenRelay,
     Peer,
-    Proof,
-    Refused,
     RpcCode,
     RpcFailure,
     Welcome,
@@ -75,7 +75,7 @@ class IncomingConnection:
         router: Router,
         relays: Relays,
         on_closed: Callable[[IncomingConnection], None],
-        proofs: Accepting,
+        proofs: AuthResponder,
     ) -> None:
         self._connection = connection
         self._on_closed = on_closed
@@ -126,7 +126,7 @@ class IncomingConnection:
 
     def _greet(self, frame: bytes) -> None:
         greeting = decode_handshake(frame)
-        if isinstance(greeting, Proof):
+        if isinstance(greeting, ChallengeResponse):
             verdict = self._proofs.check(greeting)
         elif isinstance(greeting, Hello):
             verdict = self._proofs.ask(greeting) or answer(
@@ -136,7 +136,7 @@ class IncomingConnection:
             raise MalformedFrame("first frame is not a Hello")
         if verdict is not None:
             self._connection.send(encode_handshake(verdict))
-        if isinstance(verdict, Refused):
+        if isinstance(verdict, HandshakeRejected):
             self._hang_up(verdict.reason)
         elif isinstance(verdict, Welcome) and isinstance(greeting, Hello):
             self._handshake_timer.cancel()

@@ -17,8 +17,8 @@ import msgspec
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.handshake_timer import HandshakeTimer
 from restate_node.fabric.sweep import Sweep
+from restate_node.protocol.challenge_response import WRONG, AuthInitiator
 from restate_node.protocol.handshake import hello, objection
-from restate_node.protocol.secret_proofs import WRONG, Connecting
 from restate_node.runtime.ports import (
     FrameConnection,
     FrameLimits,
@@ -30,11 +30,11 @@ from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import (
+    ChallengeResponse,
+    HandshakeRejected,
     NodeDown,
     OpenRelay,
     Peer,
-    Proof,
-    Refused,
     RpcCode,
     RpcFailure,
     Swimlane,
@@ -92,7 +92,7 @@ class OutgoingConnection:
         self._encoding = encoding
         self._secret = secret
         self._rng = rng
-        self._proofs: Connecting | None = None
+        self._proofs: AuthInitiator | None = None
         self._loop = asyncio.get_running_loop()
         self._connection: FrameConnection | None = None
         self._welcomed: asyncio.Future[Peer] = self._loop.create_future()
@@ -117,7 +117,7 @@ class OutgoingConnection:
             async with timeout:
                 self._connection = await connect(address, lane, self)
                 greeting = hello(self._directory.identity(), lane.value)
-                self._proofs = Connecting(self._secret, self._rng, greeting)
+                self._proofs = AuthInitiator(self._secret, self._rng, greeting)
                 self._connection.send(encode_handshake(self._proofs.first()))
                 self.peer = await self._welcomed
                 self.is_open = self._closed_because is None
@@ -229,7 +229,7 @@ class OutgoingConnection:
     def _greeted(self, frame: bytes) -> None:
         message = decode_handshake(frame)
         assert self._connection is not None and self._proofs is not None
-        if isinstance(message, Proof):
+        if isinstance(message, ChallengeResponse):
             if (answers := self._proofs.answer(message)) is not None:
                 for answer in answers:
                     self._connection.send(encode_handshake(answer))
@@ -241,7 +241,7 @@ class OutgoingConnection:
             if reason is None:
                 self._welcomed.set_result(Peer(message.node, self._connection.peer))
                 return
-        elif isinstance(message, Refused):
+        elif isinstance(message, HandshakeRejected):
             reason = message.reason
         else:
             reason = "unexpected Hello from the peer"

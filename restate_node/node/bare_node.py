@@ -21,9 +21,9 @@ from restate_node.node.own_address import OwnAddress
 from restate_node.node.ports import Ports
 from restate_node.node.reachability import Reachability
 from restate_node.node.reloading.live_settings import LiveSettings
-from restate_node.protocol.cluster_format import FormatNow
+from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
-from restate_node.protocol.memory_shares import MemoryShares
+from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.roles.admin.sql.engine import QueryResources
 from restate_node.roles.admin.sql.query_process import QueryProcesses
 from restate_node.roles.metadata_server.service import MetadataServer
@@ -69,11 +69,11 @@ class BareNode:
         if marker is not None and marker.cluster_fingerprint:
             self.cache.bind_fingerprint(marker.cluster_fingerprint)
         self._was_provisioned = marker is not None and marker.is_provisioned
-        self.shares = MemoryShares.of(ports.memory_bytes)
+        self.shares = MemoryQuotas.of(ports.memory_bytes)
         self.memory = MemoryBudget(self.shares.payloads)
         pool = QueryProcesses(ports.start_query_process) if ports.start_query_process else None
         self.queries = QueryResources(self.tasks, pool, self.shares.query, self.shares.queries_max)
-        self.cluster_format = FormatNow(lambda: self.cache.nodes.value)
+        self.cluster_format = CachedClusterFormat(lambda: self.cache.nodes.value)
         self.record_limit = RecordLimit(
             options.bifrost.record_size_limit_bytes, self.cluster_format
         )

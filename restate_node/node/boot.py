@@ -29,11 +29,11 @@ from restate_node.cluster.metadata_errors import (
 )
 from restate_node.node.marker import binary_version
 from restate_node.node.reachability import Reachability
-from restate_node.protocol.forming import Found, Join, Wait, WrongCluster
+from restate_node.protocol.formation import BootstrapCluster, JoinCluster, Wait, WrongCluster
 from restate_node.protocol.joining import (
-    Joined,
     JoiningProcess,
     JoinRefused,
+    JoinResult,
     first_configuration,
     first_logs,
     first_partition_table,
@@ -52,7 +52,7 @@ from restate_node.types.cluster.metadata_kv import (
 )
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.log.chains import ProviderConfiguration, ProviderKind
-from restate_node.types.messages.forming import Standing
+from restate_node.types.messages.formation import FormationState
 from restate_node.types.messages.metadata import Executed
 from restate_node.types.nodes import NodesConfiguration, Role
 from restate_node.types.options.node import NodeOptions
@@ -189,7 +189,7 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
     while True:
         await context.reachability.choose_address(context.cache.nodes.value)
         match await forming.poll():
-            case Found():
+            case BootstrapCluster():
                 order = forming.order
                 if order is None:
                     await provision(context, default_configuration(context.options))
@@ -197,7 +197,7 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
                     await provision(context, order.wanted, order.origin)
                 forming.settle(has_founded=order is not None)
                 continue
-            case Join(servers):
+            case JoinCluster(servers):
                 forming.settle(has_founded=False)
                 context.client.learn(servers)
                 await context.reachability.announce(servers)
@@ -240,7 +240,7 @@ def _candidate(context: BootContext) -> JoiningProcess:
 
 
 async def _join_once(context: BootContext) -> GenerationalNodeId:
-    joined: Joined | None = None
+    joined: JoinResult | None = None
 
     async def edit(blob: bytes | None) -> bytes:
         nonlocal joined
@@ -279,7 +279,7 @@ def _check_still_mine(configuration: NodesConfiguration, me: GenerationalNodeId)
         )
 
 
-def goal(options: NodeOptions) -> Standing:
+def goal(options: NodeOptions) -> FormationState:
     """Whether this node provisions a cluster by itself if there is none."""
     founds = options.auto_provision and {Role.ADMIN, Role.METADATA_SERVER} <= set(options.roles)
-    return Standing.CANDIDATE if founds else Standing.LOOKING
+    return FormationState.CANDIDATE if founds else FormationState.LOOKING

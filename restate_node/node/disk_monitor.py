@@ -1,7 +1,7 @@
 """Measures how fast the disk of this node writes. `protocol.disk_health` decides if it is failing.
 
     probes, waits of stores ─┐                ┌─▶ gossip: controllers move the leaders
-    reports of other nodes ──┴─▶ DiskJudge ───┴─▶ `failure`: the health page of the ingress
+    reports of other nodes ──┴─▶ DiskFailureDetector ───┴─▶ `failure`: the health page of the ingress
 
 A probe measures an idle disk, too, and so finds that a failing one has recovered. A node that has
 no peer on another host makes no regular probes, because no other node could take its work.
@@ -19,7 +19,7 @@ import structlog
 
 from restate_node.cluster.membership import Membership
 from restate_node.node.bare_node import BareNode
-from restate_node.protocol.disk_health import DiskJudge, delay_ms
+from restate_node.protocol.disk_health import DiskFailureDetector, delay_ms
 from restate_node.runtime.ports import StoreError, StoreFull
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import first_change, revisions
@@ -41,7 +41,7 @@ class DiskMonitor:
     def __init__(self, node: BareNode, membership: Membership) -> None:
         self._node = node
         self._membership = membership
-        self._judge = DiskJudge()
+        self._judge = DiskFailureDetector()
         self._probe_s = 0.0
         self.report = DiskReport()
 

@@ -29,25 +29,25 @@ from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.host.core_limit import usable_cores
 from restate_node.runtime.real.objects.store import open_url
 from restate_node.types.archives.backups import BackupError, Progress
-from restate_node.types.messages.backups import Drill, Listing, Verification
+from restate_node.types.messages.backups import BackupListing, DrillResult, VerificationReport
 from restate_node.types.options.backup import BackupOptions
 
 INSTEAD_OF_OPTIONS: Final = "here, --from and the variables of restatectl replace these options"
 
 
-async def list_backup(url: str) -> Listing:
+async def list_backup(url: str) -> BackupListing:
     """What the manifests say."""
     async with _opened(url) as archive:
         return listing_of(archive, await find_catalog(archive), RealClock().unix_ms())
 
 
-async def verify_backup(url: str, progress: Progress) -> Verification:
+async def verify_backup(url: str, progress: Progress) -> VerificationReport:
     """Replays in a temporary directory."""
     async with _opened(url) as archive, _workshop(progress) as workshop:
         return await verify(archive, workshop, RealClock().unix_ms())
 
 
-async def drill_backup(url: str, progress: Progress) -> Drill:
+async def drill_backup(url: str, progress: Progress) -> DrillResult:
     """Restores into a temporary directory."""
     async with _opened(url) as archive, _workshop(progress) as workshop:
         return await drill(archive, workshop, RealClock().unix_ms)

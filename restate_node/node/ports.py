@@ -32,7 +32,7 @@ class Ports:
     signer: RequestSigner = field(default_factory=Unsigned)
     """Signs the requests to workers. `services` signs its own."""
     memory_bytes: int = 4 * 1024**3
-    """Free memory at the start, divided by `protocol.memory_shares`."""
+    """Free memory at the start, divided by `protocol.memory_quotas`."""
     meters: Meters = field(default_factory=Meters)
     tracer: Tracer | None = None
     """None when no endpoint is configured."""

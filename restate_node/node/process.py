@@ -53,7 +53,7 @@ from restate_node.node.serving.http_ports import ADMIN_MODULE, admin_server, mai
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.node.serving.readiness import report_readiness
-from restate_node.protocol.memory_shares import MemoryShares
+from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.roles.log_server.start import CannotStart
@@ -87,7 +87,7 @@ from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
 from restate_node.runtime.request_identity import Unsigned
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.types.archives.snapshots import DirectoryDestination, parse_destination
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
 from restate_node.types.nodes import Role
 from restate_node.types.options.choices import ListenMode, LogFormat
@@ -105,7 +105,7 @@ EXPECTED: Final = (
     CannotStart,
     CorruptMetadata,
     WrongStorage,
-    NewerFormat,
+    UnsupportedFormat,
     ForeignCluster,
     Superseded,
     StoreError,
@@ -203,7 +203,7 @@ def build_node(
 ) -> Node:
     """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
-    shares = MemoryShares.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
+    shares = MemoryQuotas.of(memory_bytes, options.rocksdb_total_memory_size_bytes)
     disk = RealDisk(
         directory,
         StoreMemory(shares.block_cache, shares.write_buffers),

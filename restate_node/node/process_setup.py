@@ -14,7 +14,7 @@ from restate_node.installation import Extra
 from restate_node.node.log_setup import change_log_filter
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.node.serving.port_security import PortSecurity
-from restate_node.protocol.memory_shares import MemoryShares
+from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.runtime.meters import Meters, Readings
 from restate_node.runtime.real.host.huge_pages import keep_in_huge_pages
 from restate_node.runtime.real.host.memory import return_unused, reuse_large_blocks, share_heaps
@@ -43,7 +43,7 @@ FRAME: Final = re.compile(r'File "(?:.*/)?([^/"]+)", line (\d+), in (\S+)')
 def prepare_process(memory_bytes: int) -> None:
     """Set up the heap and the limit of open files, before any thread starts."""
     share_heaps()
-    reuse_large_blocks(MemoryShares.of(memory_bytes).free_heap)
+    reuse_large_blocks(MemoryQuotas.of(memory_bytes).free_heap)
     raise_open_files()
 
 

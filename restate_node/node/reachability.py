@@ -38,7 +38,7 @@ from restate_node.runtime.ports import Route, Unreachable
 from restate_node.types.cluster.hosts import host_of
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.messages.forming import AddressChecked, CheckAddress
+from restate_node.types.messages.formation import AddressChecked, CheckAddress
 from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.options.node import NodeOptions
 from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY

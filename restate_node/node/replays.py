@@ -13,8 +13,8 @@ from restate_node.roles.admin.replay.checks import Checks, refusing
 from restate_node.roles.admin.replay.stored import StoredInvocations
 from restate_node.runtime.services import ServiceTransport
 from restate_node.types.execution.invocations import id_text
-from restate_node.types.execution.replay_documents import CheckDeployment
-from restate_node.types.execution.replays import Fit, Journal, Verdict
+from restate_node.types.execution.replay_models import CheckDeployment
+from restate_node.types.execution.replays import Compatibility, Journal, Verdict
 
 
 def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None) -> Checks:
@@ -33,14 +33,14 @@ def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None)
 
 async def fits(
     node: ComposedNode, deployment: str, transport: ServiceTransport | None = None
-) -> dict[str, Fit]:
+) -> dict[str, Compatibility]:
     """The answer for each open invocation of a deployment, by its id, against the code that is at
     its address now. Changes nothing. Raises CheckRefused.
     """
-    found: dict[str, Fit] = {}
+    found: dict[str, Compatibility] = {}
 
     async def note(journal: Journal, verdict: Verdict) -> Verdict:
-        found[id_text(journal.invocation)] = Fit.of(verdict)
+        found[id_text(journal.invocation)] = Compatibility.of(verdict)
         return verdict
 
     with refusing():
@@ -48,7 +48,7 @@ async def fits(
         address = address_of_deployment(checks.deployment(deployment))
         result = await checks.check_all(address, CheckDeployment(source=deployment), note)
     groups = (group for group in result.misfits if group.subject != "schedule")
-    return found | {one: Fit.of(group.misfit) for group in groups for one in group.ids}
+    return found | {one: Compatibility.of(group.misfit) for group in groups for one in group.ids}
 
 
 async def pause_misfits(

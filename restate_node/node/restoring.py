@@ -25,7 +25,11 @@ from restate_node.cluster.forming import Origin
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.bare_node import BareNode
 from restate_node.node.boot import BootError, default_configuration, write_first
-from restate_node.protocol.backup.founding import first_epoch, first_logs_after, replication_for
+from restate_node.protocol.backup.initial_metadata import (
+    first_epoch,
+    first_logs_after,
+    replication_for,
+)
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES, Archive
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.restoration import Restored, bases_for, restore
@@ -38,10 +42,10 @@ from restate_node.types.archives.backups import BackupError, Progress, history_n
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.messages.backups import RestoreOrder, RestoreRecord, RestoreSummary
+from restate_node.types.messages.backups import RestoreRecord, RestoreSpec, RestoreSummary
 from restate_node.types.nodes import Role
 from restate_node.types.partitions import FIRST_VERSION, PartitionTable
-from restate_node.types.texts.moments import moment_text, parse_moment_ms
+from restate_node.types.texts.time_parsing import moment_text, parse_moment_ms
 from restate_node.wire import metadata_keys
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.partitions import encode_epoch_metadata, encode_partition_table
@@ -119,7 +123,7 @@ class Restorer:
         progress = Progress()
         telling = node.tasks.spawn(TaskKind.BACKGROUND, "restore progress", _log(progress))
         try:
-            await self.restore(RestoreOrder(url, to_ms), progress)
+            await self.restore(RestoreSpec(url, to_ms), progress)
         except HasCluster:
             pass
         except FAILURES as error:
@@ -130,7 +134,7 @@ class Restorer:
 
     # ------------------------------------------------------------ the restore
 
-    async def restore(self, order: RestoreOrder, progress: Progress) -> RestoreSummary:
+    async def restore(self, order: RestoreSpec, progress: Progress) -> RestoreSummary:
         """Returns when the cluster is founded. Raises FAILURES. A cancellation before that leaves
         the node as it was.
         """
@@ -162,7 +166,7 @@ class Restorer:
         if has_peers and not node.options.worker.snapshots.from_peers:
             raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
 
-    async def _restore(self, order: RestoreOrder, workshop: Workshop) -> RestoreSummary:
+    async def _restore(self, order: RestoreSpec, workshop: Workshop) -> RestoreSummary:
         node, clock = self._node, self._node.ports.clock
         async with aclosing(self._archive(order.source)) as archive:
             catalog = await find_catalog(archive, history=order.history)
@@ -192,7 +196,7 @@ class Restorer:
             await self._found(restored, replication, summary)
         return summary
 
-    async def _wait_for_nodes(self, order: RestoreOrder, copies: int) -> ReplicationProperty | None:
+    async def _wait_for_nodes(self, order: RestoreSpec, copies: int) -> ReplicationProperty | None:
         """Give nodes that start together time to meet. Returns the replication of the order.
         Raises BackupError if the cluster could not start with these nodes.
         """
@@ -257,7 +261,7 @@ class Restorer:
         }
         return [(key, blob) for key, blob in objects.items() if blob is not None]
 
-    async def _former_summary(self, order: RestoreOrder) -> RestoreSummary:
+    async def _former_summary(self, order: RestoreSpec) -> RestoreSummary:
         """The same order succeeds again, as long as its cluster was not released."""
         node = self._node
         if node.forming.is_founding or node.cache.nodes.value.restored_from is not None:

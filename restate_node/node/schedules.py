@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 from restate_node.node.composed_node import ComposedNode
+from restate_node.protocol.schedules.recurrence import InvalidSchedule
 from restate_node.protocol.schedules.runs import CONTENT_TYPE
-from restate_node.protocol.schedules.timetable import InvalidSchedule
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.content import check_input

@@ -73,7 +73,7 @@ class ClusterFormat:
         return self() >= feature.since
 
 
-class FormatNow(ClusterFormat):
+class CachedClusterFormat(ClusterFormat):
     """`cluster_format` of the newest configuration, cheap enough to ask for each record."""
 
     def __init__(self, nodes: Callable[[], NodesConfiguration]) -> None:

@@ -26,14 +26,14 @@ from restate_node.types.wal import Dedup
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Self:
+class SelfProducer:
     """The leader of this partition, whichever node it is. `SELF` is the only instance."""
 
 
-Producer: TypeAlias = Self | PartitionId | bytes
+Producer: TypeAlias = SelfProducer | PartitionId | bytes
 """A writer with its own sequence of numbers: the leaders, another partition, or an ingress."""
 
-SELF = Self()
+SELF = SelfProducer()
 
 Number: TypeAlias = tuple[int, int]
 """(epoch, sequence). The epoch is 0 for writers that are not leaders."""

@@ -57,7 +57,7 @@ def delay_ms(probe_s: float, store_wait_s: float) -> int:
     return round(min(delay_s * 1000, DELAY_MS_MAX))
 
 
-class DiskJudge:
+class DiskFailureDetector:
     """The verdict on one disk. Times are monotonic seconds."""
 
     def __init__(self) -> None:

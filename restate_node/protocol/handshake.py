@@ -19,8 +19,8 @@ from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import (
     PROTOCOL_VERSION,
     PROTOCOL_VERSION_MIN,
+    HandshakeRejected,
     Hello,
-    Refused,
     Welcome,
 )
 from restate_node.version import __version__
@@ -51,7 +51,9 @@ def hello(me: Identity, lane: int) -> Hello:
     )
 
 
-def answer(me: Identity, greeting: Hello, known_generation: KnownGeneration) -> Welcome | Refused:
+def answer(
+    me: Identity, greeting: Hello, known_generation: KnownGeneration
+) -> Welcome | HandshakeRejected:
     """The accepting node's decision."""
     reason = (
         _no_common_version(greeting.protocol_version, greeting.newest_protocol_version)
@@ -60,7 +62,7 @@ def answer(me: Identity, greeting: Hello, known_generation: KnownGeneration) -> 
         or _impostor(me, greeting.node)
     )
     if reason is not None:
-        return Refused(reason)
+        return HandshakeRejected(reason)
     common = min(PROTOCOL_VERSION, greeting.newest_protocol_version)
     return Welcome(common, me.fingerprint, me.node)
 

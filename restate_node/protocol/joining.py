@@ -46,7 +46,7 @@ class JoiningProcess:
     auto_join_metadata: bool = True
 
 
-class Joined(msgspec.Struct, frozen=True):
+class JoinResult(msgspec.Struct, frozen=True):
     """The configuration to write, and the identity that this process has in it."""
 
     configuration: NodesConfiguration
@@ -59,7 +59,7 @@ class JoinRefused(msgspec.Struct, frozen=True):
     reason: str
 
 
-JoinDecision: TypeAlias = Joined | JoinRefused
+JoinDecision: TypeAlias = JoinResult | JoinRefused
 
 
 def first_configuration(
@@ -117,7 +117,7 @@ def join(
         location=location,
         binary_version=candidate.binary_version,
     )
-    return Joined(configuration.updated(node, now_hlc), me)
+    return JoinResult(configuration.updated(node, now_hlc), me)
 
 
 def _too_new(configuration: NodesConfiguration) -> str | None:
@@ -151,7 +151,7 @@ def _join_as_new(
             f"N{forced} is '{taken.name}' in this cluster: correct force-node-id or node-name"
         )
     me = GenerationalNodeId(forced or configuration.next_node_id(), 1)
-    return Joined(configuration.updated(_new_node(candidate, me), now_hlc), me)
+    return JoinResult(configuration.updated(_new_node(candidate, me), now_hlc), me)
 
 
 def _new_node(candidate: JoiningProcess, me: GenerationalNodeId) -> Node:

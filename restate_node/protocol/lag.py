@@ -14,7 +14,7 @@ from typing import Final
 MARKS_MAX: Final = 64
 
 
-class Lag:
+class LagTracker:
     """The targets that the position has not reached, each with the time when it was first seen."""
 
     def __init__(self) -> None:

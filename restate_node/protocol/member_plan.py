@@ -56,7 +56,7 @@ def plan_members(
     return MemberPlan(wanted, further, free_bytes - share_bytes * len(further), share_bytes)
 
 
-class Fate(Enum):
+class MemberAction(Enum):
     """What the first member does with a further one."""
 
     RUN = "run"
@@ -65,12 +65,14 @@ class Fate(Enum):
     LEAVE_ALONE = "leave alone"
 
 
-def fate_of(*, is_wanted: bool, is_in_cluster: bool, is_marked: bool, has_data: bool) -> Fate:
+def fate_of(
+    *, is_wanted: bool, is_in_cluster: bool, is_marked: bool, has_data: bool
+) -> MemberAction:
     """See the table above."""
     if is_in_cluster:
-        return Fate.RUN if is_wanted and not is_marked else Fate.RETIRE
+        return MemberAction.RUN if is_wanted and not is_marked else MemberAction.RETIRE
     if is_marked:
-        return Fate.DELETE
+        return MemberAction.DELETE
     if has_data:
-        return Fate.LEAVE_ALONE
-    return Fate.RUN if is_wanted else Fate.DELETE
+        return MemberAction.LEAVE_ALONE
+    return MemberAction.RUN if is_wanted else MemberAction.DELETE

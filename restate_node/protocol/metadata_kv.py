@@ -60,25 +60,25 @@ class MetadataLimits(msgspec.Struct, frozen=True):
     """Outcomes remembered per client. This also limits its concurrent requests."""
 
 
-class _Client(msgspec.Struct, array_like=True):
+class _ClientSession(msgspec.Struct, array_like=True):
     """The remembered outcomes by sequence number, in the order of application."""
 
     forgotten_up_to: int = -1
     outcomes: dict[int, Outcome] = {}
 
 
-class _Image(msgspec.Struct, frozen=True, array_like=True, tag="metadata-kv-1"):
+class _KvSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="metadata-kv-1"):
     """A snapshot. The clients are a list, because their order decides which is forgotten first."""
 
     applied: Index
     identity: ClusterIdentity | None
     values: list[tuple[str, VersionedValue]]
-    clients: list[tuple[int, _Client]]
+    clients: list[tuple[int, _ClientSession]]
 
 
 _encoder = msgspec.msgpack.Encoder()
 _command_decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
-_image_decoder = msgspec.msgpack.Decoder(_Image)
+_image_decoder = msgspec.msgpack.Decoder(_KvSnapshot)
 
 
 def encode_command(command: Command) -> bytes:
@@ -100,7 +100,7 @@ class MetadataKv:
         """Create an empty store that is not provisioned."""
         self._limits = limits or MetadataLimits()
         self._values: dict[str, VersionedValue] = {}
-        self._clients: dict[int, _Client] = {}
+        self._clients: dict[int, _ClientSession] = {}
         self.applied = Index(0)
         self.identity: ClusterIdentity | None = None
 
@@ -213,15 +213,15 @@ class MetadataKv:
 
     # -- remembering
 
-    def _remembered(self, request: RequestId) -> _Client:
+    def _remembered(self, request: RequestId) -> _ClientSession:
         """The client's remembered outcomes. The client becomes the last one to be forgotten."""
-        client = self._clients.pop(request.client, None) or _Client()
+        client = self._clients.pop(request.client, None) or _ClientSession()
         self._clients[request.client] = client
         if len(self._clients) > self._limits.clients_max:
             del self._clients[next(iter(self._clients))]
         return client
 
-    def _remember(self, client: _Client, request: RequestId, outcome: Outcome) -> None:
+    def _remember(self, client: _ClientSession, request: RequestId, outcome: Outcome) -> None:
         client.outcomes[request.sequence] = outcome
         if len(client.outcomes) > self._limits.outcomes_max:
             oldest = min(client.outcomes)
@@ -233,7 +233,7 @@ class MetadataKv:
     def snapshot(self) -> bytes:
         """The whole state. Equal states give equal bytes."""
         values = sorted(self._values.items())
-        image = _Image(self.applied, self.identity, values, list(self._clients.items()))
+        image = _KvSnapshot(self.applied, self.identity, values, list(self._clients.items()))
         return _encoder.encode(image)
 
     def restore(self, data: bytes) -> None:

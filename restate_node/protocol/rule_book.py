@@ -49,7 +49,7 @@ class RuleMatches(msgspec.Struct, frozen=True, tag="matches"):
     version: int
 
 
-class NewLimits(msgspec.Struct, frozen=True):
+class LimitsUpdate(msgspec.Struct, frozen=True):
     """The limits to set. Restate's tools do not know rates and must not remove one by accident, so
     a rule keeps its rate unless `rate` is given or null.
     """
@@ -58,7 +58,7 @@ class NewLimits(msgspec.Struct, frozen=True):
     rate: Rate | UnsetType | None = UNSET
 
 
-class _OfPattern(msgspec.Struct, frozen=True):
+class _PatternCommand(msgspec.Struct, frozen=True):
     pattern: str
 
     def __post_init__(self) -> None:
@@ -71,16 +71,16 @@ class _OfPattern(msgspec.Struct, frozen=True):
             )
 
 
-class PutRule(_OfPattern, frozen=True):
+class PutRule(_PatternCommand, frozen=True):
     """Create or replace the rule of a pattern."""
 
-    limits: NewLimits = NewLimits()
+    limits: LimitsUpdate = LimitsUpdate()
     description: Annotated[str, msgspec.Meta(max_length=DESCRIPTION_CHARACTERS_MAX)] | None = None
     disabled: bool = False
     precondition: NoPrecondition | RuleDoesNotExist | RuleMatches | None = None
 
 
-class DeleteRule(_OfPattern, frozen=True):
+class DeleteRule(_PatternCommand, frozen=True):
     """Delete the rule of a pattern."""
 
     expected_version: int | None = None

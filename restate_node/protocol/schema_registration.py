@@ -36,7 +36,7 @@ from restate_node.types.execution.targets import ServiceType
 from restate_node.types.ids import Version
 
 
-class RefusalKind(Enum):
+class RejectionKind(Enum):
     """The reason for a refusal, as an HTTP status."""
 
     NOT_FOUND = 404
@@ -50,16 +50,16 @@ class RefusalKind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class RegistrationRefusal:
+class RegistrationRejection:
     """The schema does not change. `code` is an error code of Restate, if one exists."""
 
-    kind: RefusalKind
+    kind: RejectionKind
     message: str
     code: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Registered:
+class RegistrationResult:
     """The schema after a registration."""
 
     schema: Schema
@@ -90,14 +90,14 @@ def deployment_at(schema: Schema, uri: str) -> Deployment | None:
 
 def register(
     schema: Schema, discovered: Deployment, *, force: bool, breaking: bool
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """Register a discovered deployment. Revisions in `discovered` are ignored. A deployment already
     registered at this address stays unchanged. With `force` it is replaced and keeps its id, unless
     its workers have registered it.
     """
     known = deployment_at(schema, discovered.uri)
     if known is not None and (known.is_connected or not force):
-        return Registered(schema, known, is_new=False)
+        return RegistrationResult(schema, known, is_new=False)
     if (refusal := objection(schema, discovered, is_breaking=force or breaking)) is not None:
         return refusal
     revised = {
@@ -107,12 +107,12 @@ def register(
     placed = replace(discovered, services=revised)
     if known is not None:
         placed = replace(placed, id=known.id)
-    return Registered(with_deployment(schema, placed), placed, is_new=known is None)
+    return RegistrationResult(with_deployment(schema, placed), placed, is_new=known is None)
 
 
 def update(
     schema: Schema, deployment: str, discovered: Deployment, *, overwrite: bool
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """Change the address or headers of a deployment. `overwrite` also replaces its services by the
     discovered ones.
 
@@ -135,14 +135,14 @@ def update(
         metadata=known.metadata,
         services=services,
     )
-    return Registered(with_deployment(schema, placed), placed, is_new=False)
+    return RegistrationResult(with_deployment(schema, placed), placed, is_new=False)
 
 
-def remove(schema: Schema, deployment: str) -> Schema | RegistrationRefusal:
+def remove(schema: Schema, deployment: str) -> Schema | RegistrationRejection:
     """Remove a deployment. Running calls that belong to it cannot continue."""
     if deployment not in schema.deployments:
         text = f"not found in the schema registry: deployment with id '{deployment}'"
-        return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
+        return RegistrationRejection(RejectionKind.NOT_FOUND, text)
     return without(schema, {deployment})
 
 
@@ -154,16 +154,16 @@ def without(schema: Schema, deployments: Set[str]) -> Schema:
     return replace(schema, version=Version(schema.version + 1), deployments=left)
 
 
-def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | RegistrationRefusal:
+def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | RegistrationRejection:
     """Change options of the latest revision of a service."""
     deployment, known = schema.latest_deployment(service), schema.service(service)
     if deployment is None or known is None:
         text = f"not found in the schema registry: service with name '{service}'"
-        return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
+        return RegistrationRejection(RejectionKind.NOT_FOUND, text)
     retention = change.workflow_completion_retention_ms
     if retention is not None and known.type is not ServiceType.WORKFLOW:
         text = f"modifying retention time for service type {known.type.label} is unsupported"
-        return RegistrationRefusal(RefusalKind.INVALID, text)
+        return RegistrationRejection(RejectionKind.INVALID, text)
     changed = _modified(known, change)
     if changed == known:
         return schema
@@ -173,7 +173,7 @@ def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | Regi
 
 def objection(
     schema: Schema, discovered: Deployment, *, is_breaking: bool = False
-) -> RegistrationRefusal | None:
+) -> RegistrationRejection | None:
     """The rule that the deployment's services would violate."""
     return _check_deployment(discovered) or _check_types(
         schema, discovered.services.values(), allowed=is_breaking
@@ -215,7 +215,7 @@ def _modified(service: Service, change: ServiceChange) -> Service:
     return replace(service, public=public, overrides=replace(service.overrides, **given))
 
 
-def _check_deployment(discovered: Deployment) -> RegistrationRefusal | None:
+def _check_deployment(discovered: Deployment) -> RegistrationRejection | None:
     least, most = discovered.protocol_version_min, discovered.protocol_version_max
     if most < PROTOCOL_VERSION_MIN or least > PROTOCOL_VERSION_MAX:
         text = (
@@ -223,26 +223,26 @@ def _check_deployment(discovered: Deployment) -> RegistrationRefusal | None:
             f"versions by this runtime are [{PROTOCOL_VERSION_MIN}, {PROTOCOL_VERSION_MAX}]. "
             "Please upgrade the SDK and try registering again."
         )
-        return RegistrationRefusal(RefusalKind.BAD_DEPLOYMENT, text, "META0012")
+        return RegistrationRejection(RejectionKind.BAD_DEPLOYMENT, text, "META0012")
     for name in discovered.services:
         if name.lower() in ("restate", "openapi") or name.lower().startswith("restate."):
             text = (
                 f"[META0005] cannot insert/modify service '{name}' as it contains a reserved name"
             )
-            return RegistrationRefusal(RefusalKind.INVALID, text, "META0005")
+            return RegistrationRejection(RejectionKind.INVALID, text, "META0005")
     sessions = [name for name, service in discovered.services.items() if service.is_session]
     if sessions and discovered.mode is ProtocolMode.REQUEST_RESPONSE:
         text = (
             f"the session object '{sessions[0]}' cannot run over HTTP/1.1 or on AWS Lambda: "
             "serve it over HTTP/2, for example with restate.serve"
         )
-        return RegistrationRefusal(RefusalKind.INVALID, text)
+        return RegistrationRejection(RejectionKind.INVALID, text)
     return None
 
 
 def _check_types(
     schema: Schema, services: Iterable[Service], *, allowed: bool
-) -> RegistrationRefusal | None:
+) -> RegistrationRejection | None:
     for service in services:
         known = schema.service(service.name)
         if known is None or known.type is service.type or allowed:
@@ -251,11 +251,11 @@ def _check_types(
             f"[META0006] detected a new service revision for '{service.name}' changing the service "
             "type from previous revision. Service type cannot be changed across revisions."
         )
-        return RegistrationRefusal(RefusalKind.CONFLICT, text, "META0006")
+        return RegistrationRejection(RejectionKind.CONFLICT, text, "META0006")
     return None
 
 
-def _check_still_there(known: Deployment, discovered: Deployment) -> RegistrationRefusal | None:
+def _check_still_there(known: Deployment, discovered: Deployment) -> RegistrationRejection | None:
     for name, service in known.services.items():
         found = discovered.services.get(name)
         if found is None:
@@ -269,15 +269,15 @@ def _check_still_there(known: Deployment, discovered: Deployment) -> Registratio
     return None
 
 
-def _missing(what: str) -> RegistrationRefusal:
+def _missing(what: str) -> RegistrationRejection:
     text = (
         f"[META0016] the deployment cannot be updated: {what}. Running invocations could not "
         "continue. Register the code as a new deployment, or replace what is registered by "
         "PATCH /deployments/ID with overwrite"
     )
-    return RegistrationRefusal(RefusalKind.CONFLICT, text, "META0016")
+    return RegistrationRejection(RejectionKind.CONFLICT, text, "META0016")
 
 
-def _no_deployment(deployment: str) -> RegistrationRefusal:
+def _no_deployment(deployment: str) -> RegistrationRejection:
     text = f"The requested deployment '{deployment}' does not exist"
-    return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
+    return RegistrationRejection(RejectionKind.NOT_FOUND, text)

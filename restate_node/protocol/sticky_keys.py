@@ -34,7 +34,7 @@ DRAWS_MAX: Final = 32
 RANGES_MAX: Final = 4096
 
 
-class Distance(IntEnum):
+class Locality(IntEnum):
     """How far away the leader of a partition is."""
 
     LOCAL = 0
@@ -43,11 +43,11 @@ class Distance(IntEnum):
     """The partition has no leader, or takes no new work."""
 
 
-def available_key(service: str, distance: Callable[[int], Distance], rng: Random) -> int:
+def available_key(service: str, distance: Callable[[int], Locality], rng: Random) -> int:
     """A random key of the service: that of an available partition, if the draws find one."""
     key = _draw(service, rng)
     for _ in range(DRAWS_MAX):
-        if distance(key) is not Distance.UNAVAILABLE:
+        if distance(key) is not Locality.UNAVAILABLE:
             break
         key = _draw(service, rng)
     return key
@@ -68,7 +68,7 @@ def _keys_within(service: str, keys: KeyRange) -> tuple[int, ...]:
 class FanOutKeys:
     """The current partition key of each service that a large fan-out calls."""
 
-    def __init__(self, distance: Callable[[int], Distance], rng: Random) -> None:
+    def __init__(self, distance: Callable[[int], Locality], rng: Random) -> None:
         self._distance = distance
         self._rng = rng
         self._chosen: dict[str, int] = {}
@@ -88,11 +88,11 @@ class StickyKeys:
     """The current partition key of each service."""
 
     def __init__(
-        self, distance: Callable[[int], Distance], rng: Random, concurrency_limit: int
+        self, distance: Callable[[int], Locality], rng: Random, concurrency_limit: int
     ) -> None:
         self._distance = distance
         self._rng = rng
-        self._chosen: dict[str, tuple[Distance, int]] = {}
+        self._chosen: dict[str, tuple[Locality, int]] = {}
         self._calls = 0
         self.fit_to(concurrency_limit)
 
@@ -107,17 +107,17 @@ class StickyKeys:
         self._calls += 1
         if (chosen := self._chosen.get(service)) is not None:
             distance, key = chosen
-            if self._distance(key) <= distance < Distance.UNAVAILABLE:
+            if self._distance(key) <= distance < Locality.UNAVAILABLE:
                 return key
         _, key = self._chosen[service] = self._nearest(service)
         return key
 
-    def _nearest(self, service: str) -> tuple[Distance, int]:
-        drawn: dict[Distance, int] = {}
+    def _nearest(self, service: str) -> tuple[Locality, int]:
+        drawn: dict[Locality, int] = {}
         for _ in range(DRAWS_MAX):
             key = _draw(service, self._rng)
             drawn[self._distance(key)] = key
-            if Distance.LOCAL in drawn:
+            if Locality.LOCAL in drawn:
                 break
         return min(drawn.items())
 

@@ -1,5 +1,5 @@
-"""Runs computations of `types.steps` on the event loop, one step in each turn. A computation of one
-step runs like a plain function.
+"""Runs computations of `types.cooperative` on the event loop, one step in each turn. A computation
+of one step runs like a plain function.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ import asyncio
 from typing import TypeVar
 
 from restate_node.runtime.tasks import TaskCenter, TaskKind
-from restate_node.types.steps import Steps
+from restate_node.types.cooperative import Steps
 
 Result = TypeVar("Result")
 

@@ -12,7 +12,7 @@ from restate_node.protocol.partition.rows import value_table
 from restate_node.roles.worker.invoker import attempt, run
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.runtime.simulated.substitution import Substitution, replaced
-from restate_node.wire import service_pieces
+from restate_node.wire import value_splitter
 
 
 class Kind(Enum):
@@ -77,8 +77,8 @@ class Load:
         piece_bytes = 48 if self.keys_max > 1 else 192
         return [
             *limits,
-            replaced(service_pieces, "INLINE_BYTES_MAX", 2),
-            replaced(service_pieces, "PIECE_BYTES", piece_bytes),
+            replaced(value_splitter, "INLINE_BYTES_MAX", 2),
+            replaced(value_splitter, "PIECE_BYTES", piece_bytes),
             replaced(value_table, "KEPT_MS", 1500),
         ]
 

@@ -21,7 +21,7 @@ from restate_node.sim.workloads.book import Book, PlannedCall
 from restate_node.sim.workloads.meddling import Meddler
 from restate_node.sim.world import World
 from restate_node.types.execution.invocations import RawInvocationId, id_text
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.messages.processors import RunMode
 
 POLL_SECONDS: Final = 0.25
@@ -83,7 +83,7 @@ class Settling:
             return
         life = self.rng.choice(lives)
         invocation = self.rng.choice(paused)
-        order = Meddler(life).order(Control.RESUME, invocation)
+        order = Meddler(life).order(ControlAction.RESUME, invocation)
         task = self.world.loop.spawn(life.incarnation, order, "operator resumes")
         await asyncio.wait({task}, timeout=ORDER_SECONDS_MAX)
 

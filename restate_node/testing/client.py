@@ -25,7 +25,7 @@ from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.cluster.stream_reader import next_events
 from restate_node.node.node import Node
-from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
+from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
 from restate_node.protocol.rule_book import DeleteRule, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
@@ -64,9 +64,9 @@ from restate_node.types.execution.targets import TargetKind
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SqlTable
 from restate_node.types.messages.invocations import (
-    Attached,
+    AttachReply,
     AttachStatus,
-    Control,
+    ControlAction,
     ControlStatus,
     ReadRows,
     Rows,
@@ -197,14 +197,14 @@ class Client:
         node, parser = (await self._ready()).node, EventParser()
         assert node is not None, "a machine that is ready has a node"
         try:
-            reading = StreamReading(
+            reading = StreamCursor(
                 self.invocation(id).raw_id, node.cache.fingerprint, after or "", wants_status=status
             )
             while not reading.has_ended:
                 events = await self._ask(lambda node: next_events(_calls(node), reading))
                 for event in parser.receive(events):
                     yield event
-        except NoStream as missing:
+        except StreamUnavailable as missing:
             raise (NotFound if missing.status == 404 else NotPossible)(str(missing)) from None
 
     async def resolve_awakeable(self, id: str, value: object = None) -> None:
@@ -332,11 +332,11 @@ class Client:
     def _payloads(self, handler: ResolvedHandler) -> Payloads:
         return Payloads(handler.output.content_type)
 
-    async def attach_to(self, invocation: RawInvocationId, *, wait: bool) -> Attached:
+    async def attach_to(self, invocation: RawInvocationId, *, wait: bool) -> AttachReply:
         """Used by `Invocation`."""
         return await self._ask(lambda node: _invocations(node).attach(invocation, wait=wait))
 
-    async def control(self, invocation: RawInvocationId, control: Control) -> None:
+    async def control(self, invocation: RawInvocationId, control: ControlAction) -> None:
         """Used by `Invocation`."""
         request = ControlRequest(control, invocation)
         done = await self._ask(lambda node: _controls(node).control(request))
@@ -477,25 +477,25 @@ class Invocation:
 
     async def cancel(self) -> None:
         """Cancel the invocation. It fails at its next step, so that it can compensate."""
-        await self.client.control(self.raw_id, Control.CANCEL)
+        await self.client.control(self.raw_id, ControlAction.CANCEL)
 
     async def kill(self) -> None:
         """End the invocation at once."""
-        await self.client.control(self.raw_id, Control.KILL)
+        await self.client.control(self.raw_id, ControlAction.KILL)
 
     async def pause(self) -> None:
         """Make no further attempt until `resume`. Raises NotFound, NotPossible."""
-        await self.client.control(self.raw_id, Control.PAUSE)
+        await self.client.control(self.raw_id, ControlAction.PAUSE)
 
     async def resume(self) -> None:
         """Continue a paused invocation, or retry now. Raises NotFound, NotPossible."""
-        await self.client.control(self.raw_id, Control.RESUME)
+        await self.client.control(self.raw_id, ControlAction.RESUME)
 
     async def purge(self) -> None:
         """Delete the invocation."""
-        await self.client.control(self.raw_id, Control.PURGE)
+        await self.client.control(self.raw_id, ControlAction.PURGE)
 
-    def _result(self, attached: Attached) -> Any:
+    def _result(self, attached: AttachReply) -> Any:
         match attached.status:
             case AttachStatus.NOT_FOUND:
                 raise NotFound(f"no such invocation: {self.id}")

@@ -50,7 +50,7 @@ from restate_node.testing.tracebacks import Tracebacks
 from restate_node.testing.virtual_time import VirtualTime
 from restate_node.testing.waits import failed_too_often, is_modest
 from restate_node.types.execution.attempts import ErrorCode
-from restate_node.types.execution.failure_texts import headline
+from restate_node.types.execution.failure_messages import headline
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.partition_keys import partition_key_of_key

@@ -13,7 +13,7 @@ from restate_node.protocol.invocation.check_scope import CheckScope
 from restate_node.roles.admin.replay.replayer import Replayer
 from restate_node.testing.errors import NotPossible
 from restate_node.types.execution.invocations import id_text
-from restate_node.types.execution.replays import Journal, Misfit, Skipped
+from restate_node.types.execution.replays import Journal, Mismatch, ReplaySkipped
 from restate_node.wire.journal_files import BadJournalFile, read_journals
 
 
@@ -28,7 +28,7 @@ def journals_in(path: str | PathLike[str]) -> Iterator[Journal]:
         raise NotPossible(f"cannot replay {path}: {error}") from None
 
 
-async def misfit_of(node: Node, journal: Journal, timeout_s: float | None) -> Misfit | None:
+async def misfit_of(node: Node, journal: Journal, timeout_s: float | None) -> Mismatch | None:
     """Replay a journal against the latest deployment of its service. Raises NotPossible."""
     assert node.ports.services is not None, "every node under test can call services"
     schema, target = node.cache.schema.value, journal.target
@@ -38,12 +38,12 @@ async def misfit_of(node: Node, journal: Journal, timeout_s: float | None) -> Mi
     if verdict is None and latest is not None:
         replayer = Replayer(node.ports.services, node.ports.disk.in_thread, timeout_s=timeout_s)
         verdict = await replayer.verdict(journal, latest)
-    if isinstance(verdict, Skipped):
+    if isinstance(verdict, ReplaySkipped):
         raise NotPossible(f"cannot replay {target.service}/{target.handler}: {verdict.reason}")
     return verdict
 
 
-def misfit_line(journal: Journal, misfit: Misfit) -> str:
+def misfit_line(journal: Journal, misfit: Mismatch) -> str:
     """The invocation, and why it does not fit."""
     detail = f" ({misfit.detail})" if misfit.detail else ""
     return f"{journal.target} {id_text(journal.invocation)}: {misfit}{detail}"

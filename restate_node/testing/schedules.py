@@ -13,7 +13,7 @@ from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
 from restate_node.testing.errors import NotFound, NotPossible
-from restate_node.types.execution.schedule_documents import (
+from restate_node.types.execution.schedule_models import (
     NewSchedule,
     ScheduleRun,
     ScheduleView,

@@ -105,7 +105,7 @@ HIGHEST_FORMAT: Final = max(Format)
 _IN_VERSION: Final = re.compile(r"[+.]format\.([0-9]{1,9})(?:\.|$)")
 
 
-class NewerFormat(Exception):
+class UnsupportedFormat(Exception):
     """This release must not touch the data. The node stops, and the text says which release to
     start.
     """

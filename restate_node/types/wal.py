@@ -18,7 +18,7 @@ from typing import Annotated, ClassVar, Final, TypeAlias
 import msgspec
 
 from restate_node.types.data_format import Feature, Format
-from restate_node.types.execution.incidents import Stranding
+from restate_node.types.execution.incidents import StrandedReason
 from restate_node.types.execution.invocations import (
     Failure,
     Invocation,
@@ -27,18 +27,18 @@ from restate_node.types.execution.invocations import (
     Retention,
 )
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
-from restate_node.types.execution.kept_parts import KeptPart
-from restate_node.types.execution.large_values import Piece, SendingRun
+from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.rules import Limits
-from restate_node.types.execution.schedules import Change, Moment
+from restate_node.types.execution.schedules import Change, FireTime
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.streams import Amendment
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.execution.trace_context import InvocationTrace
+from restate_node.types.execution.workflow_transfer import KeptPart
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, Version
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.ingestion import OffsetCall
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.partitions import KeyRange
 from restate_node.types.producers import IngressProducer, PartitionProducer, SelfProposal
 from restate_node.types.texts.decoding import UNSIGNED
@@ -130,7 +130,7 @@ class KeepPiece(Whole, frozen=True, tag="piece"):
 
     since = Feature.PIECES.since
     piece: Piece
-    sender: SendingRun | PartitionProducer | None = None
+    sender: ValueSender | PartitionProducer | None = None
 
 
 class Ingest(Whole, frozen=True, tag="ingest"):
@@ -367,7 +367,7 @@ class Operate(Whole, frozen=True, tag="operate"):
 
     ticket: bytes
     invocation: RawInvocationId
-    control: Control
+    control: ControlAction
     deployment: str | None = None
     new_invocation: RawInvocationId | None = None
     copy_entries: int = 0
@@ -405,7 +405,7 @@ class Strand(Whole, frozen=True, tag="strand"):
 
     since = Feature.STRANDING.since
     ticket: bytes
-    change: Stranding
+    change: StrandedReason
     last_wait: Suspended | None
     hook: Hook | None
 
@@ -529,7 +529,7 @@ class AdvanceSchedule(Whole, frozen=True, tag="advance-schedule"):
     since = Feature.SCHEDULES.since
     timer: bytes
     run_ms: int | None
-    next: Moment | None
+    next: FireTime | None
     kind: TargetKind
     retention: Retention
     problem: str | None = None

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 import msgspec
 import zstandard
 
-from restate_node.types.archives.backups import ArchivedRun, BackupError, DamagedBackup
+from restate_node.types.archives.backups import ArchivedRun, BackupError, CorruptBackup
 from restate_node.types.data_format import Feature, objection
 from restate_node.types.texts.decoding import UNDECODABLE
 
@@ -41,7 +41,7 @@ def encode_manifest(manifest: msgspec.Struct) -> bytes:
 
 
 def decode_manifest(data: bytes, kind: type[Manifest], name: str) -> Manifest:
-    """Decode a manifest. Raises DamagedBackup, and BackupError for a newer format. Both name the
+    """Decode a manifest. Raises CorruptBackup, and BackupError for a newer format. Both name the
     file.
     """
     try:
@@ -49,10 +49,10 @@ def decode_manifest(data: bytes, kind: type[Manifest], name: str) -> Manifest:
             raise BackupError(f"{name} has {reason}")
         envelope = msgspec.json.decode(data, type=_Envelope)
         if sha256(envelope.content).hexdigest() != envelope.sha256:
-            raise DamagedBackup(f"{name} is damaged: it does not have its SHA-256")
+            raise CorruptBackup(f"{name} is damaged: it does not have its SHA-256")
         return msgspec.json.decode(envelope.content, type=kind)
     except UNDECODABLE as error:
-        raise DamagedBackup(f"{name} is damaged: {error}") from None
+        raise CorruptBackup(f"{name} is damaged: {error}") from None
 
 
 def encode_runs(runs: Sequence[ArchivedRun]) -> bytes:
@@ -61,8 +61,8 @@ def encode_runs(runs: Sequence[ArchivedRun]) -> bytes:
 
 
 def decode_runs(data: bytes, name: str) -> list[ArchivedRun]:
-    """Decode the records of an increment. Raises DamagedBackup."""
+    """Decode the records of an increment. Raises CorruptBackup."""
     try:
         return msgspec.msgpack.decode(zstandard.decompress(data), type=list[ArchivedRun])
     except (zstandard.ZstdError, *UNDECODABLE) as error:
-        raise DamagedBackup(f"{name} is damaged: {error}") from None
+        raise CorruptBackup(f"{name} is damaged: {error}") from None

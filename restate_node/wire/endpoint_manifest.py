@@ -25,6 +25,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 
+from restate_node.types.cooperative import Steps, at_once, mapped
 from restate_node.types.execution.handler_durations import (
     COMMON_NAMES,
     read_durations,
@@ -45,7 +46,6 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.choices import OnAttemptsExhausted
-from restate_node.types.steps import Steps, at_once, mapped
 
 VERSION_MIN: Final = 1
 VERSION_MAX: Final = 5
@@ -103,7 +103,7 @@ class _Output(msgspec.Struct, rename="camel"):
 
 
 @with_durations(_Count, COMMON_NAMES)
-class _Tuned(msgspec.Struct, rename="camel", kw_only=True):
+class _CommonOptions(msgspec.Struct, rename="camel", kw_only=True):
     """Common to services and handlers."""
 
     documentation: str | None = None
@@ -118,7 +118,7 @@ class _Tuned(msgspec.Struct, rename="camel", kw_only=True):
     retry_policy_on_max_attempts: Literal["PAUSE", "KILL"] | None = None
 
 
-class _Handler(_Tuned, rename="camel", kw_only=True):
+class _Handler(_CommonOptions, rename="camel", kw_only=True):
     name: _HandlerName
     ty: Literal["WORKFLOW", "EXCLUSIVE", "SHARED"] | None = None
     input: _Input | None = None
@@ -126,7 +126,7 @@ class _Handler(_Tuned, rename="camel", kw_only=True):
     workflow_completion_retention: _Count | None = None
 
 
-class _Service(_Tuned, rename="camel", kw_only=True):
+class _Service(_CommonOptions, rename="camel", kw_only=True):
     name: _ServiceName
     ty: Literal["SERVICE", "VIRTUAL_OBJECT", "WORKFLOW"]
     handlers: list[_Handler]
@@ -324,7 +324,7 @@ def _output(shape: _Handler) -> OutputRules:
     )
 
 
-def _overrides(shape: _Tuned) -> Overrides:
+def _overrides(shape: _CommonOptions) -> Overrides:
     word = shape.retry_policy_on_max_attempts
     attempts = shape.retry_policy_max_attempts
     return Overrides(

@@ -17,7 +17,13 @@ from typing import Final
 import msgspec
 
 from restate_node.types.cluster.metadata import MetadataVersions
-from restate_node.types.messages.fabric import Hello, Proof, Refused, RpcCode, Welcome
+from restate_node.types.messages.fabric import (
+    ChallengeResponse,
+    HandshakeRejected,
+    Hello,
+    RpcCode,
+    Welcome,
+)
 
 _HEADER = struct.Struct("<BQH16s")
 _VERSIONS = struct.Struct("<4I")
@@ -26,7 +32,7 @@ CODE_OK = int(RpcCode.OK)
 REASON_BYTES_MAX = 2048
 
 _encode = msgspec.msgpack.Encoder().encode
-_handshake = msgspec.msgpack.Decoder(Hello | Welcome | Refused | Proof)
+_handshake = msgspec.msgpack.Decoder(Hello | Welcome | HandshakeRejected | ChallengeResponse)
 
 
 class MalformedFrame(ValueError):
@@ -77,11 +83,11 @@ def decode_frame(frame: bytes) -> Frame:
     return Frame(kind, rpc_id, code, versions, memoryview(frame)[HEADER_BYTES:])
 
 
-def encode_handshake(message: Hello | Welcome | Refused | Proof) -> bytes:
+def encode_handshake(message: Hello | Welcome | HandshakeRejected | ChallengeResponse) -> bytes:
     return _encode(message)
 
 
-def decode_handshake(frame: bytes) -> Hello | Welcome | Refused | Proof:
+def decode_handshake(frame: bytes) -> Hello | Welcome | HandshakeRejected | ChallengeResponse:
     """Decode one of the first frames of a connection. Raises MalformedFrame."""
     try:
         return _handshake.decode(frame)

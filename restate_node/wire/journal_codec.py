@@ -1,4 +1,4 @@
-"""Decodes and encodes journal entries: the codec of `protocol.partition.machine`.
+"""Decodes and encodes journal entries: the codec of `protocol.partition.apply_context`.
 
 `service_commands` contains the commands of handlers, and `service_notifications` the notifications
 to them. All decoding functions raise MalformedMessage.

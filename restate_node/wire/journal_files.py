@@ -29,7 +29,7 @@ from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.options.settings import HIDDEN
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import service_commands, service_notifications
-from restate_node.wire.journal_texts import CREDENTIALS, describe
+from restate_node.wire.journal_rendering import CREDENTIALS, describe
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.replay_entries import completion_of, label_of
 from restate_node.wire.service_values import parse
@@ -49,7 +49,7 @@ class BadJournalFile(ValueError):
     """The text is one line, and says what to do."""
 
 
-class _Head(msgspec.Struct):
+class _FileHeader(msgspec.Struct):
     """All versions begin with these fields."""
 
     format: Literal["restate-node-journal"]
@@ -64,7 +64,7 @@ class _EntryInFile(msgspec.Struct, omit_defaults=True, kw_only=True):
     message: bytes
 
 
-class _Line(_Head, kw_only=True):
+class _Line(_FileHeader, kw_only=True):
     invocation_id: str
     service: str
     handler: str
@@ -141,7 +141,7 @@ def _exported(entry: Entry) -> _EntryInFile:
 
 def _decoded(line: bytes, number: int) -> Journal:
     try:
-        version = msgspec.json.decode(line, type=_Head).version
+        version = msgspec.json.decode(line, type=_FileHeader).version
         if version <= VERSION:
             return _journal(msgspec.json.decode(line, type=_Line))
     except (*UNDECODABLE, ValueError) as error:

@@ -10,7 +10,7 @@ from restate_node.types.execution import journal_commands as does
 from restate_node.types.execution.invocations import Failure
 from restate_node.types.execution.journal import FIRST_CUSTOM, Entry, MessageType
 from restate_node.wire import service_commands, service_notifications
-from restate_node.wire.journal_texts import command_type
+from restate_node.wire.journal_rendering import command_type
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_commands import completions
 from restate_node.wire.service_control import completion_of, step_of

@@ -26,6 +26,7 @@ from typing import Any, Generic, Literal, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from restate_node.types.cooperative import Steps, at_once, mapped, pause_if_large
 from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.execution.handler_durations import (
     read_durations,
@@ -52,7 +53,6 @@ from restate_node.types.execution.schema import (
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.options.choices import OnAttemptsExhausted
-from restate_node.types.steps import Steps, at_once, mapped, pause_if_large
 from restate_node.types.texts.durations import duration_text, parse_duration_ms
 from restate_node.wire.storage_codec import (
     U32,
@@ -110,7 +110,7 @@ class _Preload(msgspec.Struct, rename="pascal"):
     partial: list[str]
 
 
-class _Tuned(msgspec.Struct, omit_defaults=True):
+class _CommonOptions(msgspec.Struct, omit_defaults=True):
     """Common to services and handlers."""
 
     state_preload_policy: _Preload | str | None = None
@@ -123,7 +123,7 @@ class _Tuned(msgspec.Struct, omit_defaults=True):
 
 
 @with_durations(_Duration)
-class _Handler(_Tuned, omit_defaults=True, kw_only=True):
+class _Handler(_CommonOptions, omit_defaults=True, kw_only=True):
     name: str
     target_ty: Any
     input_rules: _InputRules
@@ -135,7 +135,7 @@ class _Handler(_Tuned, omit_defaults=True, kw_only=True):
 
 
 @with_durations(str)
-class _StoredService(_Tuned, omit_defaults=True, kw_only=True):
+class _StoredService(_CommonOptions, omit_defaults=True, kw_only=True):
     name: str
     ty: str
     revision: U32
@@ -193,15 +193,15 @@ class _Schema(msgspec.Struct, Generic[_AsService]):
     subscriptions: list[Any] = msgspec.field(default_factory=list[Any])
 
 
-class _Outline(_Schema[msgspec.Raw]):
+class _RawSchema(_Schema[msgspec.Raw]):
     """The schema with each service as undecoded JSON."""
 
 
-class _Whole(_Schema[_StoredService]):
+class _FullSchema(_Schema[_StoredService]):
     """The schema with all fields that this release knows."""
 
 
-class KnownServices:
+class ServiceCache:
     """A cache of services and their JSON texts, in both directions. Both are immutable.
 
     The metadata cache of a node owns one, so a new schema costs only as much as its changes.
@@ -253,16 +253,16 @@ class KnownServices:
         self._texts = {number: known for number, known in self._texts.items() if number in used}
 
 
-def decode_schema(data: bytes, cache: KnownServices | None = None) -> Schema:
+def decode_schema(data: bytes, cache: ServiceCache | None = None) -> Schema:
     """Decode a frame. Raises CodecError, also for features that are not supported here."""
-    return at_once(decode_schema_in_steps(data, cache or KnownServices()))
+    return at_once(decode_schema_in_steps(data, cache or ServiceCache()))
 
 
-def decode_schema_in_steps(data: bytes, cache: KnownServices) -> Steps[Schema]:
+def decode_schema_in_steps(data: bytes, cache: ServiceCache) -> Steps[Schema]:
     """Like `decode_schema`."""
     yield from pause_if_large(data)
-    text = data if is_json(data) else encode_shape(decode_shape(data, _Whole))
-    outline = decode_shape(text, _Outline)
+    text = data if is_json(data) else encode_shape(decode_shape(data, _FullSchema))
+    outline = decode_shape(text, _RawSchema)
     yield from pause_if_large(data)
     yield from cache.decode_new(_texts_in(outline))
     yield from pause_if_large(data)
@@ -272,12 +272,12 @@ def decode_schema_in_steps(data: bytes, cache: KnownServices) -> Steps[Schema]:
     return built(outline, lambda shape: _build_schema(shape, listed, data))
 
 
-def encode_schema(schema: Schema, cache: KnownServices | None = None) -> bytes:
+def encode_schema(schema: Schema, cache: ServiceCache | None = None) -> bytes:
     """Encode as a JSON frame, with the unknown fields of its origin."""
-    return at_once(encode_schema_in_steps(schema, cache or KnownServices()))
+    return at_once(encode_schema_in_steps(schema, cache or ServiceCache()))
 
 
-def encode_schema_in_steps(schema: Schema, cache: KnownServices) -> Steps[bytes]:
+def encode_schema_in_steps(schema: Schema, cache: ServiceCache) -> Steps[bytes]:
     """Like `encode_schema`."""
     assert schema.problem is None, "a schema that could not be read must not be written"
     deployments = schema.deployments.values()
@@ -285,26 +285,26 @@ def encode_schema_in_steps(schema: Schema, cache: KnownServices) -> Steps[bytes]
     shapes = yield from mapped(partial(_deployment_shape, cache), deployments)
     subscriptions = list(schema.subscriptions)
     blob = encode_shape(
-        _Outline(version=schema.version, deployments_v2=shapes, subscriptions=subscriptions)
+        _RawSchema(version=schema.version, deployments_v2=shapes, subscriptions=subscriptions)
     )
     yield from pause_if_large(blob)
     origin = schema.origin
     if origin is None or origin == cache.last_written or (yield from _is_own(origin, cache)):
         cache.last_written = blob
         return blob
-    return encode_changed(decode_shape(blob, _Whole), origin)
+    return encode_changed(decode_shape(blob, _FullSchema), origin)
 
 
-def _is_own(data: bytes, cache: KnownServices) -> Steps[bool]:
+def _is_own(data: bytes, cache: ServiceCache) -> Steps[bool]:
     """Whether this release would write exactly these bytes."""
     if not is_json(data):
         return False
-    outline = decode_shape(data, _Outline)
+    outline = decode_shape(data, _RawSchema)
     are_own = yield from mapped(cache.is_own, _texts_in(outline))
     return all(are_own) and encode_shape(outline) == data
 
 
-def _texts_in(outline: _Outline) -> Iterator[bytes]:
+def _texts_in(outline: _RawSchema) -> Iterator[bytes]:
     """The texts of all services."""
     return (bytes(text) for known in outline.deployments_v2 for text in known.services)
 
@@ -312,7 +312,7 @@ def _texts_in(outline: _Outline) -> Iterator[bytes]:
 # ------------------------------------------------------------------------------ reading
 
 
-def _build_schema(shape: _Outline, deployments: list[Deployment], origin: bytes) -> Schema:
+def _build_schema(shape: _RawSchema, deployments: list[Deployment], origin: bytes) -> Schema:
     return Schema(
         Version(shape.version),
         _by("deployment", {known.id: known for known in deployments}, len(deployments)),
@@ -321,7 +321,7 @@ def _build_schema(shape: _Outline, deployments: list[Deployment], origin: bytes)
     )
 
 
-def _build_deployment(cache: KnownServices, shape: _Deployment[msgspec.Raw]) -> Deployment:
+def _build_deployment(cache: ServiceCache, shape: _Deployment[msgspec.Raw]) -> Deployment:
     services = [cache.value(bytes(service)) for service in shape.services]
     return Deployment(
         id=shape.id,
@@ -402,7 +402,7 @@ def _build_overrides(shape: _StoredService | _Handler) -> Overrides:
     )
 
 
-def _build_retry(shape: _Tuned) -> RetryOverrides:
+def _build_retry(shape: _CommonOptions) -> RetryOverrides:
     word = shape.retry_policy_on_max_attempts
     return RetryOverrides(
         initial_interval_ms=_ms(shape.retry_policy_initial_interval),
@@ -461,7 +461,7 @@ def _ms(duration: _Duration | str | None) -> int | None:
 # ------------------------------------------------------------------------------ writing
 
 
-def _deployment_shape(cache: KnownServices, deployment: Deployment) -> _Deployment[msgspec.Raw]:
+def _deployment_shape(cache: ServiceCache, deployment: Deployment) -> _Deployment[msgspec.Raw]:
     return _Deployment(
         id=deployment.id,
         ty=_address_shape(deployment),

@@ -27,7 +27,7 @@ from restate_node.types.execution.journal_commands import (
     GetStateKeys,
     IdempotentTarget,
     Meaning,
-    Nothing,
+    NoOp,
     OtherInvocation,
     Output,
     PeekPromise,
@@ -319,7 +319,7 @@ def _state_name(key: bytes) -> str:
     return utf8(key, "a name of state")
 
 
-_NOTHING = Nothing()
+_NOTHING = NoOp()
 _READERS: dict[int, Callable[[bytes], Meaning]] = {
     MessageType.OUTPUT_COMMAND: _output,
     MessageType.GET_LAZY_STATE_COMMAND: _get_state,

@@ -20,7 +20,7 @@ from restate_node.types.execution.attempts import (
     FailureBehavior,
     MalformedMessage,
     ServiceFrame,
-    SessionBegin,
+    SessionStart,
 )
 from restate_node.types.execution.invocations import Success, id_text
 from restate_node.types.execution.journal import (
@@ -70,7 +70,7 @@ _COMPLETION_ID = bytes([pb.ProposeRunCompletionAckMessage.COMPLETION_ID_FIELD_NU
 frame_reader = FrameDecoder
 
 
-def start_frame(begin: SessionBegin) -> bytes:
+def start_frame(begin: SessionStart) -> bytes:
     """The first frame of an attempt."""
     message = pb.StartMessage(
         id=begin.invocation,
@@ -95,7 +95,7 @@ def start_frame(begin: SessionBegin) -> bytes:
 
 
 def state_entry(name: bytes, value: bytes) -> bytes:
-    """One entry of `SessionBegin.state`: a field of the Start message."""
+    """One entry of `SessionStart.state`: a field of the Start message."""
     head = b"".join((_STATE_KEY, varint(len(name)), name, _STATE_VALUE, varint(len(value))))
     return b"".join((_STATE_ENTRY, varint(len(head) + len(value)), head, value))
 

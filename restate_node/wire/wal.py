@@ -21,9 +21,9 @@ import msgspec
 from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.execution.invocations import ANSWER_KEPT_MS, Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
-from restate_node.types.execution.kept_parts import KeptText
 from restate_node.types.execution.schedules import Detach, Update
-from restate_node.types.messages.invocations import Control
+from restate_node.types.execution.workflow_transfer import KeptText
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
     COUNTS,
@@ -97,7 +97,11 @@ def _may_stop_or_restart(command: Command) -> bool:
         case Notify():
             return command.signal == _CANCELLATION
         case Operate():
-            return command.control in (Control.CANCEL, Control.KILL, Control.RESTART_AS_NEW)
+            return command.control in (
+                ControlAction.CANCEL,
+                ControlAction.KILL,
+                ControlAction.RESTART_AS_NEW,
+            )
         case _:
             return type(command) in (Terminate, ContinueWorkflow, AdvanceSchedule)
 

@@ -13,7 +13,7 @@ from restate_node.protocol.access.unknown_credentials import (
     CREDENTIALS_MAX,
     FILE_GRACE_MS,
     KEY_FETCH_GRACE_MS,
-    UnknownCredentials,
+    UnknownCredentialCache,
 )
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.clock import RealClock
@@ -133,6 +133,6 @@ def test_what_cannot_be_verified_now_is_retryable() -> None:
 
 def test_unknown_credentials_are_bounded() -> None:
     """Goal: wrong tokens fill no memory. How: after too many, the oldest one is forgotten."""
-    unknown = UnknownCredentials()
+    unknown = UnknownCredentialCache()
     assert all(unknown.may_arrive(b"%d" % number, 0, 1) for number in range(CREDENTIALS_MAX + 1))
     assert [unknown.may_arrive(digest, 1, 1) for digest in (b"1", b"0")] == [False, True]

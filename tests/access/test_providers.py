@@ -9,7 +9,7 @@ import pytest
 
 from restate_node.node.config.loading import load_config
 from restate_node.protocol.access.keyring import Keyring
-from restate_node.protocol.access.principals import Principal, Stranger
+from restate_node.protocol.access.principals import Principal, Unauthenticated
 from restate_node.runtime.real.signed_tokens import TokenVerifier
 from tests.access.provider import Signer, key_set
 from tests.tidy.sources import ROOT
@@ -87,4 +87,4 @@ def test_example(provider: str, claims: dict[str, Any], name: str) -> None:
     found = keyring.by_token(SIGNER.token(**claims).encode(), 0)
     assert isinstance(found, Principal) and (found.name, found.roles) == (name, {"read"})
     foreign = SIGNER.token(**claims | {auth.jwt.audience_claim: "other"})
-    assert isinstance(keyring.by_token(foreign.encode(), 0), Stranger)
+    assert isinstance(keyring.by_token(foreign.encode(), 0), Unauthenticated)

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ed448, ed25519
 
 from restate_node.protocol.access import keyring
 from restate_node.protocol.access.keyring import Keyring
-from restate_node.protocol.access.principals import Principal, Stranger
+from restate_node.protocol.access.principals import Principal, Unauthenticated
 from restate_node.runtime.real.signed_tokens import TokenVerifier
 from restate_node.types.cluster.access import InvalidToken
 from restate_node.types.options.auth import AuthOptions, JwtOptions
@@ -87,7 +87,7 @@ def test_refused(case: str) -> None:
     """Goal: each check is made, and says what is wrong. How: one fault in each token."""
     token, reason = REFUSED[case]
     found = ring().by_token(token.encode(), 5000)
-    assert isinstance(found, Stranger) and reason in found.reason
+    assert isinstance(found, Unauthenticated) and reason in found.reason
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_another_claim_for_the_audience() -> None:
     """Goal: only that claim counts. How: the right value in `aud`, and a wrong one in it."""
     for client in (None, "other"):
         found = ring(audience_claim="client_id").by_token(EC.token(client_id=client).encode(), 0)
-        assert isinstance(found, Stranger) and "client_id" in found.reason
+        assert isinstance(found, Unauthenticated) and "client_id" in found.reason
 
 
 def test_verified_tokens_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,7 +120,7 @@ def test_verified_tokens_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch)
     first = [known.by_token(token, 0) for token in tokens]
     assert known.by_token(tokens[2], 0) is first[2]
     assert known.by_token(tokens[0], 0) is not first[0]
-    assert isinstance(known.by_token(tokens[2], LATE_S * 1000), Stranger)
+    assert isinstance(known.by_token(tokens[2], LATE_S * 1000), Unauthenticated)
 
 
 def test_unusable_key_sets() -> None:

@@ -20,7 +20,7 @@ from restate_node.types.ids import (
     Version,
 )
 from restate_node.types.messages.fabric import Peer
-from restate_node.types.messages.gossip import Gossip, NodeLiveness, Phase
+from restate_node.types.messages.gossip import Gossip, LifecyclePhase, NodeLiveness
 from restate_node.types.nodes import Node, NodesConfiguration
 from restate_node.types.options.gossip import GossipOptions
 from tests.fabric.fabric_world import CLUSTER, FabricHost, address
@@ -194,7 +194,7 @@ def test_announcements_of_one_moment_travel_in_one_message() -> None:
             first.announce_leadership(PartitionId(partition), LeaderEpoch(1))
         gossip = await asyncio.wait_for(news, PATIENCE_S)
         assert len(gossip.leaderships) == 30
-        assert gossip.sender.phase is Phase.READY
+        assert gossip.sender.phase is LifecyclePhase.READY
 
     run(2, story)
 

@@ -37,8 +37,8 @@ from restate_node.types.messages.metadata import (
     KvReply,
     KvRequest,
     LeaderHint,
-    NotFounded,
-    NotLeading,
+    NotLeaderReply,
+    NotProvisionedReply,
     NotVoter,
     Operation,
     ReadValue,
@@ -59,8 +59,8 @@ def address(host: str) -> str:
     return f"http://{host}:5122/"
 
 
-def leader_is(host: str, node: int) -> NotLeading:
-    return NotLeading(LeaderHint(PlainNodeId(node), address(host)))
+def leader_is(host: str, node: int) -> NotLeaderReply:
+    return NotLeaderReply(LeaderHint(PlainNodeId(node), address(host)))
 
 
 class World(SimWorld):
@@ -219,7 +219,7 @@ def test_waiting_for_provisioning_has_an_error_of_its_own() -> None:
     """Goal: booting nodes tell "not yet" from "broken". How: one server waits, one is down."""
 
     async def test(world: World) -> None:
-        world.serve("s1", lambda _: NotFounded())
+        world.serve("s1", lambda _: NotProvisionedReply())
         client = world.client("s1", "nowhere")
         with pytest.raises(NotProvisioned, match="has not been provisioned yet"):
             await client.get("k")
@@ -233,8 +233,8 @@ def test_a_member_without_a_leader_proves_that_there_is_a_cluster() -> None:
     """
 
     async def test(world: World) -> None:
-        world.serve("s1", lambda _: NotFounded())
-        world.serve("s2", lambda _: NotLeading(None))
+        world.serve("s1", lambda _: NotProvisionedReply())
+        world.serve("s2", lambda _: NotLeaderReply(None))
         with pytest.raises(MetadataUnavailable) as raised:
             await world.client("s1", "s2").get("k")
         assert not isinstance(raised.value, NotProvisioned)

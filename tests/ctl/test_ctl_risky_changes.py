@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from restate_node.ctl.commands.nodes import retirement
-from restate_node.protocol.controller.retirement import Step
+from restate_node.protocol.controller.retirement import RetirementStep
 from restate_node.wire.pb.cluster_ctrl_pb2 import ClusterStateResponse, DescribeLogResponse
 from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
 from restate_node.wire.pb.operator_pb2 import RetireNodeResponse
@@ -82,7 +82,7 @@ def test_retire_as_json(ctl: Ctl) -> None:
     with fake:
         ended = ctl("-s", fake.address, "nodes", "retire", "N2", "--dry-run", "--json")
     assert json.loads(ended.stdout)["steps"][0] == {"name": "replicas", "count": 2}
-    assert list(retirement.STEPS) == [step.value for step in Step]
+    assert list(retirement.STEPS) == [step.value for step in RetirementStep]
 
 
 @pytest.mark.parametrize(

@@ -7,12 +7,18 @@ import asyncio
 import msgspec
 import pytest
 
+from restate_node.protocol.challenge_response import MISSING
 from restate_node.protocol.handshake import Identity, hello
-from restate_node.protocol.secret_proofs import MISSING
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
-from restate_node.types.messages.fabric import Peer, Refused, RpcCode, RpcFailure, Swimlane
+from restate_node.types.messages.fabric import (
+    HandshakeRejected,
+    Peer,
+    RpcCode,
+    RpcFailure,
+    Swimlane,
+)
 from restate_node.types.messages.log import GetLogletInfo, LogletHeader, LogletInfo, Status
 from restate_node.wire.frames import decode_handshake, encode_handshake
 from tests.fabric.fabric_world import CLUSTER, FabricWorld, address, tell
@@ -71,6 +77,8 @@ def test_a_stranger_learns_nothing(cluster: str) -> None:
         connection = await transport.connect(address(2), Swimlane.GENERAL, stranger)
         connection.send(encode_handshake(hello(Identity(cluster, 0, None), 0)))
         await stranger.lost
-        assert [decode_handshake(frame) for frame in stranger.frames] == [Refused(MISSING)]
+        assert [decode_handshake(frame) for frame in stranger.frames] == [
+            HandshakeRejected(MISSING)
+        ]
 
     tell(story)

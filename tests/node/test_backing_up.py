@@ -25,14 +25,14 @@ from restate_node.sim.restoring.stage import PACE, Stage
 from restate_node.sim.scenario import Scenario, SnapshotPolicy
 from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.execution.schema import Schema
-from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
-from restate_node.types.texts.moments import moment_text, parse_moment_ms
+from restate_node.types.messages.backups import RestoreSpec, RestoreSummary
+from restate_node.types.texts.time_parsing import moment_text, parse_moment_ms
 from restate_node.wire.metadata_keys import SCHEMA_KEY
 from restate_node.wire.pb.backup_pb2 import BackupRequest
 from restate_node.wire.schema import encode_schema
 
 RARELY = replace(BACKUP, full_interval_ms=10**9)
-NEWEST = RestoreOrder(URL)
+NEWEST = RestoreSpec(URL)
 
 
 class Case(Stage):
@@ -65,7 +65,7 @@ class Case(Stage):
         return self.site(SiteOptions((host,), **{"backup": RARELY, **options}), beside=self.old)
 
     async def restored(
-        self, site: Site, order: RestoreOrder, has_all_of_ms: float
+        self, site: Site, order: RestoreSpec, has_all_of_ms: float
     ) -> RestoreSummary:
         """Restore, release, and check the accounts."""
         await asyncio.sleep(0.1)
@@ -76,7 +76,7 @@ class Case(Stage):
         assert not list(self.bank.wrong_bookings(await idle_stores(site), has_all_of_ms, absent_ms))
         return summary
 
-    async def refusal(self, site: Site, order: RestoreOrder = NEWEST) -> str:
+    async def refusal(self, site: Site, order: RestoreSpec = NEWEST) -> str:
         """The error of a restore, which must leave the node as it was."""
         await asyncio.sleep(0.1)
         with pytest.raises(BackupError) as error:
@@ -190,9 +190,9 @@ async def test_a_dead_bucket_delays_trimming_for_a_while(case: Case) -> None:
     case.old.lose()
     assert await case.problems(case.old) == []
     new = case.new()
-    assert "cannot be restored" in await case.refusal(new, RestoreOrder(URL, during_ms))
+    assert "cannot be restored" in await case.refusal(new, RestoreSpec(URL, during_ms))
     assert await finding_codes(new) == ["awaits-restore"]
-    await case.restored(new, RestoreOrder(URL, before_ms), before_ms)
+    await case.restored(new, RestoreSpec(URL, before_ms), before_ms)
 
 
 @simulated
@@ -247,7 +247,7 @@ async def test_a_damaged_schema_or_rule_book(case: Case) -> None:
     for key in (*renewed, *case.keys("-schema-2-")):
         del case.bucket.objects[key]
     reason = await case.refusal(new := case.new())
-    order = RestoreOrder(URL, parse_moment_ms(reason.split("--to-time ")[1].split()[0], 0))
+    order = RestoreSpec(URL, parse_moment_ms(reason.split("--to-time ")[1].split()[0], 0))
     summary = await case.restored(new, order, good_ms)
     assert summary.outlook.deployments == 1 and "an earlier full backup" in summary.warnings[0]
 
@@ -264,11 +264,11 @@ async def test_too_few_nodes_and_another_order(case: Case) -> None:
     new.world.crash("m2", Death.POWER_LOST)
     assert "start them first, or set --replication to 1" in await case.refusal(new)
     new.world.start("m2")
-    await new.restore(RestoreOrder(URL, at_ms))
+    await new.restore(RestoreSpec(URL, at_ms))
     await until(lambda: new.has_replicas(2), "the replicas")
     assert case.has_logged("needs a copy of the store") and not case.has_logged("trim gap")
     with pytest.raises(BackupError, match=f"has restored {URL} as of {moment_text(at_ms)}"):
-        await new.restore(RestoreOrder(URL, at_ms + 1))
+        await new.restore(RestoreSpec(URL, at_ms + 1))
 
 
 @simulated
@@ -286,7 +286,7 @@ async def test_missing_records_are_never_skipped(case: Case) -> None:
     reason = await case.refusal(new := case.new())
     advised_ms = parse_moment_ms(reason.split("--to-time ")[1].split()[0], 0)
     assert lost in reason and advised_ms >= good_ms
-    await case.restored(new, RestoreOrder(URL, advised_ms), good_ms)
+    await case.restored(new, RestoreSpec(URL, advised_ms), good_ms)
 
 
 @simulated
@@ -298,10 +298,10 @@ async def test_what_a_restore_refuses(case: Case) -> None:
         await case.old.restore(NEWEST)
     case.old.lose()
     new, objects = case.new(), case.bucket.objects
-    assert "there is no backup at" in await case.refusal(new, RestoreOrder("s3://simulated/other"))
-    assert "cannot be restored" in await case.refusal(new, RestoreOrder(URL, 1000))
-    assert "multiple of 2" in await case.refusal(new, RestoreOrder(URL, partitions=3))
-    assert "needs 2 nodes" in await case.refusal(new, RestoreOrder(URL, replication="2"))
+    assert "there is no backup at" in await case.refusal(new, RestoreSpec("s3://simulated/other"))
+    assert "cannot be restored" in await case.refusal(new, RestoreSpec(URL, 1000))
+    assert "multiple of 2" in await case.refusal(new, RestoreSpec(URL, partitions=3))
+    assert "needs 2 nodes" in await case.refusal(new, RestoreSpec(URL, replication="2"))
     head, full = case.keys("/increments/")[0], case.keys("/full/")[0]
     for key, change, reason in (
         (head, lambda data: data[:-9], "is damaged"),
@@ -311,8 +311,8 @@ async def test_what_a_restore_refuses(case: Case) -> None:
         objects[key] = change(content := objects[key])
         assert reason in await case.refusal(new)
         objects[key] = content
-    assert (await new.restore(RestoreOrder(URL, is_dry_run=True))).outlook.deployments == 1
-    assert "cannot be restored" in await case.refusal(new, RestoreOrder(URL, 2 * 10**12))
+    assert (await new.restore(RestoreSpec(URL, is_dry_run=True))).outlook.deployments == 1
+    assert "cannot be restored" in await case.refusal(new, RestoreSpec(URL, 2 * 10**12))
     await case.restored(new, NEWEST, inf)
     with pytest.raises(BackupError, match="belongs to a cluster"):
         await new.restore(NEWEST)
@@ -345,7 +345,7 @@ async def test_the_restored_cluster_continues_the_backup(case: Case) -> None:
     new.lose()
     assert len((await find_catalog(case.archive(new))).ranges()) == 2
     await case.restored(case.new("k1"), NEWEST, inf)
-    await case.restored(case.new("j1"), RestoreOrder(URL, first_ms), first_ms)
+    await case.restored(case.new("j1"), RestoreSpec(URL, first_ms), first_ms)
 
 
 @simulated
@@ -383,7 +383,7 @@ async def test_expiry_keeps_the_retention(case: Case) -> None:
     horizon_ms = case.clock.unix_ms() - 3500
     case.old.lose()
     assert await case.problems(case.old) == []
-    await case.restored(case.new(), RestoreOrder(URL, horizon_ms), horizon_ms - 400)
+    await case.restored(case.new(), RestoreSpec(URL, horizon_ms), horizon_ms - 400)
 
 
 @simulated
@@ -397,8 +397,8 @@ async def test_the_second_before_a_mistake(case: Case) -> None:
     case.old.lose()
     new = case.new()
     await asyncio.sleep(0.1)
-    assert (await new.restore(RestoreOrder(URL, is_dry_run=True))).outlook.deployments == 0
-    assert (await case.restored(new, RestoreOrder(URL, before_ms), inf)).outlook.deployments == 1
+    assert (await new.restore(RestoreSpec(URL, is_dry_run=True))).outlook.deployments == 0
+    assert (await case.restored(new, RestoreSpec(URL, before_ms), inf)).outlook.deployments == 1
     assert (await new.ask("m1", lambda node: node.client.get_version("rule_book"))) == 1
 
 

@@ -11,7 +11,7 @@ import pytest
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.ctl.commands.status import status_report
 from restate_node.node.serving.ingress_api import cut_off
-from restate_node.protocol.sticky_keys import Distance, available_key
+from restate_node.protocol.sticky_keys import Locality, available_key
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
 from restate_node.roles.worker.replica import replay
 from restate_node.runtime.simulated.hosts import Death
@@ -272,11 +272,11 @@ def test_free_calls_avoid_a_stuck_partition(hosts: int, monkeypatch: pytest.Monk
         await asyncio.sleep(5)
         table, rng = cluster.node("n1").cache.partition_table.value, Random(1)
         for calls in views:
-            assert calls.distance(stuck) is Distance.UNAVAILABLE
+            assert calls.distance(stuck) is Locality.UNAVAILABLE
             used = {table.partition_of(available_key("S", calls.distance, rng)) for _ in range(30)}
             assert used == set(table.partitions.values()) - {table.partition_of(stuck)}
         is_fixed = True
-        await cluster.until(lambda: all(v.distance(stuck) < Distance.UNAVAILABLE for v in views))
+        await cluster.until(lambda: all(v.distance(stuck) < Locality.UNAVAILABLE for v in views))
         await poisoning
 
     run(story, hosts, replication=min(hosts, 2))

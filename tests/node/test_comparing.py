@@ -10,8 +10,8 @@ import pytest
 import structlog
 
 from restate_node.protocol.comparison import row_hashes
-from restate_node.protocol.comparison.key_texts import key_text
-from restate_node.protocol.comparison.verdict import KEYS_MAX, Result, Verdict
+from restate_node.protocol.comparison.key_formatting import key_text
+from restate_node.protocol.comparison.verdict import KEYS_MAX, ComparisonResult, ComparisonStatus
 from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.comparison import copies
 from restate_node.roles.worker.replica.errors import RebuildOrder
@@ -63,7 +63,7 @@ async def three(world: NodeWorld, **options: Any) -> None:
     await until(lambda: all(has_all_keys(world, name) for name in NAMES))
 
 
-async def compare(world: NodeWorld) -> Verdict:
+async def compare(world: NodeWorld) -> ComparisonResult:
     await until(lambda: any(map(world.leads, world.nodes)))
     return await world.run(leader(world), processor(world, leader(world)).compare())
 
@@ -93,7 +93,9 @@ def test_replicas_are_equal_while_records_arrive() -> None:
         writers = asyncio.gather(*(write_keys(world) for _ in range(4)))
         verdicts = [await compare(world) for _ in range(3)]
         await writers
-        assert {(one.result, len(one.compared)) for one in verdicts} == {(Result.EQUAL, 3)}
+        assert {(one.result, len(one.compared)) for one in verdicts} == {
+            (ComparisonStatus.EQUAL, 3)
+        }
         assert verdicts[0].rows > len(KEYS)
         await until(lambda: not leftovers(world))
 
@@ -114,7 +116,7 @@ def test_a_difference_names_keys_and_replicas(page_bytes: int, monkeypatch) -> N
         verdict = await compare(world)
         wrong = (number(world, "node-2"),)
         right = tuple(sorted(set(verdict.compared) - set(wrong)))
-        assert verdict.result is Result.DIFFERENT
+        assert verdict.result is ComparisonStatus.DIFFERENT
         assert {key_text(one.key): (set(one.groups), one.missing) for one in verdict.keys} == {
             "state S/k3 v": ({right, wrong}, ()),
             "state S/k7 v": ({right}, wrong),
@@ -142,12 +144,12 @@ def test_a_missing_answer_is_never_equal() -> None:
         absent = number(world, gone)
         world.kill(gone)
         verdict = await compare(world)
-        assert (verdict.result, set(verdict.silent)) == (Result.DIFFERENT, {absent})
+        assert (verdict.result, set(verdict.silent)) == (ComparisonStatus.DIFFERENT, {absent})
         await start(world, int(gone[-1]), copies=3)
         await until(lambda: has_all_keys(world, gone))
         world.kill(wrong)
         await asyncio.sleep(5)
-        assert (await compare(world)).result is Result.UNKNOWN
+        assert (await compare(world)).result is ComparisonStatus.UNKNOWN
         assert status(world, leader(world)).differs_at_lsn == verdict.lsn
 
     run(scenario)
@@ -181,7 +183,7 @@ def test_a_difference_holds_until_an_operator_chooses() -> None:
         order = await rebuild(world, "node-2", "node-3")
         assert order.kept_in in world.medium("node-2").stores
         assert status(world, "node-2").differs_at_lsn == verdict.lsn
-        assert (await compare(world)).result is Result.EQUAL
+        assert (await compare(world)).result is ComparisonStatus.EQUAL
         await until(lambda: {status(world, name).differs_at_lsn for name in NAMES} == {None})
         await asyncio.sleep(5)
         assert await trim_point(world) > (verdict.lsn + last) // 2

@@ -17,7 +17,7 @@ from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.auth import NetworkOptions
 from restate_node.types.options.choices import ListenMode
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import Entry, Kind, Setting, mapped, walk
+from restate_node.types.options.settings import OptionField, Setting, ValueKind, mapped, walk
 
 LETTERS = "ab \"'\\\n\r\t\x00\x7f\u0085üé€漢\u2028\ufeff😀#=[]{},$%1"
 NAMES = ("eu", "a1", "node-7")
@@ -38,16 +38,16 @@ def some_replication(rng: Random) -> ReplicationProperty:
     return ReplicationProperty.of({scope: factor for scope, factor in every if scope in scopes})
 
 
-BY_KIND: dict[Kind, Callable[[Random], Any]] = {
-    Kind.TEXT: some_text,
-    Kind.TEXTS: lambda rng: tuple(some_text(rng) for _ in range(rng.randint(0, 3))),
-    Kind.FLAG: lambda rng: rng.random() < 0.5,
-    Kind.ADDRESS: lambda rng: f"{rng.choice(NAMES)}:{rng.randint(1, 65_535)}",
-    Kind.URL: some_url,
-    Kind.URLS: lambda rng: tuple(some_url(rng) for _ in range(rng.randint(1, 3))),
-    Kind.REPLICATION: some_replication,
-    Kind.HEADERS: lambda rng: (("x-a", str(rng.random())), ("x-b", '"é\\')),
-    Kind.LOCATION: lambda rng: NodeLocation.parse(rng.choice(("", "eu", "eu.a1"))),
+BY_KIND: dict[ValueKind, Callable[[Random], Any]] = {
+    ValueKind.TEXT: some_text,
+    ValueKind.TEXTS: lambda rng: tuple(some_text(rng) for _ in range(rng.randint(0, 3))),
+    ValueKind.FLAG: lambda rng: rng.random() < 0.5,
+    ValueKind.ADDRESS: lambda rng: f"{rng.choice(NAMES)}:{rng.randint(1, 65_535)}",
+    ValueKind.URL: some_url,
+    ValueKind.URLS: lambda rng: tuple(some_url(rng) for _ in range(rng.randint(1, 3))),
+    ValueKind.REPLICATION: some_replication,
+    ValueKind.HEADERS: lambda rng: (("x-a", str(rng.random())), ("x-b", '"é\\')),
+    ValueKind.LOCATION: lambda rng: NodeLocation.parse(rng.choice(("", "eu", "eu.a1"))),
 }
 
 
@@ -55,12 +55,12 @@ def some_value(about: Setting, rng: Random) -> Any:
     """A random valid value for the setting."""
     if about.choices is not None:
         members = list(about.choices)
-        one = about.kind is Kind.CHOICE
+        one = about.kind is ValueKind.CHOICE
         return rng.choice(members) if one else tuple(rng.sample(members, rng.randint(1, 3)))
     if about.kind in BY_KIND:
         return BY_KIND[about.kind](rng)
     lowest, highest = about.minimum or 0, about.maximum
-    if about.kind is Kind.RATIO:
+    if about.kind is ValueKind.RATIO:
         return rng.uniform(lowest, lowest + 9 if highest is None else highest)
     most = rng.choice((10**3, 10**6, 10**12)) if highest is None else highest
     return rng.randint(int(lowest), int(max(lowest, most)))
@@ -69,7 +69,7 @@ def some_value(about: Setting, rng: Random) -> Any:
 def some_options(rng: Random) -> NodeOptions:
     """Options of which every one is drawn, and which a node may run with."""
 
-    def drawn(key: str, entry: Entry, default: Any) -> Any:
+    def drawn(key: str, entry: OptionField, default: Any) -> Any:
         assert isinstance(entry.about, Setting)
         if entry.optional and rng.random() < 0.3:
             return None

@@ -17,7 +17,7 @@ from restate_node.node.config.values import (
     size_in_one_unit,
 )
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.options.settings import Kind, of_kind
+from restate_node.types.options.settings import ValueKind, of_kind
 
 
 @pytest.mark.parametrize(
@@ -97,24 +97,28 @@ def test_bad_sizes(raw: object) -> None:
 @pytest.mark.parametrize(
     ("kind", "raw", "expected"),
     [
-        (Kind.TEXTS, ["a", "b"], ("a", "b")),
-        (Kind.TEXTS, '["a", "b"]', ("a", "b")),
-        (Kind.TEXTS, "[a, b]", ("a", "b")),
-        (Kind.TEXTS, "a,b", ("a", "b")),
-        (Kind.TEXTS, "", ()),
-        (Kind.URLS, "http://a:1,http://b:2/", ("http://a:1/", "http://b:2/")),
-        (Kind.URL, "unix:data/fabric.sock", "unix:data/fabric.sock"),
-        (Kind.FLAG, "TRUE", True),
-        (Kind.COUNT, "7", 7),
-        (Kind.RATIO, "0.5", 0.5),
-        (Kind.RATIO, 2, 2.0),
-        (Kind.ADDRESS, "[::1]:5122", "[::1]:5122"),
-        (Kind.REPLICATION, "2", ReplicationProperty.parse("{node: 2}")),
-        (Kind.REPLICATION, "{zone:2, node:3}", ReplicationProperty.parse("{node: 3, zone: 2}")),
-        (Kind.REPLICATION, {"zone": 2}, ReplicationProperty.parse("{zone: 2}")),
+        (ValueKind.TEXTS, ["a", "b"], ("a", "b")),
+        (ValueKind.TEXTS, '["a", "b"]', ("a", "b")),
+        (ValueKind.TEXTS, "[a, b]", ("a", "b")),
+        (ValueKind.TEXTS, "a,b", ("a", "b")),
+        (ValueKind.TEXTS, "", ()),
+        (ValueKind.URLS, "http://a:1,http://b:2/", ("http://a:1/", "http://b:2/")),
+        (ValueKind.URL, "unix:data/fabric.sock", "unix:data/fabric.sock"),
+        (ValueKind.FLAG, "TRUE", True),
+        (ValueKind.COUNT, "7", 7),
+        (ValueKind.RATIO, "0.5", 0.5),
+        (ValueKind.RATIO, 2, 2.0),
+        (ValueKind.ADDRESS, "[::1]:5122", "[::1]:5122"),
+        (ValueKind.REPLICATION, "2", ReplicationProperty.parse("{node: 2}")),
+        (
+            ValueKind.REPLICATION,
+            "{zone:2, node:3}",
+            ReplicationProperty.parse("{node: 3, zone: 2}"),
+        ),
+        (ValueKind.REPLICATION, {"zone": 2}, ReplicationProperty.parse("{zone: 2}")),
     ],
 )
-def test_other_kinds(kind: Kind, raw: object, expected: object) -> None:
+def test_other_kinds(kind: ValueKind, raw: object, expected: object) -> None:
     """Goal: every kind also takes text, as variables give it. How: a table."""
     assert parse(of_kind(kind, "."), raw) == expected
 
@@ -122,15 +126,15 @@ def test_other_kinds(kind: Kind, raw: object, expected: object) -> None:
 @pytest.mark.parametrize(
     ("kind", "raw"),
     [
-        (Kind.TEXTS, [1]),
-        (Kind.TEXTS, 1),
-        (Kind.URL, "ftp://a"),
-        (Kind.URL, "http://a:b"),
-        (Kind.ADDRESS, "a:70000"),
-        (Kind.REPLICATION, True),
+        (ValueKind.TEXTS, [1]),
+        (ValueKind.TEXTS, 1),
+        (ValueKind.URL, "ftp://a"),
+        (ValueKind.URL, "http://a:b"),
+        (ValueKind.ADDRESS, "a:70000"),
+        (ValueKind.REPLICATION, True),
     ],
 )
-def test_other_refusals(kind: Kind, raw: Any) -> None:
+def test_other_refusals(kind: ValueKind, raw: Any) -> None:
     """Goal: nonsense is refused. How: a table."""
     with pytest.raises(ValueError):
         parse(of_kind(kind, "."), raw)
@@ -148,4 +152,4 @@ def test_text_survives_toml(text: str) -> None:
     """Goal: any text can be quoted. How: write it as TOML, read it with the TOML parser."""
     import tomllib
 
-    assert tomllib.loads(f"key = {render(of_kind(Kind.TEXT, '.'), text)}")["key"] == text
+    assert tomllib.loads(f"key = {render(of_kind(ValueKind.TEXT, '.'), text)}")["key"] == text

@@ -14,7 +14,7 @@ from restate_node.roles.admin.invocation_control import ControlRequest, Invocati
 from restate_node.types.execution.invocations import id_text, parse_id_text
 from restate_node.types.execution.large_values import INLINE_BYTES_MAX
 from restate_node.types.introspection import SYS_INVOCATION
-from restate_node.types.messages.invocations import Control, Controlled
+from restate_node.types.messages.invocations import ControlAction, ControlReply
 from restate_node.types.partition_keys import partition_key_of_key
 from tests.node.test_facts import findings_after
 
@@ -73,10 +73,10 @@ async def restart(cluster: testing.Cluster, old: testing.Invocation, step: str, 
     """Continue before that step. Returns the new invocation, or the name of the refusal."""
     [index] = [row["index"] for row in await old.journal() if row.get("name") == step]
 
-    async def ask(node: Any) -> Controlled:
+    async def ask(node: Any) -> ControlReply:
         newest = node.cache.schema.value.latest_deployment("Order").id
         former = parse_id_text(old.id)
-        request = ControlRequest(Control.RESTART_AS_NEW, former, newest, index - 1, key=key)
+        request = ControlRequest(ControlAction.RESTART_AS_NEW, former, newest, index - 1, key=key)
         return await InvocationControl(node.parts.calls, node.ports.stream()).control(request)
 
     answer = await cluster._ask(ask)

@@ -18,7 +18,7 @@ from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STO
 from restate_node.runtime.ports import StoreLocked
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.medium import SimMedium
-from restate_node.types.data_format import HIGHEST_FORMAT, NewerFormat
+from restate_node.types.data_format import HIGHEST_FORMAT, UnsupportedFormat
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.log.storage_marker import StorageMarker, encode_marker
 from restate_node.types.nodes import MetadataServerState, Role, StorageState, WorkerState
@@ -182,7 +182,7 @@ def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
         world.start("node-1")
         await until(lambda: "node-1" in world.causes)
         error = world.causes["node-1"].error
-        assert isinstance(error, NewerFormat)
+        assert isinstance(error, UnsupportedFormat)
         assert str(error).startswith("the log store of this node has format 9, written by a newer")
         member = world.nodes["node-1"].cache.nodes.value.node(PlainNodeId(1))
         assert member is not None and member.storage_state is StorageState.READ_WRITE

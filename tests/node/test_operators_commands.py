@@ -22,7 +22,7 @@ from restate_node.types.log.chains import ReplicatedParams
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.grpc_status import GrpcError
-from restate_node.types.messages.metadata import ChangeVerdict
+from restate_node.types.messages.metadata import VoterChangeStatus
 from restate_node.types.nodes import StorageState
 from restate_node.types.options.choices import DurabilityMode
 from restate_node.types.options.log_server import LogServerOptions
@@ -365,9 +365,9 @@ def test_an_older_metadata_store_stays_without_a_majority() -> None:
         world.kill("node-2")
         server = world.nodes["node-3"].metadata_server
         reply = await world.run("node-3", server.join_now())
-        assert reply.verdict is ChangeVerdict.TRY_LATER and server.is_older_copy
+        assert reply.verdict is VoterChangeStatus.TRY_LATER and server.is_older_copy
         await start(world, 2)
-        assert (await world.run("node-3", server.join_now())).verdict is ChangeVerdict.DONE
+        assert (await world.run("node-3", server.join_now())).verdict is VoterChangeStatus.DONE
         await until(lambda: votes(world, "node-3"))
 
     run(scenario)

@@ -21,12 +21,12 @@ from restate_node.runtime.simulated.substitution import around, replaced, substi
 from restate_node.sim.restoring.site import URL, Site, SiteOptions, until
 from restate_node.types.archives.backups import Progress, history_name
 from restate_node.types.messages.backups import (
+    BackupListing,
     CopyStore,
-    Drill,
-    Listing,
-    Reclaimed,
-    RestoreOrder,
-    Verification,
+    DrillResult,
+    ReclaimResult,
+    RestoreSpec,
+    VerificationReport,
 )
 from restate_node.types.messages.grpc_status import GrpcError
 from restate_node.wire.pb.backup_pb2 import BackupRequest, Report
@@ -72,8 +72,8 @@ async def test_times_after_a_wrong_clock_are_exact(case: Case) -> None:
     assert await backup_findings(case.old) == ["backup-gap"]
     case.old.lose()
     new = case.new()
-    assert "are in doubt" in await case.refusal(new, RestoreOrder(URL, during_ms))
-    await case.restored(new, RestoreOrder(URL, after_ms), after_ms)
+    assert "are in doubt" in await case.refusal(new, RestoreSpec(URL, during_ms))
+    await case.restored(new, RestoreSpec(URL, after_ms), after_ms)
 
 
 @simulated
@@ -122,9 +122,9 @@ async def test_the_cluster_verifies_its_backup(case: Case) -> None:
     assert changed in agent.status.verified.problem and await backup_findings(case.old)
     await until(lambda: not agent.status.verified.problem, "the third one")
     assert fulls(case) == 2 and await backup_findings(case.old) == []
-    found = await ordered(case.old, BackupSvc.verify_backup, Verification)
+    found = await ordered(case.old, BackupSvc.verify_backup, VerificationReport)
     assert changed in found.problems[0] and found.damage is None
-    listing = await ordered(case.old, BackupSvc.list_backup, Listing)
+    listing = await ordered(case.old, BackupSvc.list_backup, BackupListing)
     assert listing.verified.is_restorable and listing.verified.problem == found.problems[0]
 
 
@@ -135,7 +135,7 @@ async def test_the_uploader_acts_on_a_verification_elsewhere(case: Case) -> None
     case.bucket = site.world.bucket
     await until(lambda: site.has_replicas(2) and site.agent.status.restorable_ms, "the start")
     case.bucket.archive(case.keys("/stores/")[0])
-    found = await ordered(site, BackupSvc.verify_backup, Verification, host=1)
+    found = await ordered(site, BackupSvc.verify_backup, VerificationReport, host=1)
     assert "InvalidObjectState" in found.damage and site.agent.status.damage == found.damage
     await until(lambda: fulls(case) == 2, "the full backup")
 
@@ -148,7 +148,7 @@ async def test_a_drill_compares_with_the_cluster(case: Case) -> None:
     await case.begin(partitions=3)
     busy = asyncio.ensure_future(case.bank.keep_busy(case.old, 0.2))
     await asyncio.sleep(2)
-    done = await ordered(case.old, BackupSvc.drill_backup, Drill)
+    done = await ordered(case.old, BackupSvc.drill_backup, DrillResult)
     assert (done.found.problems, done.compared, done.partitions) == ([], 3, 3)
     assert done.found.replayed_records > 20 and case.old.agent.status.verified.problem is None
     medium = case.old.world.medium("n1")
@@ -158,10 +158,10 @@ async def test_a_drill_compares_with_the_cluster(case: Case) -> None:
         substituted([replaced(workshop, "room_needed", lambda *_, **__: 2**60)]),
         pytest.raises(GrpcError, match="MiB free: make space"),
     ):
-        await ordered(case.old, BackupSvc.drill_backup, Drill)
+        await ordered(case.old, BackupSvc.drill_backup, DrillResult)
     assert await backup_findings(case.old) == []
     medium.stores["db/1"].families[FAMILY].put(b"zz stray", b"row")
-    (problem,) = (await ordered(case.old, BackupSvc.drill_backup, Drill)).found.problems
+    (problem,) = (await ordered(case.old, BackupSvc.drill_backup, DrillResult)).found.problems
     assert "rows of partition 1 differ" in problem
 
 
@@ -185,16 +185,16 @@ async def test_a_destination_is_taken_back(case: Case) -> None:
     own, other = map(history_name, (await find_catalog(case.archive(trial))).claim.histories)
     new = case.new("k1")
     await asyncio.sleep(0.1)
-    assert (await new.restore(RestoreOrder(URL, is_dry_run=True))).history == other
-    chosen = await new.restore(RestoreOrder(URL, is_dry_run=True, history=own))
+    assert (await new.restore(RestoreSpec(URL, is_dry_run=True))).history == other
+    chosen = await new.restore(RestoreSpec(URL, is_dry_run=True, history=own))
     assert chosen.restored_ms > paused_ms and f"--history {other}" in chosen.warnings[0]
-    assert "choose from" in await case.refusal(new, RestoreOrder(URL, history="typo"))
+    assert "choose from" in await case.refusal(new, RestoreSpec(URL, history="typo"))
     case.old.start()
     await until(lambda: case.old.has_replicas(1) and case.old.agent.status.problem, "the refusal")
     assert "restatectl backup reclaim" in case.old.agent.status.problem
     for former in (other, None):
         assert (
-            await ordered(case.old, BackupSvc.reclaim_backup, Reclaimed)
+            await ordered(case.old, BackupSvc.reclaim_backup, ReclaimResult)
         ).former_history == former
     await case.transfer(case.old)
     case.old.lose()
@@ -280,4 +280,4 @@ async def test_full_backups_follow_the_load(case: Case) -> None:
             assert fulls(case) <= 4 and case.old.agent.status.restore_time.replay_ms < 3000
         busy.cancel()
     case.old.lose()
-    await case.restored(case.new(), RestoreOrder(URL, first_ms), first_ms)
+    await case.restored(case.new(), RestoreSpec(URL, first_ms), first_ms)

@@ -26,8 +26,8 @@ from restate_node.runtime.simulated.substitution import (
 )
 from restate_node.sim.restoring.bank import Bank
 from restate_node.sim.restoring.site import SiteOptions, until
-from restate_node.types.archives.backups import Increment, Position, Progress
-from restate_node.types.messages.backups import UploadShare
+from restate_node.types.archives.backups import Increment, LogPosition, Progress
+from restate_node.types.messages.backups import UploadRecords
 from restate_node.wire.backups import decode_manifest, decode_runs
 from tests.node.test_backing_up import NEWEST, RARELY, Case, simulated
 
@@ -157,7 +157,7 @@ async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster
     async def deny() -> None:
         raise ObjectStoreDenied("no credentials")
 
-    cluster.agent("n3").context.fabric.router.forget(UploadShare)
+    cluster.agent("n3").context.fabric.router.forget(UploadRecords)
     assert await cluster.round(at("n2", History, "write_file", deny)) == {"n1"}
     assert cluster.case.has_logged("no credentials") and cluster.case.has_logged("unknown method")
     assert await cluster.round() == {"n1"}
@@ -248,7 +248,7 @@ async def test_a_leader_that_sees_other_records_ends_no_series(cluster: Cluster)
 
     async def differ(read: Original, records: RecordFiles, *more: object, **named: object) -> None:
         if _host() == "n2":
-            records.positions = {log: Position(p.lsn, 0) for log, p in records.positions.items()}
+            records.positions = {log: LogPosition(p.lsn, 0) for log, p in records.positions.items()}
         await read(records, *more, **named)
 
     assert await cluster.round(around(RecordFiles, "read", differ)) == {"n1", "n3"}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.types.execution.replays import Doubt, MisfitCause
+from restate_node.types.execution.replays import InconclusiveReason, MismatchCause
 from restate_node.types.execution.targets import TargetKind
 from tests.ports import free_ports
 from tests.process.node_processes import PROGRAMS, NodeProcess, eventually
@@ -78,5 +78,5 @@ def names_in(text: str) -> set[str]:
 
 def test_the_tables_are_complete() -> None:
     """Goal: the page names all causes and kinds of handlers. How: compare with the enums."""
-    assert names_in(section(PAGE, "Results of a check")) >= {*MisfitCause, *Doubt}
+    assert names_in(section(PAGE, "Results of a check")) >= {*MismatchCause, *InconclusiveReason}
     assert all(f"`{kind.name.lower()}`" in section(PAGE, "The journal file") for kind in TargetKind)

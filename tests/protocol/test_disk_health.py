@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from restate_node.protocol.disk_health import DELAY_MS_MAX, DiskJudge, delay_ms
+from restate_node.protocol.disk_health import DELAY_MS_MAX, DiskFailureDetector, delay_ms
 from restate_node.types.messages.gossip import DiskReport
 
 FAST, SLOW, FAILING = DiskReport(0), DiskReport(900), DiskReport(DELAY_MS_MAX, is_failing=True)
@@ -51,7 +51,7 @@ def test_the_verdict_changes_only_for_a_lasting_difference(name: str) -> None:
     """Goal: leaders move when that helps, and do not flap. How: one judgment each second."""
     stretches, expected = CASES[name]
     polls = [(own_ms, peers) for seconds, own_ms, peers in stretches for _ in range(seconds)]
-    judge, changes = DiskJudge(), []
+    judge, changes = DiskFailureDetector(), []
     for second, (own_ms, peers) in enumerate(polls):
         if judge.judge(own_ms, peers, second).is_failing != len(changes) % 2:
             changes.append(second)

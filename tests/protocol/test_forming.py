@@ -4,71 +4,79 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.forming import (
-    AskedAddress,
-    Claim,
-    Found,
-    Join,
+from restate_node.protocol.formation import (
+    BootstrapCluster,
+    ClaimBootstrap,
+    JoinCluster,
     KnownProcess,
-    Poll,
+    PollResult,
+    ProbedAddress,
     Verdict,
     Wait,
     WrongCluster,
     decide,
 )
-from restate_node.types.messages.forming import Introduction, Standing
+from restate_node.types.messages.formation import FormationState, PeerInfo
 
-LOOKING, CANDIDATE, ORDERED = Standing.LOOKING, Standing.CANDIDATE, Standing.ORDERED
-FOUNDING, MEMBER = Standing.FOUNDING, Standing.JOINED
+LOOKING, CANDIDATE, ORDERED = (
+    FormationState.LOOKING,
+    FormationState.CANDIDATE,
+    FormationState.ORDERED,
+)
+FOUNDING, MEMBER = FormationState.FOUNDING, FormationState.JOINED
 AUTO = CANDIDATE
 """The wish of a node with auto-provision. This node is always n2."""
 NOW = 1000.0
 
 
-def who(number: int, standing: Standing = LOOKING, *servers: str) -> Introduction:
-    return Introduction(number, f"n{number}", f"http://n{number}:5122/", standing, servers)
+def who(number: int, standing: FormationState = LOOKING, *servers: str) -> PeerInfo:
+    return PeerInfo(number, f"n{number}", f"http://n{number}:5122/", standing, servers)
 
 
-def at(number: int, seed: int | None, standing: Standing = LOOKING, *servers: str) -> AskedAddress:
-    return AskedAddress(f"http://n{number}:5122/", seed, who(number, standing, *servers))
+def at(
+    number: int, seed: int | None, standing: FormationState = LOOKING, *servers: str
+) -> ProbedAddress:
+    return ProbedAddress(f"http://n{number}:5122/", seed, who(number, standing, *servers))
 
 
-def down(number: int, seed: int, silent_s: float = 1.0, *, ipv6: bool = False) -> AskedAddress:
+def down(number: int, seed: int, silent_s: float = 1.0, *, ipv6: bool = False) -> ProbedAddress:
     address = f"http://[fd00::{number}]:5122/" if ipv6 else f"http://n{number}:5122/"
-    return AskedAddress(address, seed, problem="refused", silent_since=NOW - silent_s)
+    return ProbedAddress(address, seed, problem="refused", silent_since=NOW - silent_s)
 
 
-def foreign(number: int, seed: int) -> AskedAddress:
-    return AskedAddress(f"http://n{number}:5122/", seed, problem="another cluster", is_foreign=True)
+def foreign(number: int, seed: int) -> ProbedAddress:
+    return ProbedAddress(
+        f"http://n{number}:5122/", seed, problem="another cluster", is_foreign=True
+    )
 
 
 def poll(
-    goal: Standing,
-    me: Standing,
-    *asked: AskedAddress,
+    goal: FormationState,
+    me: FormationState,
+    *asked: ProbedAddress,
     known: tuple[KnownProcess, ...] = (),
     looking_s: float = 1.0,
-) -> Poll:
+) -> PollResult:
     met = tuple(
         KnownProcess(each.answer, NOW, in_person=True)
         for each in asked
         if each.answer is not None and each.answer.process != 2
     )
-    return Poll(who(2, me), goal, asked, (*met, *known), NOW - looking_s, NOW - 0.1, NOW)
+    return PollResult(who(2, me), goal, asked, (*met, *known), NOW - looking_s, NOW - 0.1, NOW)
 
 
-def gone(number: int, standing: Standing, seconds_ago: float) -> KnownProcess:
+def gone(number: int, standing: FormationState, seconds_ago: float) -> KnownProcess:
     return KnownProcess(who(number, standing), NOW - seconds_ago, in_person=True)
 
 
-TABLE: list[tuple[str, Poll, Verdict | str]] = [
+TABLE: list[tuple[str, PollResult, Verdict | str]] = [
     # One node.
-    ("alone: claim", poll(AUTO, LOOKING, at(2, 0)), Claim(CANDIDATE)),
-    ("alone: found", poll(AUTO, CANDIDATE, at(2, 0)), Found()),
+    ("alone: claim", poll(AUTO, LOOKING, at(2, 0)), ClaimBootstrap(CANDIDATE)),
+    ("alone: found", poll(AUTO, CANDIDATE, at(2, 0)), BootstrapCluster()),
     ("alone, no auto-provision", poll(LOOKING, LOOKING, at(2, 0)), "run `restatectl provision`"),
-    ("alone, ordered", poll(ORDERED, ORDERED, at(2, 0)), Found()),
+    ("alone, ordered", poll(ORDERED, ORDERED, at(2, 0)), BootstrapCluster()),
     # The founder is not the first of the list.
-    ("second of the list", poll(AUTO, CANDIDATE, at(1, 0), at(2, 1), at(3, 2)), Found()),
+    ("second of the list", poll(AUTO, CANDIDATE, at(1, 0), at(2, 1), at(3, 2)), BootstrapCluster()),
     (
         "the first is down",
         poll(AUTO, LOOKING, down(1, 0, 99), at(2, 1)),
@@ -81,14 +89,14 @@ TABLE: list[tuple[str, Poll, Verdict | str]] = [
         poll(AUTO, LOOKING, at(2, 0), down(1, 1)),
         "provisioned without it",
     ),
-    ("it stays down", poll(AUTO, LOOKING, at(2, 0), down(1, 1, 11)), Claim(CANDIDATE)),
+    ("it stays down", poll(AUTO, LOOKING, at(2, 0), down(1, 1, 11)), ClaimBootstrap(CANDIDATE)),
     # All have auto-provision: one has precedence.
     (
         "n1 first",
         poll(AUTO, CANDIDATE, at(2, 0), at(1, 1, CANDIDATE)),
         "n1:5122/ provisions",
     ),
-    ("before n3", poll(AUTO, CANDIDATE, at(2, 0), at(3, 1, CANDIDATE)), Found()),
+    ("before n3", poll(AUTO, CANDIDATE, at(2, 0), at(3, 1, CANDIDATE)), BootstrapCluster()),
     (
         "n3 decided",
         poll(AUTO, CANDIDATE, at(2, 0), at(3, 1, FOUNDING)),
@@ -99,7 +107,7 @@ TABLE: list[tuple[str, Poll, Verdict | str]] = [
         poll(AUTO, CANDIDATE, at(2, 0), at(3, 1, ORDERED)),
         "n3:5122/ provisions",
     ),
-    ("both ordered", poll(ORDERED, ORDERED, at(2, 0), at(3, 1, ORDERED)), Found()),
+    ("both ordered", poll(ORDERED, ORDERED, at(2, 0), at(3, 1, ORDERED)), BootstrapCluster()),
     # A candidate dies in the middle.
     (
         "a dead candidate is waited for",
@@ -109,7 +117,7 @@ TABLE: list[tuple[str, Poll, Verdict | str]] = [
     (
         "not without limit",
         poll(AUTO, CANDIDATE, at(2, 0), known=(gone(3, CANDIDATE, 11),)),
-        Found(),
+        BootstrapCluster(),
     ),
     (
         "a dead founder may hold a cluster",
@@ -120,18 +128,22 @@ TABLE: list[tuple[str, Poll, Verdict | str]] = [
     (
         "join, whatever else",
         poll(AUTO, CANDIDATE, down(1, 0), at(3, 1, MEMBER, "http://n4:5122/"), foreign(5, 2)),
-        Join(("http://n4:5122/",)),
+        JoinCluster(("http://n4:5122/",)),
     ),
     (
         "a member without news",
         poll(AUTO, LOOKING, at(3, 0, MEMBER)),
-        Join(("http://n3:5122/",)),
+        JoinCluster(("http://n3:5122/",)),
     ),
-    ("own data", poll(LOOKING, MEMBER, down(1, 0), at(2, 1, MEMBER)), Join(("http://n2:5122/",))),
+    (
+        "own data",
+        poll(LOOKING, MEMBER, down(1, 0), at(2, 1, MEMBER)),
+        JoinCluster(("http://n2:5122/",)),
+    ),
     # An order does not need every address to answer, but gives them time.
     ("ordered, one is down", poll(ORDERED, ORDERED, down(1, 0), at(2, 1)), "not answer yet"),
-    ("it was down before", poll(ORDERED, ORDERED, down(1, 0, 60), at(2, 1)), Found()),
-    ("only another's address", poll(ORDERED, ORDERED, at(1, 0)), Found()),
+    ("it was down before", poll(ORDERED, ORDERED, down(1, 0, 60), at(2, 1)), BootstrapCluster()),
+    ("only another's address", poll(ORDERED, ORDERED, at(1, 0)), BootstrapCluster()),
     # A node that is not in its list has learned where its cluster is.
     ("not in the list", poll(AUTO, LOOKING, at(1, 0)), "not provisioned yet"),
     (
@@ -140,16 +152,16 @@ TABLE: list[tuple[str, Poll, Verdict | str]] = [
         "does not answer (refused)",
     ),
     # Names with two address families, and names that may resolve to more nodes later.
-    ("IPv6 refuses", poll(AUTO, CANDIDATE, at(2, 0), down(2, 0, ipv6=True)), Found()),
+    ("IPv6 refuses", poll(AUTO, CANDIDATE, at(2, 0), down(2, 0, ipv6=True)), BootstrapCluster()),
     (
         "a name without other nodes yet",
-        poll(AUTO, LOOKING, AskedAddress("http://10.0.0.2:5122/", 0, who(2), is_name=True)),
+        poll(AUTO, LOOKING, ProbedAddress("http://10.0.0.2:5122/", 0, who(2), is_name=True)),
         "only this node so far",
     ),
     (
         "and never will",
-        poll(AUTO, LOOKING, AskedAddress("http://n:5122/", 0, who(2), is_name=True), looking_s=11),
-        Claim(CANDIDATE),
+        poll(AUTO, LOOKING, ProbedAddress("http://n:5122/", 0, who(2), is_name=True), looking_s=11),
+        ClaimBootstrap(CANDIDATE),
     ),
     # Other clusters.
     (
@@ -167,7 +179,7 @@ TABLE: list[tuple[str, Poll, Verdict | str]] = [
 
 
 @pytest.mark.parametrize(("case", "seen", "expected"), TABLE, ids=[row[0] for row in TABLE])
-def test_what_follows_from_a_round(case: str, seen: Poll, expected: Verdict | str) -> None:
+def test_what_follows_from_a_round(case: str, seen: PollResult, expected: Verdict | str) -> None:
     """Goal: one node founds, and each waiting node has a reason. How: table; a text is a reason."""
     verdict = decide(seen)
     if isinstance(expected, str):

@@ -7,7 +7,7 @@ import pytest
 
 from restate_node.protocol.handshake import Identity, answer, hello, objection
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.messages.fabric import PROTOCOL_VERSION, Hello, Refused, Welcome
+from restate_node.types.messages.fabric import PROTOCOL_VERSION, HandshakeRejected, Hello, Welcome
 
 ME = Identity("c", 7, GenerationalNodeId(PlainNodeId(1), 5))
 JOINING = Identity("c", 0, None)
@@ -50,7 +50,7 @@ def test_who_may_connect(
     if refusal is None:
         assert verdict == Welcome(PROTOCOL_VERSION, me.fingerprint, me.node)
     else:
-        assert isinstance(verdict, Refused)
+        assert isinstance(verdict, HandshakeRejected)
         assert refusal in verdict.reason
 
 
@@ -95,7 +95,7 @@ def test_protocol_versions(spoken: tuple[int, ...], expected: Welcome | str) -> 
     if isinstance(expected, Welcome):
         assert verdict == expected
     else:
-        assert isinstance(verdict, Refused) and expected in verdict.reason
+        assert isinstance(verdict, HandshakeRejected) and expected in verdict.reason
 
 
 def test_an_answer_in_an_unknown_version() -> None:

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from restate_node.protocol.joining import (
-    Joined,
     JoiningProcess,
     JoinRefused,
+    JoinResult,
     first_configuration,
     first_logs,
     first_partition_table,
@@ -45,9 +45,9 @@ def founded() -> NodesConfiguration:
     return first_configuration(candidate("node-1"), "c", 42, ("f",), NOW)
 
 
-def joined(configuration: NodesConfiguration, who: JoiningProcess) -> Joined:
+def joined(configuration: NodesConfiguration, who: JoiningProcess) -> JoinResult:
     decision = join(configuration, who, NOW)
-    assert isinstance(decision, Joined)
+    assert isinstance(decision, JoinResult)
     return decision
 
 

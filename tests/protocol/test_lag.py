@@ -2,7 +2,7 @@
 
 import pytest
 
-from restate_node.protocol.lag import Lag
+from restate_node.protocol.lag import LagTracker
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ from restate_node.protocol.lag import Lag
 )
 def test_lag(polls: list[tuple[int, int]], seconds: int) -> None:
     """Goal: the lag is the age of the oldest missed target. How: one poll each second."""
-    lag = Lag()
+    lag = LagTracker()
     for now_s, (position, target) in enumerate(polls):
         lag.note(position, target, now_s)
     assert lag.seconds(len(polls) - 1) == seconds
@@ -27,7 +27,7 @@ def test_lag(polls: list[tuple[int, int]], seconds: int) -> None:
 
 def test_a_long_lag_stays_close() -> None:
     """Goal: the bound on marks costs little precision. How: always 1000 s behind."""
-    lag = Lag()
+    lag = LagTracker()
     for now_s in range(3001):
         lag.note(now_s, now_s + 1001, now_s)
     assert 1000 <= lag.seconds(3000) <= 1050

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.memory_shares import MEBIBYTE, QUEUED_RUN_BYTES, MemoryShares
+from restate_node.protocol.memory_quotas import MEBIBYTE, QUEUED_RUN_BYTES, MemoryQuotas
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ from restate_node.protocol.memory_shares import MEBIBYTE, QUEUED_RUN_BYTES, Memo
 def test_shares(free_mib: int, queries_max: int, query_mib: int, write_buffers_mib: int) -> None:
     """Goal: a small container has less of everything, and its sum is below the whole."""
     free_bytes = free_mib * MEBIBYTE
-    shares = MemoryShares.of(free_bytes)
+    shares = MemoryQuotas.of(free_bytes)
     assert shares.queries_max == queries_max
     assert shares.query // MEBIBYTE == query_mib
     assert shares.write_buffers // MEBIBYTE == write_buffers_mib
@@ -35,6 +35,6 @@ def test_an_option_limits_the_stores() -> None:
     """Goal: `rocksdb-total-memory-size` counts up to a sixteenth. How: below and above that."""
     free_bytes = 16 * 1024 * MEBIBYTE
     for limit_mib, stores_mib in ((9, 9), (900, 900), (5000, 1024)):
-        shares = MemoryShares.of(free_bytes, limit_mib * MEBIBYTE)
+        shares = MemoryQuotas.of(free_bytes, limit_mib * MEBIBYTE)
         stores_bytes = shares.block_cache + shares.write_buffers
         assert round(stores_bytes / MEBIBYTE) == stores_mib

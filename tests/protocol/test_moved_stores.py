@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.moved_stores import has_moved_away, is_redundant
+from restate_node.protocol.store_cleanup import has_moved_away, is_redundant
 from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.replication import ReplicationProperty

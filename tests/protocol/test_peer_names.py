@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.peer_names import are_allowed
+from restate_node.protocol.peer_verification import are_allowed
 
 NODE = ("n1", "n1.cluster.example", "spiffe://example/restate/n1")
 

@@ -10,7 +10,7 @@ import pytest
 from restate_node.protocol.partition.flow.token_bucket import PERIOD_MS, TokenBucket
 from restate_node.protocol.rule_book import (
     DeleteRule,
-    NewLimits,
+    LimitsUpdate,
     PutRule,
     RuleBookFull,
     RuleConflict,
@@ -48,10 +48,10 @@ def test_spellings_of_a_pattern() -> None:
 
 def test_versions() -> None:
     """Goal: a version changes with the effect of a rule, and is never used again."""
-    book = put(RuleBook(), PutRule("s", NewLimits(1)))
-    assert put(book, PutRule("s", NewLimits(1))) is book
-    assert put(book, PutRule("s", NewLimits(1), "text")).rules[0].version == 1
-    assert put(book, PutRule("s", NewLimits(1), disabled=True)).rules[0].version == 2
+    book = put(RuleBook(), PutRule("s", LimitsUpdate(1)))
+    assert put(book, PutRule("s", LimitsUpdate(1))) is book
+    assert put(book, PutRule("s", LimitsUpdate(1), "text")).rules[0].version == 1
+    assert put(book, PutRule("s", LimitsUpdate(1), disabled=True)).rules[0].version == 2
     assert put(put(book, PutRule("t")), PutRule("s")).rules[0].version == 2
     empty, removed = delete_rules(book, [DeleteRule("s", 1), DeleteRule("t")])
     assert removed == ["s"]
@@ -74,9 +74,9 @@ def test_refusals() -> None:
 
 def test_a_rate_stays_unless_it_is_named() -> None:
     """Goal: `restate rules set`, which knows no rates, does not remove one."""
-    book = put(RuleBook(), PutRule("s", NewLimits(1, HOURLY)))
-    assert put(book, PutRule("s", NewLimits(2))).rules[0].limits == Limits(2, HOURLY)
-    assert put(book, PutRule("s", NewLimits(2, None))).rules[0].limits == Limits(2)
+    book = put(RuleBook(), PutRule("s", LimitsUpdate(1, HOURLY)))
+    assert put(book, PutRule("s", LimitsUpdate(2))).rules[0].limits == Limits(2, HOURLY)
+    assert put(book, PutRule("s", LimitsUpdate(2, None))).rules[0].limits == Limits(2)
 
 
 def test_a_change_in_steps_shows_no_third_limit() -> None:

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from restate_node.protocol.schema_registration import (
-    RefusalKind,
-    Registered,
-    RegistrationRefusal,
+    RegistrationRejection,
+    RegistrationResult,
+    RejectionKind,
     ServiceChange,
     modify,
     register,
@@ -49,14 +49,14 @@ def deployment(number: int, *services: Service, uri: str = "") -> Deployment:
 
 def registered(
     schema: Schema, found: Deployment, *, force: bool = False, breaking: bool = False
-) -> Registered:
+) -> RegistrationResult:
     result = register(schema, found, force=force, breaking=breaking)
-    assert isinstance(result, Registered), result
+    assert isinstance(result, RegistrationResult), result
     return result
 
 
-def refused(result: object, kind: RefusalKind, code: str | None = None) -> str:
-    assert isinstance(result, RegistrationRefusal), result
+def refused(result: object, kind: RejectionKind, code: str | None = None) -> str:
+    assert isinstance(result, RegistrationRejection), result
     assert (result.kind, result.code) == (kind, code)
     return result.message
 
@@ -100,7 +100,7 @@ def test_type_of_a_service_changes_only_on_demand(force: bool, breaking: bool) -
     schema = registered(EMPTY, deployment(1)).schema
     changed = deployment(2, service(kind=ServiceType.VIRTUAL_OBJECT))
     result = register(schema, changed, force=False, breaking=False)
-    assert "type" in refused(result, RefusalKind.CONFLICT, "META0006")
+    assert "type" in refused(result, RejectionKind.CONFLICT, "META0006")
     allowed = registered(schema, changed, force=force, breaking=breaking)
     assert revisions(allowed.schema)["dp_12"] == {"S": 2}
 
@@ -117,9 +117,10 @@ def test_handlers_may_go_with_a_revision() -> None:
 def test_reserved_names(name: str) -> None:
     """Goal: META0005: their paths are taken."""
     result = register(EMPTY, deployment(1, service(name)), force=True, breaking=True)
-    assert name in refused(result, RefusalKind.INVALID, "META0005")
+    assert name in refused(result, RejectionKind.INVALID, "META0005")
     assert isinstance(
-        register(EMPTY, deployment(1, service("restated")), force=False, breaking=False), Registered
+        register(EMPTY, deployment(1, service("restated")), force=False, breaking=False),
+        RegistrationResult,
     )
 
 
@@ -132,7 +133,7 @@ def test_a_session_needs_both_directions(hidden: str, is_refused: bool) -> None:
     found = replace(found, mode=ProtocolMode.REQUEST_RESPONSE)
     if is_refused:
         result = register(EMPTY, found, force=False, breaking=False)
-        assert "'Notes'" in refused(result, RefusalKind.INVALID)
+        assert "'Notes'" in refused(result, RejectionKind.INVALID)
     else:
         registered(EMPTY, found)
 
@@ -143,7 +144,7 @@ def test_protocol_versions_must_meet(versions: tuple[int, int]) -> None:
     least, most = versions
     found = replace(deployment(1), protocol_version_min=least, protocol_version_max=most)
     result = register(EMPTY, found, force=True, breaking=True)
-    assert f"[{least}, {most}]" in refused(result, RefusalKind.BAD_DEPLOYMENT, "META0012")
+    assert f"[{least}, {most}]" in refused(result, RejectionKind.BAD_DEPLOYMENT, "META0012")
 
 
 def test_removal_falls_back_to_an_older_deployment() -> None:
@@ -154,7 +155,7 @@ def test_removal_falls_back_to_an_older_deployment() -> None:
     assert isinstance(schema, Schema) and schema.version == 3
     latest = schema.latest_deployment("S")
     assert latest is not None and latest.id == "dp_11"
-    refused(remove(schema, "dp_12"), RefusalKind.NOT_FOUND)
+    refused(remove(schema, "dp_12"), RejectionKind.NOT_FOUND)
     gone = remove(schema, "dp_11")
     assert isinstance(gone, Schema) and gone.service("S") is None
 
@@ -175,12 +176,12 @@ def test_update_moves_a_deployment() -> None:
     schema = registered(EMPTY, first).schema
     moved = deployment(9, service("S", "a", "b"), uri="http://else/")
     result = update(schema, "dp_11", moved, overwrite=False)
-    assert isinstance(result, Registered)
+    assert isinstance(result, RegistrationResult)
     placed = result.schema.deployments["dp_11"]
     assert (placed.uri, placed.created_at_ms, placed.metadata) == ("http://else/", 5, {"m": "1"})
     assert set(placed.services["S"].handlers) == {"a"} and placed.services["S"].revision == 1
     overwritten = update(schema, "dp_11", moved, overwrite=True)
-    assert isinstance(overwritten, Registered)
+    assert isinstance(overwritten, RegistrationResult)
     replaced = overwritten.schema.deployments["dp_11"].services["S"]
     assert set(replaced.handlers) == {"a", "b"} and replaced.revision == 1
 
@@ -197,14 +198,14 @@ def test_update_must_find_what_runs(found: Deployment) -> None:
     """Goal: without overwrite, everything that may be running is still there. How: table."""
     schema = registered(EMPTY, deployment(1, service("S", "a"))).schema
     result = update(schema, "dp_11", found, overwrite=False)
-    assert "overwrite" in refused(result, RefusalKind.CONFLICT, "META0016")
-    assert isinstance(update(schema, "dp_11", found, overwrite=True), Registered)
+    assert "overwrite" in refused(result, RejectionKind.CONFLICT, "META0016")
+    assert isinstance(update(schema, "dp_11", found, overwrite=True), RegistrationResult)
 
 
 def test_update_of_what_is_unknown() -> None:
     """Goal: 404."""
     schema = registered(EMPTY, deployment(1)).schema
-    refused(update(schema, "dp_13", deployment(3), overwrite=True), RefusalKind.NOT_FOUND)
+    refused(update(schema, "dp_13", deployment(3), overwrite=True), RejectionKind.NOT_FOUND)
 
 
 def test_an_old_deployment_moves_to_the_repaired_code() -> None:
@@ -216,13 +217,16 @@ def test_an_old_deployment_moves_to_the_repaired_code() -> None:
     newer = replace(deployment(2), created_at_ms=2)
     schema = registered(schema, newer).schema
     moved = update(schema, "dp_11", deployment(2), overwrite=False)
-    assert isinstance(moved, Registered)
+    assert isinstance(moved, RegistrationResult)
     assert moved.schema.deployments["dp_11"].uri == moved.schema.deployments["dp_12"].uri
     latest = moved.schema.latest_deployment("S")
     assert latest is not None and latest.id == "dp_12"
     keyed = replace(newer, id="dp_13", uri=f"{newer.uri}?code=KEY")
     again = register(moved.schema, keyed, force=True, breaking=False)
-    assert isinstance(again, Registered) and (again.deployment.id, again.is_new) == ("dp_12", False)
+    assert isinstance(again, RegistrationResult) and (again.deployment.id, again.is_new) == (
+        "dp_12",
+        False,
+    )
 
 
 def test_options_of_a_service() -> None:
@@ -242,6 +246,6 @@ def test_options_of_a_service() -> None:
 def test_options_that_are_refused() -> None:
     """Goal: a service that is unknown, and a retention that only workflows have."""
     schema = registered(EMPTY, deployment(1)).schema
-    refused(modify(schema, "X", ServiceChange(public=True)), RefusalKind.NOT_FOUND)
+    refused(modify(schema, "X", ServiceChange(public=True)), RejectionKind.NOT_FOUND)
     change = ServiceChange(workflow_completion_retention_ms=1)
-    assert "Service" in refused(modify(schema, "S", change), RefusalKind.INVALID)
+    assert "Service" in refused(modify(schema, "S", change), RejectionKind.INVALID)

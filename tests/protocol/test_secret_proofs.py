@@ -6,16 +6,22 @@ from random import Random
 
 import pytest
 
-from restate_node.protocol.secret_proofs import (
+from restate_node.protocol.challenge_response import (
     MISSING,
     NONE_HERE,
     WRONG,
-    Accepting,
-    Connecting,
+    AuthInitiator,
+    AuthResponder,
 )
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.messages.fabric import PROTOCOL_VERSION, Hello, Proof, Refused, Welcome
+from restate_node.types.messages.fabric import (
+    PROTOCOL_VERSION,
+    ChallengeResponse,
+    HandshakeRejected,
+    Hello,
+    Welcome,
+)
 
 NODE = GenerationalNodeId(PlainNodeId(1), 1)
 GREETING = Hello(PROTOCOL_VERSION, "our cluster", 7, NODE, 0)
@@ -37,19 +43,19 @@ def meeting(
     one: ClusterSecret | None, other: ClusterSecret | None
 ) -> tuple[str | None, list[object], list[object]]:
     """Run a handshake. Return the reason for its failure, or None, and each side's messages."""
-    connecting, accepting = Connecting(one, Random(1), GREETING), Accepting(other, Random(2))
+    connecting, accepting = AuthInitiator(one, Random(1), GREETING), AuthResponder(other, Random(2))
     said: list[object] = [connecting.first()]
     answers: list[object] = []
     for message in said:
-        assert isinstance(message, Hello | Proof)
-        if isinstance(message, Proof):
+        assert isinstance(message, Hello | ChallengeResponse)
+        if isinstance(message, ChallengeResponse):
             answer = accepting.check(message)
         else:
             answer = accepting.ask(message) or WELCOME
         if answer is None:
             continue
         answers.append(answer)
-        if isinstance(answer, Refused):
+        if isinstance(answer, HandshakeRejected):
             return answer.reason, said, answers
         if isinstance(answer, Welcome):
             return connecting.objection(), said, answers
@@ -95,16 +101,16 @@ def test_who_talks_to_whom(
 
 def test_a_proof_is_good_for_one_connection() -> None:
     """Goal: an eavesdropper cannot replay a proof. How: the same proof on a second connection."""
-    connecting = Connecting(REQUIRE, Random(1), GREETING)
-    first, second = Accepting(REQUIRE, Random(2)), Accepting(REQUIRE, Random(3))
+    connecting = AuthInitiator(REQUIRE, Random(1), GREETING)
+    first, second = AuthResponder(REQUIRE, Random(2)), AuthResponder(REQUIRE, Random(3))
     asked = first.ask(connecting.first())
-    assert isinstance(asked, Proof)
+    assert isinstance(asked, ChallengeResponse)
     answer = connecting.answer(asked)
     assert answer is not None
     second.ask(connecting.first())
-    assert second.check(answer[0]) == Refused(WRONG)
-    assert first.check(asked) == Refused(WRONG), "its own proof comes back"
-    assert Accepting(REQUIRE, Random(2)).check(answer[0]) == Refused(WRONG)
+    assert second.check(answer[0]) == HandshakeRejected(WRONG)
+    assert first.check(asked) == HandshakeRejected(WRONG), "its own proof comes back"
+    assert AuthResponder(REQUIRE, Random(2)).check(answer[0]) == HandshakeRejected(WRONG)
     assert first.check(answer[0]) is None
 
 

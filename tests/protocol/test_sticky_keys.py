@@ -10,16 +10,16 @@ import pytest
 from restate_node.protocol.sticky_keys import (
     FAN_OUT_SERIES_CALLS,
     SERIES_PER_LIMIT,
-    Distance,
     FanOutKeys,
+    Locality,
     StickyKeys,
 )
 
-LOCAL, REMOTE, UNAVAILABLE = Distance
+LOCAL, REMOTE, UNAVAILABLE = Locality
 SERIES_CALLS = 10
 
 
-def keys_over(partitions: list[Distance]) -> StickyKeys:
+def keys_over(partitions: list[Locality]) -> StickyKeys:
     return StickyKeys(
         lambda key: partitions[key % len(partitions)], Random(1), SERIES_CALLS * SERIES_PER_LIMIT
     )

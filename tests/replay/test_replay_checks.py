@@ -26,13 +26,13 @@ from restate_node.roles.admin.replay.uses import deployment_uses
 from restate_node.runtime.services import EndpointAddress, RequestHead
 from restate_node.testing import Cluster, DoesNotFit, Invocation, NotPossible
 from restate_node.types.data_format import Format
-from restate_node.types.execution.replay_documents import (
+from restate_node.types.execution.replay_models import (
     CheckDeployment,
     CheckPage,
-    DeploymentUse,
+    DeploymentUsage,
     MoveInvocations,
 )
-from restate_node.types.execution.replays import CHECK_HEADER, Fit, MisfitCause
+from restate_node.types.execution.replays import CHECK_HEADER, Compatibility, MismatchCause
 from tests.replay.orders import INACTIVITY_S, KINDS, Shop
 
 Result = TypeVar("Result")
@@ -60,11 +60,11 @@ async def move(restate: Cluster, old: str, **options: Any) -> CheckPage:
     return await on_node(restate, lambda node: replay_checks(node).move_all(old, wanted))
 
 
-async def answers(restate: Cluster, deployment: str) -> dict[str, Fit]:
+async def answers(restate: Cluster, deployment: str) -> dict[str, Compatibility]:
     return await on_node(restate, lambda node: fits(node, deployment))
 
 
-async def uses(restate: Cluster) -> list[DeploymentUse]:
+async def uses(restate: Cluster) -> list[DeploymentUsage]:
     return (await on_node(restate, lambda node: deployment_uses(replay_checks(node)))).deployments
 
 
@@ -148,8 +148,8 @@ async def test_handlers_that_are_gone(restate: Cluster) -> None:
     assert await uses(restate) == [replace(old, waiting=1, schedules=1)]
     found = await check(restate, Shop("handler renamed").app)
     assert {(g.subject, *g.ids, g.misfit.cause) for g in found.misfits} == {
-        ("delayed", delayed.id, MisfitCause.GONE),
-        ("schedule", "daily", MisfitCause.GONE),
+        ("delayed", delayed.id, MismatchCause.GONE),
+        ("schedule", "daily", MismatchCause.GONE),
     }
     found = await check(restate, Shop("handler renamed").app, skip=("Mail",))
     assert (found.misfits, [one.handler for one in found.skipped]) == ([], ["Mail/remind"])
@@ -213,7 +213,7 @@ async def test_nonsense_is_no_pass(restate: Cluster, answer: Any, detail: str) -
     await passing(2.5 * replayer.TIMEOUT_S)
     found = checking.result()
     (group,) = found.misfits
-    assert (found.fit, group.count, group.misfit.cause) == (0, 30, MisfitCause.UNANSWERED)
+    assert (found.fit, group.count, group.misfit.cause) == (0, 30, MismatchCause.UNANSWERED)
     assert detail in group.misfit.detail
 
 
@@ -257,7 +257,7 @@ async def test_a_move_takes_what_fits(restate: Cluster) -> None:
     await restate.register(shop.app)
     moved = await move(restate, old.id)
     left = [(group.ids, group.misfit.cause) for group in moved.misfits]
-    assert (moved.fit, left) == (3, [([made["runs"].id], MisfitCause.BUSY)])
+    assert (moved.fit, left) == (3, [([made["runs"].id], MismatchCause.BUSY)])
     first, second, new = await uses(restate)
     assert [(one.pinned, one.removable) for one in (first, second, new)] == [
         (1, False),
@@ -354,7 +354,7 @@ async def test_a_journal_that_is_too_large(
     monkeypatch.setattr(stored, "JOURNAL_BYTES_MAX", 2 << 20)
     made = await orders(restate, "large")
     (group,) = (await check(restate, Shop().app)).misfits
-    assert group.misfit.cause is MisfitCause.TOO_LARGE
+    assert group.misfit.cause is MismatchCause.TOO_LARGE
     with pytest.raises(CheckRefused, match="larger than 2 MiB"):
         await export(restate, made["large"])
 

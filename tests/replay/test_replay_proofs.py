@@ -15,8 +15,8 @@ from pydantic import BaseModel
 from restate_node.node.replays import fits, pause_misfits, replay_checks
 from restate_node.roles.admin.replay.checks import CheckRefused
 from restate_node.testing import Cluster, DoesNotFit, Invocation
-from restate_node.types.execution.replay_documents import CheckPage, MoveInvocations
-from restate_node.types.execution.replays import Fit
+from restate_node.types.execution.replay_models import CheckPage, MoveInvocations
+from restate_node.types.execution.replays import Compatibility
 from tests.replay.test_replay_checks import answers, check, export, move, on_node, passing, uses
 
 Code = Callable[[Any], Awaitable[object]]
@@ -101,31 +101,38 @@ async def begun(restate: Cluster, application: Any, **options: Any) -> tuple[str
     return (await uses(restate))[0].id, invocation
 
 
-def reasons(found: CheckPage) -> list[tuple[Fit, str]]:
-    return [(Fit.of(group.misfit), str(group.misfit)) for group in found.misfits]
+def reasons(found: CheckPage) -> list[tuple[Compatibility, str]]:
+    return [(Compatibility.of(group.misfit), str(group.misfit)) for group in found.misfits]
 
 
-OTHER_WAIT = Fit.DOES_NOT_FIT, "the code waits for something else than the invocation does"
-CHANGES: dict[str, tuple[Code, Code, tuple[Fit, str] | None]] = {
+OTHER_WAIT = (
+    Compatibility.DOES_NOT_FIT,
+    "the code waits for something else than the invocation does",
+)
+CHANGES: dict[str, tuple[Code, Code, tuple[Compatibility, str] | None]] = {
     "same wait": (approval, approval, None),
     "one more awakeable": (approval, with_withdrawal, OTHER_WAIT),
     "another awakeable": (approval, shifted, OTHER_WAIT),
-    "ends": (approval, refuses, (Fit.DOES_NOT_FIT, "the code ends where the invocation waits")),
+    "ends": (
+        approval,
+        refuses,
+        (Compatibility.DOES_NOT_FIT, "the code ends where the invocation waits"),
+    ),
     "goes on": (
         approval,
         audits_first,
-        (Fit.NOT_PROVEN, "the code goes on, and the old may wait there"),
+        (Compatibility.NOT_PROVEN, "the code goes on, and the old may wait there"),
     ),
     "same open step": (trip("hotel"), trip("hotel"), None),
     "renamed after an open step": (
         trip("hotel"),
         trip("room"),
-        (Fit.DOES_NOT_FIT, "entry 2 is Run 'hotel', but the code issues Run 'room'"),
+        (Compatibility.DOES_NOT_FIT, "entry 2 is Run 'hotel', but the code issues Run 'room'"),
     ),
     "awaits the open step": (
         trip("hotel"),
         trip_in_turn,
-        (Fit.DOES_NOT_FIT, "the code waits for something that the journal does not have"),
+        (Compatibility.DOES_NOT_FIT, "the code waits for something that the journal does not have"),
     ),
 }
 
@@ -138,7 +145,7 @@ async def test_a_move_takes_only_what_is_proven(restate: Cluster, name: str) -> 
     assert reasons(await check(restate, app(after))) == ([expected] if expected else [])
     assert (await move(restate, old)).fit == (expected is None)
     assert steps == []
-    is_unproven = expected is not None and expected[0] is Fit.NOT_PROVEN
+    is_unproven = expected is not None and expected[0] is Compatibility.NOT_PROVEN
     assert (await move(restate, old, accept_unproven=True)).fit == is_unproven
 
 
@@ -174,9 +181,9 @@ async def test_a_pause_outlasts_the_same_code(restate: Cluster, change: Code) ->
     """
     versions: list[Code] = [approval]
     old, order = await begun(restate, app(lambda ctx: versions[-1](ctx)))
-    assert await answers(restate, old) == {order.id: Fit.FITS}
+    assert await answers(restate, old) == {order.id: Compatibility.FITS}
     versions.append(change)
-    assert await answers(restate, old) == {order.id: Fit.DOES_NOT_FIT}
+    assert await answers(restate, old) == {order.id: Compatibility.DOES_NOT_FIT}
     for expected in ("Order/run: paused 1 open invocation", "still paused: 1 invocation"):
         (line,) = await on_node(restate, lambda node: pause_misfits(node, old))
         assert line.startswith(expected)
@@ -208,8 +215,14 @@ async def test_the_input_of_a_delayed_call(restate: Cluster) -> None:
     await restate.send("Payment/refund", {"order": "o-1"}, delay=HOUR)
     for model, expected in (
         (Refund, []),
-        (RefundWithCurrency, [(Fit.DOES_NOT_FIT, "the stored input lacks the field 'currency'")]),
-        (object, [(Fit.NOT_PROVEN, "the handler declares no schema for the stored input")]),
+        (
+            RefundWithCurrency,
+            [(Compatibility.DOES_NOT_FIT, "the stored input lacks the field 'currency'")],
+        ),
+        (
+            object,
+            [(Compatibility.NOT_PROVEN, "the handler declares no schema for the stored input")],
+        ),
     ):
         found = await check(restate, payment(model))
         assert (reasons(found), found.fit) == (expected, not expected)
@@ -222,7 +235,9 @@ async def test_unchanged_code_without_a_schema_fits(restate: Cluster) -> None:
     await restate.time.advance(HOUR)
     sent = await restate.send("Payment/refund", {"order": "o-1"}, delay=HOUR)
     [deployment] = await on_node(restate, deployments)
-    assert await on_node(restate, lambda node: fits(node, deployment)) == {sent.id: Fit.FITS}
+    assert await on_node(restate, lambda node: fits(node, deployment)) == {
+        sent.id: Compatibility.FITS
+    }
 
 
 async def deployments(node: Any) -> list[str]:

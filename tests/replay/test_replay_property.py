@@ -15,7 +15,7 @@ import pytest
 import restate as sdk
 
 from restate_node.testing import Cluster, Invocation
-from restate_node.types.execution.replays import Fit
+from restate_node.types.execution.replays import Compatibility
 from tests.replay.programs import CASES, DAY, application, generate, world
 from tests.replay.test_replay_checks import answers, check, move, passing, uses
 
@@ -92,14 +92,14 @@ async def test_what_fits_runs_to_its_end(
 
     in_place = await answers(restate, old.id)
     for id, fit in in_place.items():
-        assert fit is not Fit.DOES_NOT_FIT, CASES[keys[id]]
+        assert fit is not Compatibility.DOES_NOT_FIT, CASES[keys[id]]
     same = await check(restate, application(is_new=False, inactivity=inactivity))
     assert [(g, CASES[keys[g.ids[0]]]) for g in same.misfits if g.misfit.cause.is_certain] == []
 
     out_of_sight = {key for key, case in CASES.items() if case.is_out_of_sight()}
     await restate.register(application(is_new=True, inactivity=inactivity))
     result = await move(restate, old.id)
-    left = {id: Fit.of(group.misfit) for group in result.misfits for id in group.ids}
+    left = {id: Compatibility.of(group.misfit) for group in result.misfits for id in group.ids}
     new = (await uses(restate))[-1].id
     pins = {id: (await made[keys[id]].status()).columns["pinned_deployment_id"] for id in in_place}
     moved = {keys[id]: made[keys[id]] for id, pin in pins.items() if pin == new}

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 import restate_node
-from restate_node.protocol.backup.split import Split, children_of
+from restate_node.protocol.backup.split import PartitionSplit, children_of
 from restate_node.protocol.partition.rows.stream_table import STREAM, read_head
 from restate_node.protocol.partition.rows.tables import rows_of
 from restate_node.protocol.partition.rows.transaction import Transaction
@@ -22,9 +22,9 @@ from restate_node.roles.http_ingress.paths import (
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
-from restate_node.types.execution.kept_parts import KeptText
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.targets import ServiceType
+from restate_node.types.execution.workflow_transfer import KeptText
 from restate_node.types.ids import Version
 from restate_node.types.partitions import PartitionTable
 from restate_node.wire.wal import encode_record
@@ -56,7 +56,7 @@ def test_a_split_keeps_each_stream_with_its_invocation() -> None:
     children = {child.id: child for child in children_of(ledger.partition, 2)}
     into = {number: Transaction(Rows()) for number in children}
     table = PartitionTable(Version(1), children)
-    list(Split(ledger.partition.id, ledger.rows, table, into).steps())
+    list(PartitionSplit(ledger.partition.id, ledger.rows, table, into).steps())
     for invocation, rows in zip(calls, into.values(), strict=True):
         assert list(rows_of(rows, STREAM)) == list(rows_of(ledger.rows, STREAM + invocation)) != []
 

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 import restate as sdk
 
-from restate_node.protocol.cluster_format import FormatNow
+from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.roles.admin.flow_control import NotUpgraded
 from restate_node.testing import Cluster, HandlerFailed, NotPossible
 from restate_node.types import introspection as sql
@@ -127,7 +127,7 @@ async def test_no_daily_rate_during_an_upgrade(
 ) -> None:
     """Goal: nodes of 0.2.0 can read the rule book. How: a cluster in format 2, and then in 3."""
     with monkeypatch.context() as patch:
-        patch.setattr(FormatNow, "__call__", staticmethod(lambda: 2))
+        patch.setattr(CachedClusterFormat, "__call__", staticmethod(lambda: 2))
         await restate.set_rule("s", rate=4, per="hour")
         with pytest.raises(NotUpgraded, match="rates per day are not available"):
             await restate.set_rule("s", rate=4, per="day")

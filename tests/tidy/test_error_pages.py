@@ -16,7 +16,7 @@ from restate_node.node.boot import BootError
 from restate_node.node.marker import MarkerError
 from restate_node.protocol.joining import JoinRefused
 from restate_node.protocol.log.storage_start import RefuseStart
-from restate_node.protocol.schema_registration import RegistrationRefusal
+from restate_node.protocol.schema_registration import RegistrationRejection
 from restate_node.roles.admin.rest.exchange import RequestRefused
 from restate_node.roles.admin.sql.errors import QueryFailed, TooManyQueries
 from restate_node.roles.http_ingress.answers import Refused
@@ -27,7 +27,7 @@ from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.sockets.certificates import CertificateError
 from restate_node.runtime.real.sockets.front_address import AddressUnusable
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.execution.scopes import BadScope
 from tests.tidy.error_texts import LEFT_OUT, error_texts, text_of
 from tests.tidy.sources import ROOT, nodes, of_package
@@ -39,7 +39,7 @@ ADMIN: Final = ("restate_node/roles/admin/", "restate_node/protocol/schema_regis
 MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
     ("restate_node/roles/http_ingress/",): (HTTP, (Refused, BadPath)),
     ("restate_node/types/execution/scopes.py",): (HTTP, (BadScope,)),
-    ADMIN: (HTTP, (RequestRefused, RegistrationRefusal, TooManyQueries, QueryFailed)),
+    ADMIN: (HTTP, (RequestRefused, RegistrationRejection, TooManyQueries, QueryFailed)),
     ("restate_node/",): (
         START,
         (
@@ -52,7 +52,7 @@ MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
             IdentityKeyError,
             JoinRefused,
             MarkerError,
-            NewerFormat,
+            UnsupportedFormat,
             RefuseStart,
             Superseded,
             WrongStorage,

@@ -39,7 +39,7 @@ LIVE_READERS = {
     "roles/admin/rest/views.py": ("default-retry-policy.",),
     "roles/http_ingress/ingestion.py": ("ingress.ingestion-api.",),
     "roles/worker/backup/": ("backup.",),
-    "protocol/backup/due.py": ("backup.",),
+    "protocol/backup/scheduling.py": ("backup.",),
     "roles/worker/leader/log_trimmer.py": ("worker.snapshots.", "worker.trim-delay-interval"),
     "roles/worker/snapshots/taking.py": ("worker.snapshots.",),
     # Each reload runs them, or builds them again.

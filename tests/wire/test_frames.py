@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from restate_node.types.cluster.metadata import MetadataVersions
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.messages.fabric import Hello, Refused, Welcome
+from restate_node.types.messages.fabric import HandshakeRejected, Hello, Welcome
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import rpc_catalog
 from restate_node.wire.frames import (
@@ -53,10 +53,10 @@ def test_versions_round_trip(a: int, b: int, c: int, d: int) -> None:
         Hello(1, "c", 7, GenerationalNodeId(PlainNodeId(1), 2), 3),
         Hello(1, "c", 0, None, 0),
         Welcome(1, 7, GenerationalNodeId(PlainNodeId(1), 2)),
-        Refused("no"),
+        HandshakeRejected("no"),
     ],
 )
-def test_handshakes_round_trip(message: Hello | Welcome | Refused) -> None:
+def test_handshakes_round_trip(message: Hello | Welcome | HandshakeRejected) -> None:
     """Goal: each kind of greeting comes back as it was."""
     assert decode_handshake(encode_handshake(message)) == message
 

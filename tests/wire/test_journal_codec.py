@@ -41,7 +41,7 @@ from restate_node.types.execution.journal_commands import (
     GetStateKeys,
     IdempotentTarget,
     Meaning,
-    Nothing,
+    NoOp,
     Output,
     PeekPromise,
     SendSignal,
@@ -67,7 +67,7 @@ HEADERS = [pb.Header(key="a", value="1"), pb.Header(key="a", value="2")]
 T = MessageType
 
 MEANINGS: list[tuple[MessageType, Message, Meaning]] = [
-    (T.INPUT_COMMAND, pb.InputCommandMessage(value=VALUE), Nothing()),
+    (T.INPUT_COMMAND, pb.InputCommandMessage(value=VALUE), NoOp()),
     (T.OUTPUT_COMMAND, pb.OutputCommandMessage(value=VALUE), Output(Success(b"v"))),
     (T.OUTPUT_COMMAND, pb.OutputCommandMessage(value=pb.Value()), Output(Success(b""))),
     (T.OUTPUT_COMMAND, pb.OutputCommandMessage(failure=FAILED), Output(FAILURE)),
@@ -85,8 +85,8 @@ MEANINGS: list[tuple[MessageType, Message, Meaning]] = [
         pb.GetLazyStateKeysCommandMessage(result_completion_id=3),
         GetStateKeys(3),
     ),
-    (T.GET_EAGER_STATE_COMMAND, pb.GetEagerStateCommandMessage(key=b"a"), Nothing()),
-    (T.GET_EAGER_STATE_KEYS_COMMAND, pb.GetEagerStateKeysCommandMessage(), Nothing()),
+    (T.GET_EAGER_STATE_COMMAND, pb.GetEagerStateCommandMessage(key=b"a"), NoOp()),
+    (T.GET_EAGER_STATE_KEYS_COMMAND, pb.GetEagerStateKeysCommandMessage(), NoOp()),
     (
         T.GET_PROMISE_COMMAND,
         pb.GetPromiseCommandMessage(key="p", result_completion_id=3),
@@ -153,7 +153,7 @@ MEANINGS: list[tuple[MessageType, Message, Meaning]] = [
         pb.SendSignalCommandMessage(target_invocation_id=id_text(OTHER), name="s", failure=FAILED),
         SendSignal(OTHER, SignalName("s"), FAILURE),
     ),
-    (T.RUN_COMMAND, pb.RunCommandMessage(result_completion_id=3), Nothing()),
+    (T.RUN_COMMAND, pb.RunCommandMessage(result_completion_id=3), NoOp()),
     (
         T.ATTACH_INVOCATION_COMMAND,
         pb.AttachInvocationCommandMessage(invocation_id=id_text(OTHER), result_completion_id=3),
@@ -211,7 +211,7 @@ def test_the_table_has_every_command() -> None:
 
 def test_commands_of_an_sdk_are_opaque() -> None:
     """Goal: an SDK's own commands are kept. How: garbage with a type of theirs."""
-    assert codec.meaning(Entry(0xFC07, b"\xff")) == Nothing()
+    assert codec.meaning(Entry(0xFC07, b"\xff")) == NoOp()
 
 
 MALFORMED: list[tuple[MessageType, Message, str]] = [

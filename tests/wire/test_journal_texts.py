@@ -12,7 +12,7 @@ from restate_node.types.execution.invocations import Retention, id_text, raw_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.targets import TargetKind
 from restate_node.wire.awakeable_ids import awakeable_id
-from restate_node.wire.journal_texts import STEP_BYTES, Called, LargeText, describe
+from restate_node.wire.journal_rendering import STEP_BYTES, CalleeInfo, LargeText, describe
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
 T = MessageType
@@ -205,7 +205,7 @@ def test_a_call_tells_whom_it_calls() -> None:
         invocation_id_notification_idx=8,
         result_completion_id=9,
     )
-    called = Called(OTHER, TargetKind.WORKFLOW_SHARED, Retention(86_400_500, 1000))
+    called = CalleeInfo(OTHER, TargetKind.WORKFLOW_SHARED, Retention(86_400_500, 1000))
     text = describe(Entry(T.CALL_COMMAND, call.SerializeToString()), called)
     target = {
         "Workflow": {

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from restate_node.types.cooperative import WEIGHT_PER_STEP
 from restate_node.types.execution.schema import (
     Body,
     Compression,
@@ -19,9 +20,8 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.choices import OnAttemptsExhausted
-from restate_node.types.steps import WEIGHT_PER_STEP
 from restate_node.wire.schema import (
-    KnownServices,
+    ServiceCache,
     decode_schema,
     decode_schema_in_steps,
     encode_schema,
@@ -54,7 +54,7 @@ def test_only_what_is_new_is_decoded() -> None:
     """Goal: the cost of a registration depends on the change, not on the size of the schema.
     How: services in both schemas are the same objects; changed ones are decoded.
     """
-    known = KnownServices()
+    known = ServiceCache()
     first = decode_schema(encode_shape(OPTIONS), known)
     (deployment,) = first.deployments.values()
     full = deployment.services["Full"]
@@ -69,7 +69,7 @@ def test_only_what_is_new_is_decoded() -> None:
 
 def test_many_new_services_take_many_steps() -> None:
     """Goal: the work of one step is bounded, in both directions. How: count the steps."""
-    known = KnownServices()
+    known = ServiceCache()
     first = decode_schema(encode_shape(OPTIONS), known)
     (deployment,) = first.deployments.values()
     names = [f"S{number}" for number in range(5 * WEIGHT_PER_STEP)]
@@ -84,7 +84,7 @@ def test_many_new_services_take_many_steps() -> None:
 
 def test_many_deployments_take_many_steps() -> None:
     """Goal and method: as above, with deployments that have no services."""
-    known = KnownServices()
+    known = ServiceCache()
     first = decode_schema(encode_shape(OPTIONS), known)
     (deployment,) = first.deployments.values()
     ids = [f"dp_{number}" for number in range(5 * WEIGHT_PER_STEP)]
@@ -97,7 +97,7 @@ def test_removed_services_are_forgotten() -> None:
     """Goal: the cache does not grow with past registrations. How: a service that left the schema
     and returns is another object.
     """
-    known = KnownServices()
+    known = ServiceCache()
     first = decode_schema(encode_shape(OPTIONS), known)
     decode_schema(encode_schema(replace(first, deployments={}), known), known)
     (before,) = first.deployments.values()

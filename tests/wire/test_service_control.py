@@ -14,7 +14,7 @@ from restate_node.types.execution.attempts import (
     ErrorCode,
     FailureBehavior,
     MalformedMessage,
-    SessionBegin,
+    SessionStart,
 )
 from restate_node.types.execution.invocations import Failure, Success, id_text, raw_id
 from restate_node.types.execution.journal import (
@@ -32,16 +32,16 @@ from restate_node.wire.service_frames import FrameDecoder
 INVOCATION = raw_id(1, 2)
 
 
-def start_of(begin: SessionBegin) -> pb.StartMessage:
+def start_of(begin: SessionStart) -> pb.StartMessage:
     """The Start message of a frame."""
     (frame,) = FrameDecoder(1000).receive(service_control.start_frame(begin))
     assert frame.kind == MessageType.START
     return pb.StartMessage.FromString(frame.payload)
 
 
-def begin(version: int) -> SessionBegin:
+def begin(version: int) -> SessionStart:
     """An attempt with everything in it."""
-    return SessionBegin(
+    return SessionStart(
         invocation=INVOCATION,
         protocol_version=version,
         journal=[journal_codec.input(b"x", ()), journal_codec.signal(SignalIndex(1), None)],

@@ -17,10 +17,10 @@ from restate_node.types.execution.large_values import (
     new_reference,
     reference_in,
 )
-from restate_node.wire import service_pieces
+from restate_node.wire import value_splitter
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_frames import REQUESTED_ACK, encode_frame
-from restate_node.wire.service_pieces import ValueCutter, frames_with_values
+from restate_node.wire.value_splitter import ValueSplitter, frames_with_values
 
 CONTENT = MARK + Random(1).randbytes(500)
 END = encode_frame(T.END, b"")
@@ -41,9 +41,9 @@ MESSAGES: dict[T, Callable[[pb.Value], Message]] = {
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_pieces, "INLINE_BYTES_MAX", 100)
-    monkeypatch.setattr(service_pieces, "PIECE_BYTES", 64)
-    monkeypatch.setattr(service_pieces, "SEARCHED_BYTES", 50)
+    monkeypatch.setattr(value_splitter, "INLINE_BYTES_MAX", 100)
+    monkeypatch.setattr(value_splitter, "PIECE_BYTES", 64)
+    monkeypatch.setattr(value_splitter, "SEARCHED_BYTES", 50)
 
 
 class Cut:
@@ -51,7 +51,7 @@ class Cut:
 
     def __init__(self, stream: bytes, step: int = 7, limit: int = 1000) -> None:
         rng = Random(1)
-        cutter = ValueCutter(limit, lambda: new_reference(rng, 0))
+        cutter = ValueSplitter(limit, lambda: new_reference(rng, 0))
         self.frames = b""
         self.values: dict[Reference, list[bytes]] = {}
         for start in range(0, len(stream), step):
@@ -138,7 +138,7 @@ def test_only_few_bytes_between_frames_may_skip_the_cutter() -> None:
     small, large = frame(T.OUTPUT_COMMAND, b"ok"), frame(T.OUTPUT_COMMAND, CONTENT)
     stream = small + large
     for position in range(1, len(stream) + 1):
-        cutter = ValueCutter(1000, lambda: new_reference(Random(1), 0))
+        cutter = ValueSplitter(1000, lambda: new_reference(Random(1), 0))
         assert cutter.is_needless_for(stream[:position]) == (position <= 100)
         list(cutter.receive(stream[:position]))
         assert cutter.is_needless_for(END) == (position in (len(small), len(stream)))

@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from restate_node.node.serving.metrics import _NodeCollector
 from restate_node.protocol.diagnosis.judge import judge
-from restate_node.protocol.schema_registration import Registered, with_deployment
+from restate_node.protocol.schema_registration import RegistrationResult, with_deployment
 from restate_node.protocol.workers.releases import application_named, unchecked_services
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.registry import SchemaRegistry
@@ -474,10 +474,10 @@ def test_the_first_worker_checks_what_an_embedded_node_has_left(step: str) -> No
     embedded node, and its invocation wakes before the worker comes.
     """
 
-    def embedded(schema: Any) -> Registered:
+    def embedded(schema: Any) -> RegistrationResult:
         (known,) = schema.deployments.values()
         known = replace(known, uri=APPLICATION_URI, metadata={})
-        return Registered(with_deployment(schema, known), known, is_new=False)
+        return RegistrationResult(with_deployment(schema, known), known, is_new=False)
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)

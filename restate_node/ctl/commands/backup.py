@@ -33,12 +33,12 @@ from restate_node.ctl.output.render import Report
 from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.archives.snapshots import parse_destination
 from restate_node.types.messages.backups import (
-    Drill,
-    Expiry,
-    ListedFull,
-    Listing,
-    Reclaimed,
-    Verification,
+    BackupListing,
+    DrillResult,
+    ExpiryResult,
+    FullBackupInfo,
+    ReclaimResult,
+    VerificationReport,
 )
 from restate_node.types.messages.grpc_methods import Request, StreamMethod
 from restate_node.types.nodes import Role
@@ -68,7 +68,9 @@ async def create(session: Session) -> Report:
     JSON:
       {{columns}}
     """
-    return created_report(await _ask(session, BackupSvc.CreateBackup, BackupRequest(), ListedFull))
+    return created_report(
+        await _ask(session, BackupSvc.CreateBackup, BackupRequest(), FullBackupInfo)
+    )
 
 
 @command(app, "list", FULL)
@@ -85,7 +87,7 @@ async def list_backup(session: Session, source: Source = None) -> Report:
       "verified": {"time", "ok", "problem"}}
     """
     if source is None:
-        listing = await _ask(session, BackupSvc.ListBackup, BackupRequest(), Listing)
+        listing = await _ask(session, BackupSvc.ListBackup, BackupRequest(), BackupListing)
     else:
         from restate_node.node import offline_backup  # slow to import
 
@@ -109,7 +111,7 @@ async def verify(session: Session, source: Source = None) -> Report:
       {"ok", "files", "size_bytes", "rows", "replayed_records", "replayed_to", "problems"}
     """
     if source is None:
-        found = await _ask(session, BackupSvc.VerifyBackup, BackupRequest(), Verification)
+        found = await _ask(session, BackupSvc.VerifyBackup, BackupRequest(), VerificationReport)
     else:
         from restate_node.node import offline_backup  # slow to import
 
@@ -134,7 +136,9 @@ async def drill(session: Session, source: Source = None) -> Report:
       "compared_partitions", "took_ms", "warnings", "problems"}
     """
     if source is None:
-        return drill_report(await _ask(session, BackupSvc.DrillBackup, BackupRequest(), Drill))
+        return drill_report(
+            await _ask(session, BackupSvc.DrillBackup, BackupRequest(), DrillResult)
+        )
     from restate_node.node import offline_backup  # slow to import
 
     return drill_report(await _run_here(offline_backup.drill_backup, source))
@@ -154,7 +158,7 @@ async def reclaim(session: Session) -> Report:
     """
     session.require("End the backup of any other cluster that writes to this destination?")
     return reclaimed_report(
-        await _ask(session, BackupSvc.ReclaimBackup, BackupRequest(), Reclaimed)
+        await _ask(session, BackupSvc.ReclaimBackup, BackupRequest(), ReclaimResult)
     )
 
 
@@ -183,7 +187,7 @@ async def expire(
     if keep is not None and not dry_run:
         session.require(f"Give up restoring times that are more than {keep} ago?")
     request = ExpireRequest(kept_ms=kept_ms, dry_run=dry_run)
-    expiry = await _ask(session, BackupSvc.ExpireBackup, request, Expiry)
+    expiry = await _ask(session, BackupSvc.ExpireBackup, request, ExpiryResult)
     return expiry_report(expiry, is_dry_run=dry_run)
 
 

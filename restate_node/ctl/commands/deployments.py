@@ -18,13 +18,13 @@ from restate_node.ctl.output.progress import ProgressBar
 from restate_node.ctl.output.render import Json, Report
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.execution.function_arns import is_arn
-from restate_node.types.execution.replay_documents import (
+from restate_node.types.execution.replay_models import (
     COMPLETED_MAX,
     CheckDeployment,
     CheckPage,
     CheckReport,
-    DeploymentUse,
-    DeploymentUses,
+    DeploymentUsage,
+    DeploymentUsageList,
     MoveInvocations,
 )
 from restate_node.wire.pb.deployments_pb2 import (
@@ -46,7 +46,7 @@ _FROM = "Only the invocations of this deployment."
 _COMPLETED = "Also the newest N completed invocations."
 _HEADER = "Send this header to the code. Repeatable."
 
-COLUMNS = Columns[DeploymentUse](
+COLUMNS = Columns[DeploymentUsage](
     Column("ID", "id", "id"),
     Column("ADDRESS", "address", "address"),
     Column("LATEST-FOR", "latest_for", "latest_for", lambda names: ",".join(names) or "-"),
@@ -74,7 +74,7 @@ async def list_deployments(session: Session) -> Report:
       {"deployments": [{{columns}}]}
     """
     answer = await ask(session.cluster, DeploymentsSvc.List, ListRequest())
-    uses = msgspec.json.decode(answer, type=DeploymentUses).deployments
+    uses = msgspec.json.decode(answer, type=DeploymentUsageList).deployments
     table = COLUMNS.table(uses) if uses else "There are no deployments."
     return Report({"deployments": COLUMNS.documents(uses)}, (table,))
 

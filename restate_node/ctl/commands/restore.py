@@ -26,7 +26,7 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.backups import RestoreSummary
 from restate_node.types.nodes import Role
 from restate_node.types.partitions import PARTITIONS_MAX
-from restate_node.types.texts.moments import parse_moment_ms
+from restate_node.types.texts.time_parsing import parse_moment_ms
 from restate_node.wire.metadata_keys import epoch_metadata_key
 from restate_node.wire.partitions import decode_epoch_metadata
 from restate_node.wire.pb.backup_pb2 import RestoreRequest

@@ -14,7 +14,7 @@ from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError, UsageError
 from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.render import Report
-from restate_node.types.execution.schedule_documents import (
+from restate_node.types.execution.schedule_models import (
     SchedulePage,
     ScheduleRun,
     ScheduleView,

@@ -17,17 +17,17 @@ from restate_node.ctl.output.render import Block, Json, Report, size_text
 from restate_node.ctl.output.times import compact, spoken
 from restate_node.types.archives.backups import TimeRange
 from restate_node.types.messages.backups import (
-    Drill,
-    Expiry,
-    ListedFull,
-    Listing,
-    Reclaimed,
+    BackupListing,
+    DrillResult,
+    ExpiryResult,
+    FullBackupInfo,
+    ReclaimResult,
     RestoreSummary,
-    Verification,
+    VerificationReport,
 )
 from restate_node.types.texts.decoding import UNDECODABLE
-from restate_node.types.texts.moments import moment_text
 from restate_node.types.texts.plurals import counted
+from restate_node.types.texts.time_parsing import moment_text
 from restate_node.wire.pb import backup_pb2
 
 Result = TypeVar("Result", bound=msgspec.Struct)
@@ -39,7 +39,7 @@ def _yes_or_no(value: bool) -> str:
     return "yes" if value else "no"
 
 
-FULL: Final = Columns[ListedFull](
+FULL: Final = Columns[FullBackupInfo](
     Column("FULL-BACKUP", "name", "name"),
     Column("TIME", "time", lambda full: moment_text(full.at_ms)),
     Column("PARTITIONS", "partitions", "partitions"),
@@ -103,7 +103,7 @@ class Reports(Generic[Result]):
             raise CtlError(f"the result of the node cannot be read: {error}") from None
 
 
-def listing_report(listing: Listing, now_ms: int) -> Report:
+def listing_report(listing: BackupListing, now_ms: int) -> Report:
     """Ranges and gaps in the order of time, then the full backups."""
     newest_ms = listing.newest_ms or (listing.ranges[-1].to_ms if listing.ranges else None)
     time, last = listing.restore_time, listing.verified
@@ -136,7 +136,7 @@ def listing_report(listing: Listing, now_ms: int) -> Report:
     return Report(document, tuple(blocks))
 
 
-def _proof_lines(listing: Listing) -> Iterator[str]:
+def _proof_lines(listing: BackupListing) -> Iterator[str]:
     if (time := listing.restore_time) is not None:
         yield (
             f"Its restore would take about {spoken(max(1000, time.total_ms))}, and replay "
@@ -149,7 +149,7 @@ def _proof_lines(listing: Listing) -> Iterator[str]:
         yield "It was not verified yet."
 
 
-def created_report(full: ListedFull) -> Report:
+def created_report(full: FullBackupInfo) -> Report:
     """One line."""
     line = (
         f"Full backup {full.name} taken: {full.partitions} partitions, "
@@ -158,7 +158,7 @@ def created_report(full: ListedFull) -> Report:
     return Report(FULL.documents([full])[0], (line,))
 
 
-def verification_report(found: Verification) -> Report:
+def verification_report(found: VerificationReport) -> Report:
     """The result of a verification. Each problem makes the command fail."""
     replayed_to = None if found.replayed_to_ms is None else moment_text(found.replayed_to_ms)
     document: Json = {
@@ -177,7 +177,7 @@ def verification_report(found: Verification) -> Report:
     return Report(document, () if found.problems else (line,), tuple(found.problems))
 
 
-def drill_report(drill: Drill) -> Report:
+def drill_report(drill: DrillResult) -> Report:
     """The result of a drill. Each problem makes the command fail."""
     found = drill.found
     restored_to = None if found.replayed_to_ms is None else moment_text(found.replayed_to_ms)
@@ -205,7 +205,7 @@ def drill_report(drill: Drill) -> Report:
     return Report(document, () if found.problems else lines, tuple(found.problems))
 
 
-def reclaimed_report(done: Reclaimed) -> Report:
+def reclaimed_report(done: ReclaimResult) -> Report:
     """Whether another cluster had the destination."""
     document: Json = {
         "destination": done.destination,
@@ -221,7 +221,7 @@ def reclaimed_report(done: Reclaimed) -> Report:
     return Report(document, (line,))
 
 
-def expiry_report(expiry: Expiry, *, is_dry_run: bool) -> Report:
+def expiry_report(expiry: ExpiryResult, *, is_dry_run: bool) -> Report:
     """What was deleted."""
     document: Json = {
         "dry_run": is_dry_run,

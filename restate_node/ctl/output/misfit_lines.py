@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from restate_node.runtime.terminal import visible
-from restate_node.types.execution.replay_documents import CheckPage, MisfitGroup
+from restate_node.types.execution.replay_models import CheckPage, MismatchGroup
 from restate_node.types.texts.plurals import counted
 
 GROUPS_MAX: Final = 20
@@ -51,7 +51,7 @@ def _details(result: CheckPage) -> Iterator[str]:
         yield visible(f"{one.handler}: skipped {counted(one.count, 'invocation')}: {one.reason}")
 
 
-def _group(group: MisfitGroup) -> Iterator[str]:
+def _group(group: MismatchGroup) -> Iterator[str]:
     where = "" if group.deployment is None else f" on {group.deployment}"
     yield f"{group.handler}: {group.counted}{where}"
     is_unproven = group.misfit.doubt is not None

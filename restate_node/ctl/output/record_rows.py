@@ -35,7 +35,7 @@ from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.log.records import MalformedBatch, iterate
 from restate_node.types.partitions import KeyRange
 from restate_node.types.wal import JournalEvent, ProposedEntry, Unreadable
-from restate_node.wire.journal_texts import Called, describe, headers_of, shown_headers
+from restate_node.wire.journal_rendering import CalleeInfo, describe, headers_of, shown_headers
 from restate_node.wire.pb.operator_pb2 import LogStretch
 from restate_node.wire.wal import decode_record, format_of_record
 
@@ -167,7 +167,9 @@ class RecordDocuments:
     def _entry(self, proposed: Entry | ProposedEntry) -> Document:
         entry = Entry(proposed.kind, proposed.payload)
         callee = proposed.callee if isinstance(proposed, ProposedEntry) else None
-        text = describe(entry, Called(callee.invocation, callee.kind) if callee else Called())
+        text = describe(
+            entry, CalleeInfo(callee.invocation, callee.kind) if callee else CalleeInfo()
+        )
         lite = text.lite_content
         fields: Document = next(iter(lite["Command"].values())) if "Command" in lite else lite
         if "Notification" in lite:

@@ -7,7 +7,7 @@ from typing import Final
 from restate_node.ctl.output.columns import Column, Columns, Moment, via
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.runtime.terminal import visible
-from restate_node.types.execution.failure_texts import headline
+from restate_node.types.execution.failure_messages import headline
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing, Wait
 

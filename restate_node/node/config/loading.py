@@ -45,7 +45,7 @@ from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import (
     HIDDEN,
-    Entry,
+    OptionField,
     Setting,
     mapped,
     walk,
@@ -221,7 +221,7 @@ def _refuse(sources: _Sources) -> None:
 
 
 def _options(given: Mapping[str, Any], sources: _Sources) -> NodeOptions:
-    def read(key: str, entry: Entry, default: Any) -> Any:
+    def read(key: str, entry: OptionField, default: Any) -> Any:
         assert isinstance(entry.about, Setting)
         if key not in given:
             return default

@@ -31,7 +31,7 @@ from restate_node.types.options.admin import AdminOptions
 from restate_node.types.options.choices import RetryKind, TlsMode
 from restate_node.types.options.ingress import IngressOptions
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import Entry, Setting, mapped, walk
+from restate_node.types.options.settings import OptionField, Setting, mapped, walk
 from restate_node.types.options.validation import is_loopback
 from restate_node.types.options.workers import WorkersOptions
 
@@ -118,7 +118,7 @@ def follow_limits(options: NodeOptions, given: Container[str]) -> NodeOptions:
     """
     values = {key: value for key, _, value in walk(options)}
 
-    def bounded(key: str, entry: Entry, value: Any) -> Any:
+    def bounded(key: str, entry: OptionField, value: Any) -> Any:
         assert isinstance(entry.about, Setting)
         if entry.about.follows is None:
             return value
@@ -132,7 +132,7 @@ def settle_retries(options: NodeOptions) -> NodeOptions:
     """Express the retry policies `fixed-delay` and `none` by factor, interval and attempts."""
     values = {key: value for key, _, value in walk(options)}
 
-    def settled(key: str, entry: Entry, value: Any) -> Any:
+    def settled(key: str, entry: OptionField, value: Any) -> Any:
         policy, _, name = key.rpartition(".")
         match values.get(f"{policy}.type"), name:
             case RetryKind.FIXED_DELAY, "factor":

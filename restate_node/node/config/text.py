@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from restate_node.node.config.values import render
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import Entry, Kind, Setting, Table, entries
+from restate_node.types.options.settings import OptionField, Setting, Table, ValueKind, entries
 
 _EXAMPLE_UNIT = {
-    Kind.DURATION: "duration, such as 250ms, 5s or 10m",
-    Kind.SIZE: "size, such as 64KiB or 32MiB",
+    ValueKind.DURATION: "duration, such as 250ms, 5s or 10m",
+    ValueKind.SIZE: "size, such as 64KiB or 32MiB",
 }
 
 WITHOUT_EFFECT: Final = "processes"
@@ -68,7 +68,7 @@ def _kind(about: Setting) -> str:
     bounds = [
         f"{word} {limit:g}"
         for word, limit in (("at least", about.minimum), ("at most", about.maximum))
-        if limit and about.kind in (Kind.COUNT, Kind.RATIO)
+        if limit and about.kind in (ValueKind.COUNT, ValueKind.RATIO)
     ]
     return ", ".join([_EXAMPLE_UNIT.get(about.kind, about.kind.value), *bounds])
 
@@ -82,7 +82,7 @@ def _tables(options: Any, defaults: Any, path: str) -> Iterator[str]:
         yield from _tables(value, default, name + ".")
 
 
-def _nested(options: Any) -> list[Entry]:
+def _nested(options: Any) -> list[OptionField]:
     return [
         entry
         for entry in entries(options.__class__)

@@ -27,7 +27,7 @@ from urllib.parse import urlsplit
 from restate_node.node.config.variables import structured
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation
-from restate_node.types.options.settings import HIDDEN, Kind, Setting
+from restate_node.types.options.settings import HIDDEN, Setting, ValueKind
 from restate_node.types.texts.durations import parse_duration_ms
 
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
@@ -78,25 +78,25 @@ def render(setting: Setting, value: Any) -> str:
     if value == HIDDEN:
         return _quote(HIDDEN)
     match setting.kind:
-        case Kind.DURATION:
+        case ValueKind.DURATION:
             return _quote(duration_in_one_unit(value))
-        case Kind.SIZE:
+        case ValueKind.SIZE:
             return _quote(size_in_one_unit(value))
-        case Kind.CHOICE:
+        case ValueKind.CHOICE:
             return _quote(value.value)
-        case Kind.CHOICES:
+        case ValueKind.CHOICES:
             return _list([choice.value for choice in value])
-        case Kind.TEXTS | Kind.URLS:
+        case ValueKind.TEXTS | ValueKind.URLS:
             return _list(list(value))
-        case Kind.FLAG | Kind.COUNT | Kind.RATIO:
+        case ValueKind.FLAG | ValueKind.COUNT | ValueKind.RATIO:
             return json.dumps(value)
-        case Kind.HEADERS:
+        case ValueKind.HEADERS:
             return "{" + ", ".join(f"{_quote(name)} = {_quote(text)}" for name, text in value) + "}"
-        case Kind.REPLICATION:
+        case ValueKind.REPLICATION:
             found = cast(ReplicationProperty, value)
             is_plain = found == ReplicationProperty.of_nodes(found.copies)
             return str(found.copies) if is_plain else _quote(str(found))
-        case Kind.TEXT | Kind.ADDRESS | Kind.URL | Kind.LOCATION:
+        case ValueKind.TEXT | ValueKind.ADDRESS | ValueKind.URL | ValueKind.LOCATION:
             return _quote(str(value))
 
 
@@ -277,7 +277,7 @@ def _parse_location(raw: object) -> NodeLocation:
 
 
 def _parse_choices(setting: Setting, choices: type[Enum], raw: object) -> Any:
-    if setting.kind is Kind.CHOICES:
+    if setting.kind is ValueKind.CHOICES:
         found = [_parse_choice(choices, item) for item in _parse_texts(raw)]
         return tuple(dict.fromkeys(found))
     return _parse_choice(choices, raw)
@@ -300,18 +300,18 @@ def _list(items: list[str]) -> str:
     return "[" + ", ".join(_quote(item) for item in items) + "]"
 
 
-_PARSERS: dict[Kind, Callable[[object], Any]] = {
-    Kind.TEXT: _parse_text,
-    Kind.TEXTS: _parse_texts,
-    Kind.FLAG: _parse_flag,
-    Kind.COUNT: _parse_count,
-    Kind.RATIO: _parse_ratio,
-    Kind.DURATION: parse_duration,
-    Kind.SIZE: parse_size,
-    Kind.ADDRESS: parse_address,
-    Kind.URL: _parse_url,
-    Kind.URLS: _parse_urls,
-    Kind.REPLICATION: _parse_replication,
-    Kind.LOCATION: _parse_location,
-    Kind.HEADERS: _parse_headers,
+_PARSERS: dict[ValueKind, Callable[[object], Any]] = {
+    ValueKind.TEXT: _parse_text,
+    ValueKind.TEXTS: _parse_texts,
+    ValueKind.FLAG: _parse_flag,
+    ValueKind.COUNT: _parse_count,
+    ValueKind.RATIO: _parse_ratio,
+    ValueKind.DURATION: parse_duration,
+    ValueKind.SIZE: parse_size,
+    ValueKind.ADDRESS: parse_address,
+    ValueKind.URL: _parse_url,
+    ValueKind.URLS: _parse_urls,
+    ValueKind.REPLICATION: _parse_replication,
+    ValueKind.LOCATION: _parse_location,
+    ValueKind.HEADERS: _parse_headers,
 }

@@ -7,14 +7,14 @@ from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.recent_lines import RECENT_LINES
 from restate_node.types.diagnosis.facts import Details
-from restate_node.types.options.settings import HIDDEN, Kind, walk
+from restate_node.types.options.settings import HIDDEN, ValueKind, walk
 
 
 async def read_details(live: LiveSettings, metrics_page: PageHandler) -> Details:
     """The node's details, without secrets, ids of access keys, and the headers that it sends."""
     texts = option_texts(live.options)
     for key, about, value in walk(live.options):
-        if value and (about.kind is Kind.HEADERS or key.endswith("access-key-id")):
+        if value and (about.kind is ValueKind.HEADERS or key.endswith("access-key-id")):
             texts[key] = HIDDEN
     lines = (await metrics_page()).body.decode().splitlines()
     samples = tuple(line for line in lines if not line.startswith("#"))

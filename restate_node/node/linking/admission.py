@@ -18,8 +18,12 @@ from restate_node.node.linking.discovering import discover_worker
 from restate_node.node.linking.session import Credentials, NotAdmitted
 from restate_node.node.node import Node
 from restate_node.protocol.access.credentials import bearer_token
-from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Stranger
-from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Unauthenticated
+from restate_node.protocol.schema_registration import (
+    RegistrationRejection,
+    RegistrationResult,
+    RejectionKind,
+)
 from restate_node.protocol.workers.releases import Applicant, admit
 from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
 from restate_node.types.cluster.access import AccessRole
@@ -35,7 +39,7 @@ from restate_node.types.workers.link import (
 from restate_node.wire.storage_codec import CodecError
 from restate_node.workers.worker import Worker, WorkerConnection, WorkerOrigin
 
-NO_TOKEN: Final = Stranger(
+NO_TOKEN: Final = Unauthenticated(
     "this port needs a token: create one with `restatectl tokens create NAME --role serve`",
     has_token=False,
 )
@@ -76,7 +80,7 @@ class Admission:
             return _ANYBODY
         token = bearer_token((credentials.authorization or "").encode())
         caller = NO_TOKEN if token is None else self._gate.identify(token, grace_ms)
-        if isinstance(caller, Stranger):
+        if isinstance(caller, Unauthenticated):
             raise self.refused(caller.name, credentials, caller.denial(AccessRole.SERVE))
         return caller
 
@@ -107,7 +111,7 @@ class Admission:
         try:
             await self._register(candidate, caller, self._registry.identified(found))
         except RegistryRefused as error:
-            status = NOT_NOW if error.refusal.kind is RefusalKind.BUSY else REFUSED
+            status = NOT_NOW if error.refusal.kind is RejectionKind.BUSY else REFUSED
             raise self.refused(name, credentials, Denial(status, str(error))) from None
         except (MetadataError, CodecError) as error:
             denial = Denial(NOT_NOW, f"the cluster cannot register it now: {error}")
@@ -137,7 +141,7 @@ class Admission:
         )
         served = self._node.workers.served().get(candidate.uri, set())
 
-        def decide(schema: Schema) -> Registered | RegistrationRefusal:
+        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
             return admit(schema, found, applicant, served=served)
 
         if self._registry.has(decide):

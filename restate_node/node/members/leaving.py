@@ -18,8 +18,8 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.bare_node import BareNode
 from restate_node.node.marker import MARKER_FILE
 from restate_node.node.running_node import RunningNode
-from restate_node.protocol.controller.retirement import Step
-from restate_node.protocol.member_plan import Fate, fate_of
+from restate_node.protocol.controller.retirement import RetirementStep
+from restate_node.protocol.member_plan import MemberAction, fate_of
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.runtime.ports import StoreError
 from restate_node.types.cluster.hosts import member_directory, member_name
@@ -53,7 +53,7 @@ class Leaving:
         """The member's entry in the nodes configuration."""
         return self._first.cache.nodes.value.by_name(self._name)
 
-    async def fate(self, *, is_wanted: bool) -> Fate:
+    async def fate(self, *, is_wanted: bool) -> MemberAction:
         """Decide by the newest nodes configuration, and mark it if it retires. Its process MUST
         have ended. Raises FAILURES.
         """
@@ -67,7 +67,7 @@ class Leaving:
             is_marked=disk.exists(self._mark),
             has_data=disk.exists(f"{self._directory}/{MARKER_FILE}"),
         )
-        if fate is Fate.RETIRE and not disk.exists(self._mark):
+        if fate is MemberAction.RETIRE and not disk.exists(self._mark):
             disk.write_file(self._mark, b"")
             logger.info("member retires", name=self._name)
         return fate
@@ -103,7 +103,9 @@ class Leaving:
         logger.info("member retired", name=self._name)
 
     async def _is_empty(self) -> bool:
-        return all(step.name == Step.REMOVAL.value for step in (await self._ask(True)).steps)
+        return all(
+            step.name == RetirementStep.REMOVAL.value for step in (await self._ask(True)).steps
+        )
 
     async def _ask(self, dry_run: bool) -> RetireNodeResponse:
         if (node := self.node) is None:

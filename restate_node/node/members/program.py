@@ -46,11 +46,11 @@ from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processes import (
     CheckMember,
-    EndRequests,
+    DrainRequests,
     MemberChecked,
     MemberMetrics,
     ReadMemberMetrics,
-    RequestsEnded,
+    RequestsDrained,
 )
 from restate_node.types.nodes import Role
 from restate_node.version import __version__
@@ -115,7 +115,7 @@ class _FurtherMember:
         router = self._node.fabric.router
         router.serve(CheckMember, self._check)
         router.serve(ReadMemberMetrics, read_metrics)
-        router.serve(EndRequests, self._end_requests)
+        router.serve(DrainRequests, self._end_requests)
 
     async def serve_clients(self, inherited: Inheritance, security: PortSecurity) -> None:
         node = self._node
@@ -150,8 +150,8 @@ class _FurtherMember:
             lacks_key=lacks_key,
         )
 
-    async def _end_requests(self, _: Peer, __: EndRequests) -> RequestsEnded:
+    async def _end_requests(self, _: Peer, __: DrainRequests) -> RequestsDrained:
         if self._ingress is not None:
             self._ingress.cancel()
             await asyncio.wait([self._ingress])
-        return RequestsEnded()
+        return RequestsDrained()

@@ -21,7 +21,7 @@ from restate_node.node.members.leaving import FAILURES, Leaving
 from restate_node.node.running_node import RunningNode
 from restate_node.node.stop_times import StopTimes
 from restate_node.protocol.joining import why_no_members
-from restate_node.protocol.member_plan import Fate, MemberPlan
+from restate_node.protocol.member_plan import MemberAction, MemberPlan
 from restate_node.runtime.processes import ChildProcess
 from restate_node.runtime.supervisor import CHECK_S_MAX, ChildState, Supervisor
 from restate_node.runtime.tasks import TaskKind
@@ -32,11 +32,11 @@ from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processes import (
     CheckMember,
-    EndRequests,
+    DrainRequests,
     MemberChecked,
     MemberMetrics,
     ReadMemberMetrics,
-    RequestsEnded,
+    RequestsDrained,
 )
 
 logger = structlog.get_logger(__name__)
@@ -218,7 +218,7 @@ class MemberSupervisor:
             has_started()  # Its last process has ended.
         fate = await self._await_fate(number, leaving, log)
         # A service manager may signal all processes at once, and so end a member during the stop.
-        if fate is Fate.DELETE or self._first.tasks.is_stopping:
+        if fate is MemberAction.DELETE or self._first.tasks.is_stopping:
             has_started()
             return None
         try:
@@ -226,22 +226,24 @@ class MemberSupervisor:
         except OSError:
             has_started()
             raise
-        retiring = leaving if fate is Fate.RETIRE else None
+        retiring = leaving if fate is MemberAction.RETIRE else None
         self._members[number] = _Member(self._first, process, retiring, has_started)
         return self._members[number]
 
-    async def _await_fate(self, number: int, leaving: Leaving, log: FilteringBoundLogger) -> Fate:
+    async def _await_fate(
+        self, number: int, leaving: Leaving, log: FilteringBoundLogger
+    ) -> MemberAction:
         """Returns when the member can start, or is deleted and not wanted."""
         is_wanted, logged = number <= self._plan.wanted, None
         while True:
             try:
                 fate = await leaving.fate(is_wanted=is_wanted)
-                if fate is Fate.DELETE:
+                if fate is MemberAction.DELETE:
                     await leaving.delete()
                     if is_wanted:
                         continue
                     return fate
-                if fate is Fate.RETIRE and await leaving.remove_if_empty():
+                if fate is MemberAction.RETIRE and await leaving.remove_if_empty():
                     continue
                 if (obstacle := self._obstacle(fate, leaving)) is None:
                     return fate
@@ -253,8 +255,8 @@ class MemberSupervisor:
             self._has_started(number)
             await asyncio.sleep(POLL_AGAIN_S)
 
-    def _obstacle(self, fate: Fate, leaving: Leaving) -> str | None:
-        if fate is Fate.LEAVE_ALONE:
+    def _obstacle(self, fate: MemberAction, leaving: Leaving) -> str | None:
+        if fate is MemberAction.LEAVE_ALONE:
             return REMOVED
         if leaving.node is None:
             return why_no_members(self._first.cache.nodes.value, self._first.options.node_name)
@@ -268,5 +270,5 @@ class MemberSupervisor:
             await asyncio.Event().wait()
         finally:
             timeout_s = StopTimes.of(self._first.options).processes_s
-            ends = (one.ask(EndRequests(), RequestsEnded, timeout_s) for one in self._serving())
+            ends = (one.ask(DrainRequests(), RequestsDrained, timeout_s) for one in self._serving())
             await asyncio.gather(*ends)

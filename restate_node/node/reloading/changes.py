@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from restate_node.types.options.node import NodeOptions
-from restate_node.types.options.settings import Entry, mapped, reloaded_keys, walk
+from restate_node.types.options.settings import OptionField, mapped, reloaded_keys, walk
 
 
 def changed_keys(before: NodeOptions, after: NodeOptions) -> list[str]:
@@ -25,7 +25,7 @@ def with_reloaded(running: NodeOptions, wanted: NodeOptions) -> NodeOptions:
     reloaded = set(reloaded_keys(running))
     values = {key: value for key, _, value in walk(wanted) if key in reloaded}
 
-    def taken(key: str, _: Entry, value: Any) -> Any:
+    def taken(key: str, _: OptionField, value: Any) -> Any:
         return values.get(key, value)
 
     return mapped(running, taken)

@@ -18,7 +18,7 @@ import msgspec
 
 from restate_node.access.gate import Gates
 from restate_node.protocol.access.keyring import Keyring
-from restate_node.protocol.access.unknown_credentials import UnknownCredentials, key_digest
+from restate_node.protocol.access.unknown_credentials import UnknownCredentialCache, key_digest
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
@@ -50,7 +50,7 @@ class LiveSettings:
         self.gates = Gates(clock, meters)
         self.lacks_key = False
         """A token has named a key that the key set lacks. The task that fetches keys resets it."""
-        self._unknown = UnknownCredentials()
+        self._unknown = UnknownCredentialCache()
         self._followers: list[Callable[[NodeOptions], None]] = []
         self.handler_defaults = self.part(HandlerDefaults.of)
         """One object for all callers: the schema caches resolved handlers for each object."""
@@ -88,7 +88,7 @@ class LiveSettings:
             known += map(key_digest, verifier.key_ids)
             verify = verifier.claims
         if auth.jwt.is_on and not settings.key_set:  # Keys that are not fetched are not revoked.
-            self._unknown = UnknownCredentials()
+            self._unknown = UnknownCredentialCache()
         self._unknown.set_known(known)
         is_current = bool(settings.key_set) and not settings.is_provider_down
         keyring = Keyring(auth, settings.tokens, verify, self._unknown, are_keys_current=is_current)

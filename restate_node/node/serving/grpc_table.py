@@ -44,7 +44,7 @@ from restate_node.runtime.real.control_plane.handlers import (
 )
 from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId
-from restate_node.types.messages.backups import RestoreOrder
+from restate_node.types.messages.backups import RestoreSpec
 from restate_node.types.messages.grpc_methods import StreamMethod
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.nodes import Role
@@ -186,7 +186,7 @@ def _backup(node: Node) -> BackupSvc:
 
 
 def _restore(node: Node, request: RestoreRequest) -> AsyncIterator[Report]:
-    order = RestoreOrder(
+    order = RestoreSpec(
         request.source,
         request.to_ms if request.HasField("to_ms") else None,
         request.num_partitions if request.HasField("num_partitions") else None,

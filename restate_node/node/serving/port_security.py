@@ -12,7 +12,7 @@ from restate_node.access.audit import Refusals
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.protocol.access.principals import ANONYMOUS, Denial
-from restate_node.protocol.peer_names import are_allowed
+from restate_node.protocol.peer_verification import are_allowed
 from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
 from restate_node.runtime.real.sockets.certificates import Certificates
 from restate_node.runtime.real.sockets.front_address import ListenAddress

@@ -5,6 +5,6 @@ keyring               token or network ─▶ principal
 claims                the claims of a signed token ─▶ principal
 principals            principal and role ─▶ allowed, 401 or 403
 unknown_credentials   a token or key that the node lacks ─▶ 503 for a while, then 401
-refusals              which refusals the log gets
+denial_sampling       which refusals the log gets
 exposure              whether the port for nodes leads around all this
 """

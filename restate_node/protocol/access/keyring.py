@@ -18,10 +18,15 @@ from math import inf
 from typing import Any, Final, TypeAlias
 
 from restate_node.protocol.access.claims import principal_of
-from restate_node.protocol.access.principals import NEVER_MS, Principal, Stranger, with_included
+from restate_node.protocol.access.principals import (
+    NEVER_MS,
+    Principal,
+    Unauthenticated,
+    with_included,
+)
 from restate_node.protocol.access.unknown_credentials import (
     KEY_FETCH_GRACE_MS,
-    UnknownCredentials,
+    UnknownCredentialCache,
     key_digest,
 )
 from restate_node.types.cluster.access import (
@@ -37,7 +42,7 @@ from restate_node.types.options.auth import AuthOptions, NetworkOptions
 VERIFIED_MAX: Final = 4096
 ADDRESSES_MAX: Final = 1024
 SIGNED_BYTES_MAX: Final = 16 * 1024
-NO_TOKEN: Final = Stranger(
+NO_TOKEN: Final = Unauthenticated(
     "this needs a token: send the header Authorization: Bearer TOKEN", has_token=False
 )
 _UNKNOWN: Final = "the token is not known: it is wrong, or was revoked"
@@ -58,12 +63,12 @@ class Keyring:
         options: AuthOptions,
         tokens: Iterable[TokenEntry] = (),
         verify: Verify | None = None,
-        unknown: UnknownCredentials | None = None,
+        unknown: UnknownCredentialCache | None = None,
         *,
         are_keys_current: bool = True,
     ) -> None:
         """The keys are current if the last request to the identity provider has succeeded."""
-        self._unknown = unknown or UnknownCredentials()
+        self._unknown = unknown or UnknownCredentialCache()
         self._key_grace_ms: float = 0
         if options.jwt.jwks_url is not None:
             self._key_grace_ms = KEY_FETCH_GRACE_MS if are_keys_current else inf
@@ -74,7 +79,7 @@ class Keyring:
         self._networks = list(_networks(options.networks))
         self.by_address = lru_cache(ADDRESSES_MAX)(self._by_address)
 
-    def by_token(self, token: bytes, now_ms: int, grace_ms: int = 0) -> Principal | Stranger:
+    def by_token(self, token: bytes, now_ms: int, grace_ms: int = 0) -> Principal | Unauthenticated:
         """Its owner. For `grace_ms`, this node's files may just be late with the token or key."""
         digest = sha256(token).digest()
         found = self._listed.get(digest) or self._verified.get(digest)
@@ -84,15 +89,17 @@ class Keyring:
 
     def _by_signature(
         self, token: bytes, digest: bytes, now_ms: int, grace_ms: int
-    ) -> Principal | Stranger:
+    ) -> Principal | Unauthenticated:
         if self._verify is None or token.count(b".") != 2:
             is_ours = token.startswith(_PREFIX)
             if is_ours and self._unknown.may_arrive(digest, now_ms, grace_ms):
                 reason = _NOT_NOW.format("it is not in this node's file")
-                return Stranger(reason, is_ours, is_retryable=True)
-            return Stranger(_UNKNOWN, is_ours)
+                return Unauthenticated(reason, is_ours, is_retryable=True)
+            return Unauthenticated(_UNKNOWN, is_ours)
         if len(token) > SIGNED_BYTES_MAX:
-            return Stranger(f"the token is larger than {SIGNED_BYTES_MAX} bytes: leave out claims")
+            return Unauthenticated(
+                f"the token is larger than {SIGNED_BYTES_MAX} bytes: leave out claims"
+            )
         claims = None
         try:
             claims = self._verify(token)
@@ -101,8 +108,8 @@ class Keyring:
             if isinstance(error, UnknownSigningKey) and self._unknown.may_arrive(
                 key_digest(error.key_id), now_ms, max(grace_ms, self._key_grace_ms)
             ):
-                return Stranger(_NOT_NOW.format(error), is_retryable=True)
-            return Stranger(f"the token is not accepted: {error}", claims is not None)
+                return Unauthenticated(_NOT_NOW.format(error), is_retryable=True)
+            return Unauthenticated(f"the token is not accepted: {error}", claims is not None)
         if now_ms >= found.expires_at_ms:
             return _expired(found)
         if len(self._verified) >= VERIFIED_MAX:
@@ -110,7 +117,7 @@ class Keyring:
         self._verified[digest] = found
         return found
 
-    def _by_address(self, host: str) -> Principal | Stranger:
+    def _by_address(self, host: str) -> Principal | Unauthenticated:
         """A client has the roles of all networks that contain its address. The two addresses of
         `localhost` count as one, because its resolver chooses between them.
         """
@@ -139,8 +146,8 @@ def _principal(token: TokenEntry) -> Principal:
     return Principal.of(token.name, grants, expires_at_ms, has_shared_scope=is_shared)
 
 
-def _expired(principal: Principal) -> Stranger:
-    return Stranger(f"the token of {principal.name} has expired", True, principal.name)
+def _expired(principal: Principal) -> Unauthenticated:
+    return Unauthenticated(f"the token of {principal.name} has expired", True, principal.name)
 
 
 def _networks(options: NetworkOptions) -> Iterator[tuple[IPv4Network | IPv6Network, AccessRole]]:

@@ -130,7 +130,7 @@ class Principal(msgspec.Struct, frozen=True):
         return Denial(403, reason, "insufficient_scope", roles)
 
 
-class Stranger(msgspec.Struct, frozen=True):
+class Unauthenticated(msgspec.Struct, frozen=True):
     """A caller without a valid token."""
 
     reason: str

@@ -26,7 +26,7 @@ def key_digest(key_id: str | None) -> bytes:
     return sha256(f"key {key_id!a}".encode()).digest()
 
 
-class UnknownCredentials:
+class UnknownCredentialCache:
     """Those of one process, by their digests. It outlives the keyrings."""
 
     def __init__(self) -> None:

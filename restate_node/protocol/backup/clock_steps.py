@@ -30,7 +30,7 @@ STEPS_MAX: Final = 32
 assert TOLERANCE_MS < LEAP_MS_MIN, "clocks that agree make no leap"
 
 
-class Stamp(NamedTuple):
+class IncrementTimes(NamedTuple):
     """The times of a new increment."""
 
     complete_ms: int
@@ -46,18 +46,20 @@ def stamp(
     *,
     elapsed_ms: int | None,
     interval_ms: int,
-) -> Stamp:
+) -> IncrementTimes:
     """The times of the increment after `former`. `began_ms` is None unless it is whole.
     `elapsed_ms` is the monotonic time since `former`, which only its uploader knows.
     """
     if former is None:
-        return Stamp(began_ms or 0, now_ms)
+        return IncrementTimes(began_ms or 0, now_ms)
     moved_ms = now_ms - former.written_ms - (elapsed_ms or 0)
     ahead_ms_max = interval_ms + LEAP_MS_MIN if elapsed_ms is None else TOLERANCE_MS
     if -TOLERANCE_MS <= moved_ms <= ahead_ms_max:
-        return Stamp(max(former.complete_ms, began_ms or 0), max(former.written_ms, now_ms))
+        return IncrementTimes(
+            max(former.complete_ms, began_ms or 0), max(former.written_ms, now_ms)
+        )
     complete_ms = former.complete_ms + min(0, moved_ms) if began_ms is None else began_ms
-    return Stamp(complete_ms, now_ms, ClockStep(number, former.complete_ms, now_ms))
+    return IncrementTimes(complete_ms, now_ms, ClockStep(number, former.complete_ms, now_ms))
 
 
 def steps_to_keep(steps: Sequence[ClockStep], oldest: FullBackup | None) -> tuple[ClockStep, ...]:
@@ -74,7 +76,7 @@ def steps_to_keep(steps: Sequence[ClockStep], oldest: FullBackup | None) -> tupl
     return tuple(kept)
 
 
-class Span(NamedTuple):
+class RestorableSpan(NamedTuple):
     """The times that one full backup restores in one era, or in the leap after it."""
 
     times: TimeRange
@@ -84,19 +86,21 @@ class Span(NamedTuple):
     """The number of the increment that began it, or 0. None for a leap."""
 
 
-def spans_of(full: FullBackup, end: Increment, steps: Sequence[ClockStep]) -> Iterator[Span]:
+def spans_of(
+    full: FullBackup, end: Increment, steps: Sequence[ClockStep]
+) -> Iterator[RestorableSpan]:
     """The times from a full backup to the end of its series, without doubtful leaps."""
     era = max((step.number for step in steps if step.number <= full.last), default=0)
     first, from_ms = full.last, full.at_ms
     for step in (step for step in steps if full.last < step.number <= end.number):
-        yield Span(TimeRange(from_ms, max(from_ms, step.before_ms)), first, era)
+        yield RestorableSpan(TimeRange(from_ms, max(from_ms, step.before_ms)), first, era)
         if not step.is_back and not _is_crossed(step, steps):
-            yield Span(step.times, first, None)
+            yield RestorableSpan(step.times, first, None)
         era, first, from_ms = step.number, step.number, step.after_ms
-    yield Span(TimeRange(from_ms, max(from_ms, end.complete_ms)), first, era)
+    yield RestorableSpan(TimeRange(from_ms, max(from_ms, end.complete_ms)), first, era)
 
 
-def shown_twice(spans: Iterable[Span]) -> list[TimeRange]:
+def shown_twice(spans: Iterable[RestorableSpan]) -> list[TimeRange]:
     """The times that two eras of one history have."""
     eras = [span for span in spans if span.era is not None]
     shared = (_overlap(a.times, b.times) for a, b in combinations(eras, 2) if a.era != b.era)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.backup.ranges import Base
-from restate_node.types.messages.backups import RestoreTime
+from restate_node.protocol.backup.recovery_windows import BaseBackup
+from restate_node.types.messages.backups import RestoreEstimate
 
 CORES: Final = 2
 RECORDS_PER_MS: Final = 10
@@ -25,7 +25,7 @@ def work_ms(*, records: int = 0, size_bytes: int = 0) -> int:
     return records // RECORDS_PER_MS + size_bytes // BYTES_PER_MS
 
 
-def restore_time(base: Base) -> RestoreTime | None:
+def restore_time(base: BaseBackup) -> RestoreEstimate | None:
     """Estimate how long a restore takes; None if the first increment cannot be read."""
     start, end = base.start, base.end
     if start is None:
@@ -35,4 +35,4 @@ def restore_time(base: Base) -> RestoreTime | None:
     replay_ms = work_ms(records=longest, size_bytes=base.record_bytes)
     replay_ms += (end.number - start.number) * INCREMENT_MS
     total_ms = replay_ms + work_ms(size_bytes=base.full.size_bytes)
-    return RestoreTime(total_ms, replay_ms, sum(records))
+    return RestoreEstimate(total_ms, replay_ms, sum(records))

@@ -25,7 +25,6 @@ from restate_node.protocol.partition.flow.scheduler import ROOT_ID
 from restate_node.protocol.partition.rows import (
     backlog_table,
     bookmark_table,
-    carried_table,
     invocation_table,
     journal_table,
     promise_table,
@@ -36,6 +35,7 @@ from restate_node.protocol.partition.rows import (
     tables,
     timer_table,
     value_table,
+    workflow_transfer_table,
 )
 from restate_node.protocol.partition.rows.tables import (
     KIND_BYTES,
@@ -44,13 +44,13 @@ from restate_node.protocol.partition.rows.tables import (
     TableReader,
 )
 from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.types.cooperative import Steps
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.large_values import LargeValue, Piece, Reference, reference_in
 from restate_node.types.execution.schedules import SCHEDULES_KEY
 from restate_node.types.execution.timers import TimerKind
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.partitions import KeyRange, Partition, PartitionTable
-from restate_node.types.steps import Steps
 
 _KEY_BYTES: Final = 8
 _BY_ID: Final = (
@@ -59,7 +59,7 @@ _BY_ID: Final = (
     journal_table.ENTRY,
     journal_table.NOTIFICATION,
     journal_table.EVENT,
-    carried_table.CARRIED,
+    workflow_transfer_table.CARRIED,
     stream_table.STREAM,
     tree.COUNTER,
     tree.QUEUE,
@@ -96,7 +96,7 @@ def children_of(parent: Partition, factor: int) -> list[Partition]:
     ]
 
 
-class Split:
+class PartitionSplit:
     """One parent and its children. The driver may replace the transactions between two steps."""
 
     def __init__(
@@ -177,21 +177,21 @@ class Split:
                 into.put(backlog_table.push(into, producer, own))
 
     def _attach_scopes(self) -> Steps[None]:
-        root = tree.Tree(self._rows).find(tree.Root, tree.ROOT)
+        root = tree.QueueTree(self._rows).find(tree.Root, tree.ROOT)
         if root is None:
             return
         for into in self._into.values():
-            new = tree.Tree(into)
+            new = tree.QueueTree(into)
             new.ensure(replace(root, first=None, last=None))
             into.put(new.mutations())
         key = root.first
         while key is not None:
             into = self._into[self._child_at(key, KIND_BYTES)]
-            new = tree.Tree(into)
+            new = tree.QueueTree(into)
             own_root = new.get(tree.Root, tree.ROOT)
             new.insert(own_root, new.get(tree.Counter, key), after=own_root.last)
             into.put(new.mutations())
-            key = tree.Tree(self._rows).get(tree.Counter, key).behind
+            key = tree.QueueTree(self._rows).get(tree.Counter, key).behind
             yield
 
     def _copy_values(self, child: PartitionId) -> Steps[None]:

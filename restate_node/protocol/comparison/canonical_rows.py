@@ -29,7 +29,7 @@ from restate_node.protocol.partition.rows import (
     tables,
     value_table,
 )
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.execution.invocations import Invocation
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.schedules import ScheduleRecord
@@ -50,7 +50,7 @@ RECORDS: Final[dict[bytes, Any]] = {
     tree.ROOT: tree.Root,
     tree.COUNTER: tree.Counter,
     tree.QUEUE: tree.Queue,
-    tree.TICKET: tree.Ticket,
+    tree.TICKET: tree.QueueEntry,
 }
 """The kinds of rows whose values are records. Other values are bytes that no release changes."""
 
@@ -67,7 +67,7 @@ def canonical_row(stored: tables.TableReader, key: bytes, row: bytes) -> bytes:
         if large_results.is_split(key, row):
             row = large_results.joined(key, row, stored.get(large_results.result_key(key)))
         return _encode(_without_trace(decoder.decode(row)))
-    except (*UNDECODABLE, tables.CorruptTable, NewerFormat):
+    except (*UNDECODABLE, tables.CorruptTable, UnsupportedFormat):
         return row
 
 

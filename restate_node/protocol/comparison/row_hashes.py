@@ -17,9 +17,9 @@ from xxhash import xxh3_64_intdigest
 from restate_node.protocol.comparison.canonical_rows import canonical_row
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.types.cooperative import Steps
 from restate_node.types.data_format import HIGHEST_FORMAT
 from restate_node.types.messages.comparisons import HashRows, RowHashes
-from restate_node.types.steps import Steps
 
 BUCKETS: Final = 1024
 ROWS_PER_STEP: Final = 512

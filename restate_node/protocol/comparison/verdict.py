@@ -31,7 +31,7 @@ RETRY_MS: Final = 60 * 60 * 1000
 Answers: TypeAlias = Mapping[PlainNodeId, RowHashes]
 
 
-class Result(Enum):
+class ComparisonStatus(Enum):
     """The result of a comparison."""
 
     EQUAL = "equal"
@@ -48,10 +48,10 @@ class DifferingKey(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class ComparisonResult:
     """The outcome of one comparison. `keys` are the first ones that were found."""
 
-    result: Result
+    result: ComparisonStatus
     lsn: Lsn
     rows: int
     compared: tuple[PlainNodeId, ...]
@@ -60,14 +60,14 @@ class Verdict:
     keys: tuple[DifferingKey, ...] = ()
 
 
-def judge(lsn: Lsn, answers: Answers, silent: Mapping[PlainNodeId, str]) -> Verdict:
+def judge(lsn: Lsn, answers: Answers, silent: Mapping[PlainNodeId, str]) -> ComparisonResult:
     """The verdict, still without keys. Each replica MUST be in one of the two mappings."""
     if differing_buckets(answers):
-        result = Result.DIFFERENT
+        result = ComparisonStatus.DIFFERENT
     else:
-        result = Result.EQUAL if answers and not silent else Result.UNKNOWN
+        result = ComparisonStatus.EQUAL if answers and not silent else ComparisonStatus.UNKNOWN
     rows = max((answer.rows for answer in answers.values()), default=0)
-    return Verdict(result, lsn, rows, tuple(sorted(answers)), silent)
+    return ComparisonResult(result, lsn, rows, tuple(sorted(answers)), silent)
 
 
 def differing_buckets(answers: Answers) -> frozenset[int]:

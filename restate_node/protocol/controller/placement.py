@@ -32,7 +32,7 @@ import msgspec
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.leaders import AppointLeader, appointments
 from restate_node.protocol.controller.replica_sets import (
-    WantedReplicas,
+    DesiredReplicas,
     latest_set,
     wanted_replica_sets,
 )
@@ -45,7 +45,7 @@ class SetInitialReplicas(msgspec.Struct, frozen=True):
     """Write the first current replica set (`EpochMetadata.set_initial_current`)."""
 
     partition: PartitionId
-    wanted: WantedReplicas
+    wanted: DesiredReplicas
     reason: str
 
 
@@ -53,7 +53,7 @@ class ReconfigurePartition(msgspec.Struct, frozen=True):
     """Write the next replica set (`EpochMetadata.reconfigure`)."""
 
     partition: PartitionId
-    wanted: WantedReplicas
+    wanted: DesiredReplicas
     reason: str
 
 
@@ -85,7 +85,7 @@ def unplaceable(view: ClusterView) -> list[PartitionId]:
 
 
 def _place(
-    view: ClusterView, partition: PartitionId, wanted: WantedReplicas | None
+    view: ClusterView, partition: PartitionId, wanted: DesiredReplicas | None
 ) -> Decision | None:
     epoch = view.epochs.get(partition)
     if epoch is not None and (ready := _why_complete(view, partition, epoch)) is not None:
@@ -118,7 +118,7 @@ def _is_disabled(view: ClusterView, node: PlainNodeId) -> bool:
     return entry is None or entry.worker_state is WorkerState.DISABLED
 
 
-def _why_reconfigure(epoch: EpochMetadata, wanted: WantedReplicas) -> str | None:
+def _why_reconfigure(epoch: EpochMetadata, wanted: DesiredReplicas) -> str | None:
     latest = epoch.next or epoch.current
     assert latest is not None, "a placed partition has a replica set"
     if latest.replication != wanted.replication:

@@ -39,14 +39,14 @@ ReplicaSet: TypeAlias = tuple[PlainNodeId, ...]
 _HASH_SEED = 7046029254386353131
 
 
-class WantedReplicas(msgspec.Struct, frozen=True):
+class DesiredReplicas(msgspec.Struct, frozen=True):
     """The replica set that a partition should have, and the replication that it satisfies."""
 
     replication: ReplicationProperty
     replica_set: ReplicaSet
 
 
-def wanted_replica_sets(view: ClusterView) -> dict[PartitionId, WantedReplicas]:
+def wanted_replica_sets(view: ClusterView) -> dict[PartitionId, DesiredReplicas]:
     """The replica sets of all partitions that can be placed. The others are missing from the
     result.
     """
@@ -69,14 +69,14 @@ def latest_set(epoch: EpochMetadata | None) -> ReplicaSet:
     return () if latest is None else latest.replica_set
 
 
-def _everywhere(view: ClusterView) -> dict[PartitionId, WantedReplicas]:
+def _everywhere(view: ClusterView) -> dict[PartitionId, DesiredReplicas]:
     """One replica on each host. Its members take the partitions in turn."""
     hosts = by_host(view.workers()).values()
     if not hosts:
         return {}
     replication = ReplicationProperty.of_nodes(len(hosts))
     return {
-        partition: WantedReplicas(replication, tuple(h[partition % len(h)].id for h in hosts))
+        partition: DesiredReplicas(replication, tuple(h[partition % len(h)].id for h in hosts))
         for partition in view.partitions()
         if not _is_frozen(view, partition)
     }
@@ -146,8 +146,10 @@ class _Assignment:
             if not self._move_one():
                 return
 
-    def result(self) -> dict[PartitionId, WantedReplicas]:
-        return {p: WantedReplicas(self.replication, tuple(nodes)) for p, nodes in self.sets.items()}
+    def result(self) -> dict[PartitionId, DesiredReplicas]:
+        return {
+            p: DesiredReplicas(self.replication, tuple(nodes)) for p, nodes in self.sets.items()
+        }
 
     def _move_one(self) -> bool:
         fullest_first = sorted(self.eligible, key=lambda n: (-self.load[n], n))

@@ -53,7 +53,7 @@ from restate_node.types.nodes import (
 from restate_node.types.partitions import EpochMetadata, PartitionTable
 
 
-class Step(Enum):
+class RetirementStep(Enum):
     """The steps, in their order."""
 
     DRAIN = "drain"
@@ -79,19 +79,19 @@ class Retirement:
     together: frozenset[PlainNodeId] = frozenset()
     """Other nodes that retire at the same time."""
 
-    def remaining(self) -> dict[Step, int]:
+    def remaining(self) -> dict[RetirementStep, int]:
         """The steps that are left, in order, each with the number of things that it changes."""
         node, epochs = self.node, self.epochs.values()
         segments = len(ended_loglets(self.logs, node.id)) + len(open_segments(self.logs, node.id))
         counts = {
-            Step.DRAIN: int(self.drained() != node),
-            Step.LEADERS: sum(_leads(node, epoch) for epoch in epochs),
-            Step.REPLICAS: sum(node.id in epoch.replicas for epoch in epochs),
-            Step.OPEN_SEGMENTS: len(self.open_logs()),
-            Step.RELEASE: int(segments > 0 and node.storage_state not in LEFT),
-            Step.OLD_SEGMENTS: segments,
-            Step.VOTE: int(_votes(node)),
-            Step.REMOVAL: 1,
+            RetirementStep.DRAIN: int(self.drained() != node),
+            RetirementStep.LEADERS: sum(_leads(node, epoch) for epoch in epochs),
+            RetirementStep.REPLICAS: sum(node.id in epoch.replicas for epoch in epochs),
+            RetirementStep.OPEN_SEGMENTS: len(self.open_logs()),
+            RetirementStep.RELEASE: int(segments > 0 and node.storage_state not in LEFT),
+            RetirementStep.OLD_SEGMENTS: segments,
+            RetirementStep.VOTE: int(_votes(node)),
+            RetirementStep.REMOVAL: 1,
         }
         return {step: count for step, count in counts.items() if count}
 
@@ -246,11 +246,11 @@ class Retirement:
         return False
 
 
-def joint_steps(retirements: Sequence[Retirement]) -> dict[Step, tuple[Retirement, int]]:
+def joint_steps(retirements: Sequence[Retirement]) -> dict[RetirementStep, tuple[Retirement, int]]:
     """The steps that are left of all, in order: who takes each next, and their total count."""
     remaining = [(one, one.remaining()) for one in retirements]
-    steps: dict[Step, tuple[Retirement, int]] = {}
-    for step in Step:
+    steps: dict[RetirementStep, tuple[Retirement, int]] = {}
+    for step in RetirementStep:
         if takers := [one for one, left in remaining if step in left]:
             steps[step] = takers[0], sum(left.get(step, 0) for _, left in remaining)
     return steps

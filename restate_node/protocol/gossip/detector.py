@@ -6,12 +6,12 @@ connection to it stays open, the limit is three times as long. Other nodes pass 
 nodes that cannot reach each other still consider each other alive, and `gossip.links` finds them a
 detour.
 
-    tick ─────────────▶ Send (two peers that are up, now and then one that is dead)
+    tick ─────────────▶ SendGossip (two peers that are up, now and then one that is dead)
                         Ask (peers not heard yet, and those silent for half the threshold)
                         Probe (links without traffic), LinksChanged
     gossip received ──▶ merge beats (greater wins) ──▶ judge ──▶ StatesChanged
                         merge leaderships (higher epoch wins) ─▶ LeadersChanged
-    ready, failing over, own leadership ──▶ Send to all, at once
+    ready, failing over, own leadership ──▶ SendGossip to all, at once
 
 It doubts this node before it declares others dead:
 
@@ -35,26 +35,26 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.gossip.effects import (
-    Ask,
     Effect,
     LeadersChanged,
     LinksChanged,
     Probe,
-    Send,
+    RequestGossip,
+    SendGossip,
     StatesChanged,
 )
 from restate_node.protocol.gossip.leaders import LeaderTable
-from restate_node.protocol.gossip.links import LinkRules, Links
-from restate_node.protocol.gossip.peer import JudgingRules, PeerRecord
-from restate_node.protocol.gossip.time import PatientTime
+from restate_node.protocol.gossip.links import LinkMonitor, LinkThresholds
+from restate_node.protocol.gossip.peer import DetectorTimeouts, PeerRecord
+from restate_node.protocol.gossip.time import PauseAwareClock
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.gossip import (
-    Beat,
     DiskReport,
     Gossip,
+    Heartbeat,
     Leadership,
+    LifecyclePhase,
     NodeLiveness,
-    Phase,
 )
 from restate_node.types.options.gossip import GossipOptions
 
@@ -83,24 +83,24 @@ class FailureDetector:
         rng: Random,
         now: float,
     ) -> None:
-        self._me = Beat(me, instance_ts, 1, Phase.STARTING)
+        self._me = Heartbeat(me, instance_ts, 1, LifecyclePhase.STARTING)
         self._options = options
         self._rng = rng
         self._tick_s = options.tick_interval_ms / 1000
-        self._rules = JudgingRules(
+        self._rules = DetectorTimeouts(
             dead_after_s=options.failure_threshold * self._tick_s,
             probation_s=options.suspect_interval_ms / 1000,
         )
         self._lonely_s = max(options.loneliness_threshold, options.failure_threshold) * self._tick_s
-        link_rules = LinkRules(
+        link_rules = LinkThresholds(
             probe_after_s=self._rules.dead_after_s / 2,
             broken_after_beats=2 * options.failure_threshold,
             silent_after_s=self._lonely_s,
             probation_s=self._rules.probation_s,
         )
-        self._links = Links(me.id, link_rules, rng)
+        self._links = LinkMonitor(me.id, link_rules, rng)
         self._known_links = LinksChanged()
-        self._time = PatientTime(self._tick_s, now)
+        self._time = PauseAwareClock(self._tick_s, now)
         self._peers: dict[PlainNodeId, PeerRecord] = {}
         self._leaders = LeaderTable()
         self._full_since: dict[PlainNodeId, float] = {}
@@ -114,7 +114,7 @@ class FailureDetector:
     # ------------------------------------------------------------ what is known
 
     @property
-    def phase(self) -> Phase:
+    def phase(self) -> LifecyclePhase:
         return self._me.phase
 
     def is_lonely(self, now: float) -> bool:
@@ -170,7 +170,7 @@ class FailureDetector:
         for node in self._full_since.keys() - {*self._peers, self._me.node.id}:
             del self._full_since[node]
         unknown = [node for node in self._peers if node not in before][:ASKED_PEERS_MAX]
-        asked = [Ask(unknown, self._gossip(now, unix_ms, ()))] if unknown else []
+        asked = [RequestGossip(unknown, self._gossip(now, unix_ms, ()))] if unknown else []
         return [self._states_changed(), *asked]
 
     def received(self, gossip: Gossip, now: float) -> list[Effect]:
@@ -215,10 +215,10 @@ class FailureDetector:
         gossip = self._gossip(now, unix_ms, self._leaderships_of_tick())
         receivers = self._peers_to_tell()
         if receivers:
-            effects.append(Send(receivers, gossip))
+            effects.append(SendGossip(receivers, gossip))
         asked = self._peers_to_ask(self._time.at(now))
         if asked:
-            effects.append(Ask(asked, gossip))
+            effects.append(RequestGossip(asked, gossip))
         return effects
 
     def judge_links(self, answered: Container[PlainNodeId], now: float) -> list[Effect]:
@@ -232,11 +232,11 @@ class FailureDetector:
             effects.append(links)
         return effects
 
-    def enter(self, phase: Phase, now: float, unix_ms: int) -> list[Effect]:
+    def enter(self, phase: LifecyclePhase, now: float, unix_ms: int) -> list[Effect]:
         """Mark this node as ready or about to leave. An earlier phase is ignored."""
         if phase <= self._me.phase:
             return []
-        self._me = Beat(self._me.node, self._me.instance_ts, self._me.beat, phase)
+        self._me = Heartbeat(self._me.node, self._me.instance_ts, self._me.beat, phase)
         self._beat(now)
         return [self._states_changed(), *self.flush(now, unix_ms)]
 
@@ -258,7 +258,7 @@ class FailureDetector:
         up = self._peers_up()
         if len(up) > URGENT_PEERS_MAX:
             up = self._rng.sample(up, URGENT_PEERS_MAX)
-        return [Send(up, self._gossip(now, unix_ms, self._leaders.take_news()))] if up else []
+        return [SendGossip(up, self._gossip(now, unix_ms, self._leaders.take_news()))] if up else []
 
     def answer(self, now: float, unix_ms: int) -> Gossip:
         """The answer to a peer that asks."""
@@ -301,7 +301,7 @@ class FailureDetector:
     def _beat(self, now: float) -> None:
         if not self.is_lonely(now):
             me = self._me
-            self._me = Beat(me.node, me.instance_ts, me.beat + 1, me.phase, self._links.broken)
+            self._me = Heartbeat(me.node, me.instance_ts, me.beat + 1, me.phase, self._links.broken)
 
     def _gossip(self, now: float, unix_ms: int, leaderships: tuple[Leadership, ...]) -> Gossip:
         beats = tuple(peer.as_beat() for peer in self._peers.values() if peer.beat)
@@ -342,15 +342,15 @@ class FailureDetector:
         return due[:ASKED_PEERS_MAX]
 
 
-def _own_state(phase: Phase) -> NodeLiveness:
+def _own_state(phase: LifecyclePhase) -> NodeLiveness:
     match phase:
-        case Phase.STARTING:
+        case LifecyclePhase.STARTING:
             return NodeLiveness.SUSPECT
-        case Phase.READY:
+        case LifecyclePhase.READY:
             return NodeLiveness.ALIVE
-        case Phase.FAILING_OVER:
+        case LifecyclePhase.FAILING_OVER:
             return NodeLiveness.FAILING_OVER
 
 
-def _is_older_life(heard: Beat, known: PeerRecord) -> bool:
+def _is_older_life(heard: Heartbeat, known: PeerRecord) -> bool:
     return (heard.node.generation, heard.instance_ts) < (known.node.generation, known.instance_ts)

@@ -11,14 +11,14 @@ from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.messages.gossip import BrokenLink, Gossip, Leadership, NodeLiveness
 
 
-class Send(msgspec.Struct, frozen=True):
+class SendGossip(msgspec.Struct, frozen=True):
     """Send to these peers, without an answer."""
 
     peers: Sequence[PlainNodeId]
     gossip: Gossip
 
 
-class Ask(msgspec.Struct, frozen=True):
+class RequestGossip(msgspec.Struct, frozen=True):
     """Send to these peers, and pass their answers to `received`."""
 
     peers: Sequence[PlainNodeId]
@@ -51,4 +51,6 @@ class LeadersChanged(msgspec.Struct, frozen=True):
     leaders: Mapping[PartitionId, Leadership]
 
 
-Effect: TypeAlias = Send | Ask | Probe | LinksChanged | StatesChanged | LeadersChanged
+Effect: TypeAlias = (
+    SendGossip | RequestGossip | Probe | LinksChanged | StatesChanged | LeadersChanged
+)

@@ -31,7 +31,7 @@ from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
 Peers = Mapping[PlainNodeId, PeerRecord]
 
 
-class LinkRules(msgspec.Struct, frozen=True):
+class LinkThresholds(msgspec.Struct, frozen=True):
     """The limits for a link without answers."""
 
     probe_after_s: float
@@ -51,10 +51,10 @@ class _Link:
     through: PlainNodeId | None = None
 
 
-class Links:
+class LinkMonitor:
     """The links from one node to all other nodes."""
 
-    def __init__(self, me: PlainNodeId, rules: LinkRules, rng: Random) -> None:
+    def __init__(self, me: PlainNodeId, rules: LinkThresholds, rng: Random) -> None:
         self._me = me
         self._rules = rules
         self._rng = rng

@@ -32,13 +32,19 @@ from typing import Final
 import msgspec
 
 from restate_node.types.ids import GenerationalNodeId
-from restate_node.types.messages.gossip import Beat, BrokenLink, DiskReport, NodeLiveness, Phase
+from restate_node.types.messages.gossip import (
+    BrokenLink,
+    DiskReport,
+    Heartbeat,
+    LifecyclePhase,
+    NodeLiveness,
+)
 
 BUSY_FACTOR: Final = 3
 """A node whose connection is open may be silent for so many times the usual limit."""
 
 
-class JudgingRules(msgspec.Struct, frozen=True):
+class DetectorTimeouts(msgspec.Struct, frozen=True):
     """The time limits for changes of state, in seconds."""
 
     dead_after_s: float
@@ -84,7 +90,7 @@ class PeerRecord:
         self.beat = 0
         self.broken_links: tuple[BrokenLink, ...] = ()
         self.disk: DiskReport | None = None
-        self.phase = Phase.STARTING
+        self.phase = LifecyclePhase.STARTING
         self.state = NodeLiveness.SUSPECT
         self.heard_at: float | None = None
         self._known_since = at
@@ -107,7 +113,7 @@ class PeerRecord:
         if node.generation > self.node.generation:
             self._begin(node, 0, at)
 
-    def hear(self, heard: Beat, at: float, now: float, *, direct: bool) -> None:
+    def hear(self, heard: Heartbeat, at: float, now: float, *, direct: bool) -> None:
         """Merge a beat; `direct` if it came from the node itself and proves that it lives."""
         life = (heard.node.generation, heard.instance_ts)
         known = (self.node.generation, self.instance_ts)
@@ -135,7 +141,7 @@ class PeerRecord:
         if self.heard_at is not None:
             self.heard_at = max(self.heard_at, not_before)
 
-    def judge(self, at: float, rules: JudgingRules, *, may_accuse: bool) -> bool:
+    def judge(self, at: float, rules: DetectorTimeouts, *, may_accuse: bool) -> bool:
         """Decide the state of the peer. Returns whether it changed."""
         before = self.state
         if at - self.silent_since <= self._patience_s(rules):
@@ -146,23 +152,23 @@ class PeerRecord:
             self._probation_until = None
         return self.state is not before
 
-    def _patience_s(self, rules: JudgingRules) -> float:
+    def _patience_s(self, rules: DetectorTimeouts) -> float:
         return rules.busy_until_s if self.is_connected else rules.dead_after_s
 
-    def _audible(self, at: float, rules: JudgingRules) -> NodeLiveness:
+    def _audible(self, at: float, rules: DetectorTimeouts) -> NodeLiveness:
         if not self.is_heard:
             return NodeLiveness.SUSPECT
         if self.state is NodeLiveness.DEAD and self._pause_s < rules.busy_until_s:
             self._relapsed = False
-        if self.phase is Phase.FAILING_OVER:
+        if self.phase is LifecyclePhase.FAILING_OVER:
             return NodeLiveness.FAILING_OVER
         if self._relapsed and not self._passed_probation(at, rules):
             return NodeLiveness.SUSPECT
-        if self.phase is Phase.STARTING and at < self._known_since + rules.probation_s:
+        if self.phase is LifecyclePhase.STARTING and at < self._known_since + rules.probation_s:
             return NodeLiveness.SUSPECT
         return NodeLiveness.ALIVE
 
-    def _passed_probation(self, at: float, rules: JudgingRules) -> bool:
+    def _passed_probation(self, at: float, rules: DetectorTimeouts) -> bool:
         if self._probation_until is None:
             self._probation_until = at + rules.probation_s
         if at < self._probation_until:
@@ -170,6 +176,6 @@ class PeerRecord:
         self._relapsed, self._probation_until = False, None
         return True
 
-    def as_beat(self) -> Beat:
+    def as_beat(self) -> Heartbeat:
         """The beat of this peer, to pass on to other nodes."""
-        return Beat(self.node, self.instance_ts, self.beat, self.phase, self.broken_links)
+        return Heartbeat(self.node, self.instance_ts, self.beat, self.phase, self.broken_links)

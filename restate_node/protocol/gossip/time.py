@@ -16,7 +16,7 @@ STEP_TICKS_MAX: Final = 3
 """A step longer than this many ticks means that this node itself was stalled."""
 
 
-class PatientTime:
+class PauseAwareClock:
     """Seconds that count, since the start. Driven by the ticks of `gossip.FailureDetector`."""
 
     __slots__ = ("_elapsed", "_stepped_at", "_tick_s")

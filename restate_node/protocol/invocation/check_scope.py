@@ -14,16 +14,16 @@ from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
 from restate_node.types.execution.replays import (
     EXPLICIT_RECOVERY,
     Journal,
-    Misfit,
-    MisfitCause,
-    Skipped,
+    Mismatch,
+    MismatchCause,
+    ReplaySkipped,
     Verdict,
 )
 from restate_node.types.execution.schema import Deployment, Schema
 
-BY_REQUEST: Final = Skipped("the request skips it")
-_NO_SERVICE: Final = Misfit(MisfitCause.GONE, "the code has no such service")
-_NO_HANDLER: Final = Misfit(MisfitCause.GONE, "the code has no such handler")
+BY_REQUEST: Final = ReplaySkipped("the request skips it")
+_NO_SERVICE: Final = Mismatch(MismatchCause.GONE, "the code has no such service")
+_NO_HANDLER: Final = Mismatch(MismatchCause.GONE, "the code has no such handler")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,9 @@ class CheckScope:
         if handler not in found.handlers:
             return _NO_HANDLER
         if service_type not in (None, found.type.value):
-            return Misfit(MisfitCause.GONE, f"the code has this service as a {found.type.label}")
+            return Mismatch(
+                MismatchCause.GONE, f"the code has this service as a {found.type.label}"
+            )
         return None
 
 
@@ -122,5 +124,5 @@ def obstacle_to_replay(journal: Journal, code: Deployment) -> Verdict:
     version = version_of(journal, code)
     if not code.protocol_version_min <= version <= code.protocol_version_max:
         text = f"the SDK does not support version {version} of the protocol, which the journal has"
-        return Misfit(MisfitCause.VERSION, text)
+        return Mismatch(MismatchCause.VERSION, text)
     return None

@@ -20,11 +20,11 @@ SHOWN_CHARACTERS_MAX: Final = 100
 NOT_UPGRADED: Final = "hooks are not available until all nodes of the cluster are upgraded"
 
 
-class UnusableHook(Exception):
+class InvalidHookError(Exception):
     """No event can be sent to the hook. The text says what to change."""
 
 
-class FoundHook(NamedTuple):
+class ResolvedHook(NamedTuple):
     """Where events go."""
 
     target: Target
@@ -48,23 +48,25 @@ def hook_name(schema: Schema, defaults: HandlerDefaults, target: Target) -> str:
 
 def find_hook(
     schema: Schema, defaults: HandlerDefaults, formats: ClusterFormat, name: str, failing: str
-) -> FoundHook:
-    """The handler for the events of the service `failing`. Raises UnusableHook."""
+) -> ResolvedHook:
+    """The handler for the events of the service `failing`. Raises InvalidHookError."""
     if not formats.has(Feature.HOOKS):
-        raise UnusableHook(NOT_UPGRADED)
+        raise InvalidHookError(NOT_UPGRADED)
     try:
         service, key, handler = parse_hook_name(name)
     except ValueError as error:
-        raise UnusableHook(str(error)) from None
+        raise InvalidHookError(str(error)) from None
     found = schema.handler(service, handler, defaults)
     if found is None:
-        raise UnusableHook("no such handler is registered: register it first, or correct the name")
+        raise InvalidHookError(
+            "no such handler is registered: register it first, or correct the name"
+        )
     if found.kind.service_type is ServiceType.WORKFLOW:
-        raise UnusableHook("it is a workflow, which runs once: name a service or an object")
+        raise InvalidHookError("it is a workflow, which runs once: name a service or an object")
     if key and not found.kind.is_keyed:
-        raise UnusableHook("it is a service: leave out the key")
+        raise InvalidHookError("it is a service: leave out the key")
     key = (key or failing) if found.kind.is_keyed else ""
-    return FoundHook(Target(found.kind, service, handler, key), found.retention())
+    return ResolvedHook(Target(found.kind, service, handler, key), found.retention())
 
 
 def hook_problems(
@@ -79,5 +81,5 @@ def hook_problems(
         try:
             if name:
                 find_hook(schema, defaults, formats, name, where)
-        except UnusableHook as error:
+        except InvalidHookError as error:
             yield f"the hook {name[:SHOWN_CHARACTERS_MAX]!r} of {where} cannot be used: {error}"

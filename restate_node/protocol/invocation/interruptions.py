@@ -45,7 +45,7 @@ def obeys_request_to_suspend(failure: AttemptFailure) -> bool:
     return failure.next_retry_delay_ms == 0 and failure.behavior is FailureBehavior.RETRY
 
 
-class Interruptions:
+class InterruptionCounter:
     """Those of one run."""
 
     def __init__(self) -> None:

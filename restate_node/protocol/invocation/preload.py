@@ -28,7 +28,7 @@ _LAZY: Final = (MessageType.GET_LAZY_STATE_COMMAND, MessageType.GET_LAZY_STATE_K
 _READS: Final = frozenset((*_EAGER, *_LAZY))
 
 
-class Preload(Enum):
+class PreloadMode(Enum):
     """The choices besides a list of names."""
 
     ALL = auto()
@@ -37,11 +37,11 @@ class Preload(Enum):
 
 def preload_for(
     journal: Iterable[Entry], name_of: Callable[[Entry], str]
-) -> Preload | tuple[str, ...]:
+) -> PreloadMode | tuple[str, ...]:
     """The state with which a replay of this journal makes the same reads."""
     reads = [entry for entry in journal if entry.kind in _READS]
     if not any(entry.kind in _LAZY for entry in reads):
-        return Preload.ALL if reads else Preload.BY_SIZE
+        return PreloadMode.ALL if reads else PreloadMode.BY_SIZE
 
     def names(kind: MessageType) -> set[str]:
         return {name_of(entry) for entry in reads if entry.kind == kind}

@@ -18,14 +18,14 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TypeAlias
 
-from restate_node.protocol.invocation.chains import ChainRow, callers, held_back
+from restate_node.protocol.invocation.call_chains import ChainRow, callers, held_back
 from restate_node.types.execution.batches import BatchAction
 
 Position: TypeAlias = tuple[str, str, int]
 """Service, handler, and the number of the call among those to that handler."""
 
 
-class Repetition(Enum):
+class RestartEffect(Enum):
     """What the restarts of its callers do with a callee."""
 
     REPEATED = auto()
@@ -62,14 +62,14 @@ class JournalCalls:
 
 
 class JournalNeeded(Exception):
-    """Add this invocation to `Restarts.journals`, and ask again."""
+    """Add this invocation to `RestartGraph.journals`, and ask again."""
 
     def __init__(self, id: str) -> None:
         self.id = id
 
 
 @dataclass(frozen=True, slots=True)
-class Restarts:
+class RestartGraph:
     """The past and planned restarts in some chains. All methods raise JournalNeeded."""
 
     known: Mapping[str, ChainRow]
@@ -79,27 +79,27 @@ class Restarts:
     journals: dict[str, JournalCalls | None] = field(default_factory=dict[str, JournalCalls | None])
     """None for an invocation that is not retained."""
 
-    def repetition(self, callee: ChainRow) -> Repetition:
+    def repetition(self, callee: ChainRow) -> RestartEffect:
         """The nearest restart that does not keep the callee decides."""
         path = [callee]
         for above in callers(callee, BatchAction.RESTART, self.known):
             is_restarted = above.restarted_as is not None or above.id in self.planned
-            if is_restarted and (found := self._follow(above, path)) is not Repetition.KEPT:
+            if is_restarted and (found := self._follow(above, path)) is not RestartEffect.KEPT:
                 return found
             path.insert(0, above)
-        return Repetition.KEPT
+        return RestartEffect.KEPT
 
     def held_back_by(self, callee: ChainRow) -> list[str]:
-        """The planned restarts of `chains.held_back`, except those that keep the call."""
+        """The planned restarts of `call_chains.held_back`, except those that keep the call."""
         held: list[str] = []
         path = [callee]
         for id in held_back([callee], self.known):
-            if id in self.planned and self._follow(self.known[id], path) is not Repetition.KEPT:
+            if id in self.planned and self._follow(self.known[id], path) is not RestartEffect.KEPT:
                 held.append(id)
             path.insert(0, self.known[id])
         return held
 
-    def _follow(self, caller: ChainRow, path: Sequence[ChainRow]) -> Repetition:
+    def _follow(self, caller: ChainRow, path: Sequence[ChainRow]) -> RestartEffect:
         """Descend along the calls that correspond to `path`, which ends with the callee."""
         if self.step is None and caller.restarted_as is None:
             return _expected(path)
@@ -109,17 +109,17 @@ class Restarts:
             position = original and original.positions.get(callee.id)
             latest = self._latest_restart(current)
             if latest is None or position is None:
-                return _expected(path[depth:]) if depth else Repetition.OMITTED
+                return _expected(path[depth:]) if depth else RestartEffect.OMITTED
             if latest.row.id in self.planned and position not in latest.kept:
                 return _expected(path[depth:])
             if position not in latest.callees:
                 has_ended = latest.row.status == "completed"
-                return Repetition.OMITTED if has_ended else _expected(path[depth:])
+                return RestartEffect.OMITTED if has_ended else _expected(path[depth:])
             former = callee.id
             current = latest.callees[position]
             if former in latest.positions:
-                return Repetition.KEPT
-        return Repetition.REPEATED
+                return RestartEffect.KEPT
+        return RestartEffect.REPEATED
 
     def _latest_restart(self, id: str) -> JournalCalls | None:
         seen = {id}  # The key of a purged workflow may be used again.
@@ -135,7 +135,7 @@ class Restarts:
         return self.journals[id]
 
 
-def _expected(path: Sequence[ChainRow]) -> Repetition:
+def _expected(path: Sequence[ChainRow]) -> RestartEffect:
     """For calls that are still to be made."""
     may_join = any(row.is_deduplicated for row in path)
-    return Repetition.UNDECIDED if may_join else Repetition.REPEATED
+    return RestartEffect.UNDECIDED if may_join else RestartEffect.REPEATED

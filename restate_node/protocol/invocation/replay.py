@@ -11,7 +11,7 @@ there, with the command that the code has issued instead, or reports that the co
 Where the second journal could let a step run, the fence takes the place of the last command. That
 shows only whether the code has waited or raised after all commands.
 
-`endings` compares the result with what the invocation does now. Driven by
+`replay_continuation` compares the result with what the invocation does now. Driven by
 `roles.admin.replay.replayer`, which passes `wire.replay_entries` as the codec.
 """
 
@@ -20,8 +20,12 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Final, Protocol, TypeAlias
 
-from restate_node.protocol.invocation.endings import Ending, Goes, Raises
-from restate_node.protocol.invocation.own_steps import StepCodec, suspended_too_soon
+from restate_node.protocol.invocation.replay_continuation import (
+    Continuation,
+    Ending,
+    RetryableFailure,
+)
+from restate_node.protocol.invocation.run_steps import StepCodec, suspended_too_soon
 from restate_node.protocol.invocation.session import (
     AttemptEnded,
     AttemptFailed,
@@ -33,14 +37,14 @@ from restate_node.types.execution.attempts import (
     PROTOCOL_VIOLATION,
     AttemptFailure,
 )
-from restate_node.types.execution.failure_texts import differences
+from restate_node.types.execution.failure_messages import differences
 from restate_node.types.execution.journal import Entry, MessageType, Step, is_command
 from restate_node.types.execution.replays import (
     EXPLICIT_RECOVERY,
-    Doubt,
+    InconclusiveReason,
     Journal,
-    Misfit,
-    MisfitCause,
+    Mismatch,
+    MismatchCause,
     Verdict,
     not_proven,
 )
@@ -55,7 +59,9 @@ _EAGER_READS: Final = (
     MessageType.GET_EAGER_STATE_KEYS_COMMAND,
 )
 _WAITS: Final = "the code waits for something that the journal does not have"
-_AFTER_OPEN_STEP: Final = not_proven(Doubt.OPEN_STEP, "a step without a result hides what follows")
+_AFTER_OPEN_STEP: Final = not_proven(
+    InconclusiveReason.OPEN_STEP, "a step without a result hides what follows"
+)
 
 Answer: TypeAlias = EntriesProposed | AttemptSuspended | AttemptEnded | AttemptFailed
 """The first reaction of an SDK to a journal."""
@@ -117,18 +123,18 @@ class Replay:
         answer = yield self._fenced(self._last + 1)
         if issued := _mismatch_at(self._last + 1, answer):
             is_output = issued.related_command_type == MessageType.OUTPUT_COMMAND
-            return Goes.OUT if is_output else Goes.ON
+            return Continuation.OUT if is_output else Continuation.ON
         misfit = self._misfit(answer)
         ending: Ending | Verdict
         if isinstance(answer, AttemptSuspended):
             ending = answer.point
         elif self._awaits_open_step(answer):
-            ending, misfit = Goes.INTO_STEP, Misfit(MisfitCause.WAITS, _WAITS)
-        elif not isinstance(misfit, Misfit):
+            ending, misfit = Continuation.INTO_STEP, Mismatch(MismatchCause.WAITS, _WAITS)
+        elif not isinstance(misfit, Mismatch):
             return misfit
-        elif misfit.cause is MisfitCause.RAISES and self._journal.awaiting is None and self._last:
-            ending = Raises(misfit)
-        elif misfit.cause is not MisfitCause.WAITS:
+        elif misfit.cause is MismatchCause.RAISES and self._journal.awaiting is None and self._last:
+            ending = RetryableFailure(misfit)
+        elif misfit.cause is not MismatchCause.WAITS:
             return misfit
         elif self._open_steps and self._journal.awaiting is None:
             ending = _AFTER_OPEN_STEP
@@ -147,7 +153,7 @@ class Replay:
         answer = yield [*self._entries, *self._guards()]
         if isinstance(answer, AttemptSuspended):
             return answer.point
-        return self._misfit(answer) if isinstance(answer, AttemptFailed) else Goes.ON
+        return self._misfit(answer) if isinstance(answer, AttemptFailed) else Continuation.ON
 
     def _command(self, number: int) -> Entry:
         return self._entries[self._commands[number]]
@@ -205,20 +211,22 @@ class Replay:
     def _misfit(self, answer: Answer, fence: int | None = None) -> Verdict:
         """`fence` is the number of the command that the fence has replaced."""
         if isinstance(answer, AttemptSuspended):
-            return Misfit(MisfitCause.WAITS, _WAITS)
+            return Mismatch(MismatchCause.WAITS, _WAITS)
         if not isinstance(answer, AttemptFailed):
             return EXPLICIT_RECOVERY  # It has passed the fence.
         failure, number = answer.failure, answer.failure.related_command_index
         if _is_state_read_at_fence(answer):
             text = "the SDK rejects an entry, and does not say which"
-            return not_proven(Doubt.WAIT, text, _detail(failure))
+            return not_proven(InconclusiveReason.WAIT, text, _detail(failure))
         if failure.code != JOURNAL_MISMATCH:
-            return Misfit(MisfitCause.RAISES, "the code raises an error", detail=_detail(failure))
+            return Mismatch(
+                MismatchCause.RAISES, "the code raises an error", detail=_detail(failure)
+            )
         if number is None or number > self._last:
-            return Misfit(MisfitCause.WAITS, _WAITS, detail=_detail(failure))
+            return Mismatch(MismatchCause.WAITS, _WAITS, detail=_detail(failure))
         recorded = self._command(number)
-        return Misfit(
-            MisfitCause.DIFFERS,
+        return Mismatch(
+            MismatchCause.DIFFERS,
             self._issued(failure, recorded),
             self._codec.label_of(recorded),
             self._commands[number],

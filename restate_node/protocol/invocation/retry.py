@@ -21,8 +21,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.protocol.invocation.failure_tally import blame_of
-from restate_node.protocol.invocation.headway import Course
+from restate_node.protocol.invocation.failure_counter import blame_of
+from restate_node.protocol.invocation.retry_progress import ProgressStatus
 from restate_node.types.diagnosis.facts import Blame
 from restate_node.types.execution.attempts import (
     AttemptFailure,
@@ -80,7 +80,7 @@ def _moment_ms(text: str) -> int | None:
         return None
 
 
-def is_limited(failure: AttemptFailure, course: Course) -> bool:
+def is_limited(failure: AttemptFailure, course: ProgressStatus) -> bool:
     """Whether the failure uses up an attempt of the handler's policy. The policy of a step has no
     effect in a handler that starts over: to its SDK, each attempt of the step is the first.
     """
@@ -88,16 +88,19 @@ def is_limited(failure: AttemptFailure, course: Course) -> bool:
         return True
     if failure.error_code is ErrorCode.BUSY:
         return False
-    return failure.related_command_type != MessageType.RUN_COMMAND or course is Course.STARTS_OVER
+    return (
+        failure.related_command_type != MessageType.RUN_COMMAND
+        or course is ProgressStatus.STARTS_OVER
+    )
 
 
-def recovered(last: AttemptFailure, course: Course, *, suspends: bool) -> bool:
+def recovered(last: AttemptFailure, course: ProgressStatus, *, suspends: bool) -> bool:
     """Whether an attempt has overcome the last failure. A handler that starts over may suspend
     before the place where it fails, so its suspension only shows that the deployment works.
     """
-    if course is Course.STARTS_OVER:
+    if course is ProgressStatus.STARTS_OVER:
         return suspends and blame_of(last.error_code) is Blame.DEPLOYMENT
-    return suspends or course is Course.ADVANCES
+    return suspends or course is ProgressStatus.ADVANCES
 
 
 def counted(

@@ -3,7 +3,8 @@
 A service has written the schema, and a caller the value. So the work is limited, a `$ref` never
 leaves its schema, and no regular expression runs: Python cannot interrupt one that backtracks.
 
-`protocol.invocation.stored_input` imports this module at its first use: the library loads slowly.
+`protocol.invocation.input_compatibility` imports this module at its first use: the library loads
+slowly.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ _UNBOUNDED: Final = (b'"patternProperties"', b'"$schema"')
 """The first runs regular expressions. With the second, the library would leave our validator."""
 
 
-class _OutOfBounds(Exception):
+class _LimitExceeded(Exception):
     """The validation is given up."""
 
 
 @dataclass(slots=True)
-class Validation:
+class ValidationResult:
     """What a schema says about a value."""
 
     is_valid: bool = True
@@ -41,12 +42,12 @@ class Validation:
     """Keyword, rule, and the `id` of the part of the value to which it applies."""
 
 
-def validate(value: object, schema: dict[str, Any]) -> Validation | None:
+def validate(value: object, schema: dict[str, Any]) -> ValidationResult | None:
     """None if the schema is malformed, or if a bound is reached."""
     body = {keyword: rule for keyword, rule in schema.items() if keyword != "$schema"}
     if any(keyword in msgspec.json.encode(body) for keyword in _UNBOUNDED):
         return None
-    found = Validation()
+    found = ValidationResult()
     keywords_left = KEYWORDS_MAX
 
     def bounded(keyword: str, check: Any, validator: Any, rule: Any, part: Any, parent: Any) -> Any:
@@ -54,7 +55,7 @@ def validate(value: object, schema: dict[str, Any]) -> Validation | None:
         compares_pairs = keyword == "uniqueItems" and validator.is_type(part, "array")
         keywords_left -= len(part) ** 2 // 10 + 1 if compares_pairs else 1
         if keywords_left < 0 or (keyword in ("$ref", "$dynamicRef") and not rule.startswith("#")):
-            raise _OutOfBounds
+            raise _LimitExceeded
         if keyword == "pattern" or (keyword == "format" and rule not in _FORMATS.checkers):
             if part is not None:
                 found.untested.add((keyword, rule, id(part)))

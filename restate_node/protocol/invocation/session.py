@@ -24,8 +24,8 @@ from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
-from restate_node.protocol.invocation.awaiting import is_hopeless
-from restate_node.protocol.invocation.own_steps import (
+from restate_node.protocol.invocation.await_points import is_hopeless
+from restate_node.protocol.invocation.run_steps import (
     StepCodec,
     open_step,
     open_steps,
@@ -42,7 +42,7 @@ from restate_node.types.execution.attempts import (
     MalformedMessage,
     MessageTooLarge,
     ServiceFrame,
-    SessionBegin,
+    SessionStart,
 )
 from restate_node.types.execution.journal import (
     FIRST_CUSTOM,
@@ -78,7 +78,7 @@ class EntriesProposed(msgspec.Struct, frozen=True):
     """Of steps that have no attempt left."""
 
 
-class Awaiting(msgspec.Struct, frozen=True):
+class AwaitHint(msgspec.Struct, frozen=True):
     """A hint: the handler waits for this now (version 7)."""
 
     point: AwaitPoint
@@ -101,7 +101,7 @@ class AttemptFailed(msgspec.Struct, frozen=True):
 
 
 SessionEvent: TypeAlias = (
-    EntriesProposed | Awaiting | AttemptSuspended | AttemptEnded | AttemptFailed
+    EntriesProposed | AwaitHint | AttemptSuspended | AttemptEnded | AttemptFailed
 )
 
 
@@ -124,10 +124,10 @@ class ServiceCodec(StepCodec, Protocol):
 
     def frame_reader(self, message_bytes_max: int) -> FrameReader: ...
 
-    def start_frame(self, begin: SessionBegin) -> bytes: ...
+    def start_frame(self, begin: SessionStart) -> bytes: ...
 
     def state_entry(self, name: bytes, value: bytes) -> bytes:
-        """One entry of `SessionBegin.state`."""
+        """One entry of `SessionStart.state`."""
         ...
 
     def entry_head(self, entry: Entry) -> bytes:
@@ -162,11 +162,11 @@ class Session:
     _step_errors: tuple[AttemptFailure, ...] = ()
 
     def __init__(
-        self, begin: SessionBegin, codec: ServiceCodec, options: SessionOptions | None = None
+        self, begin: SessionStart, codec: ServiceCodec, options: SessionOptions | None = None
     ) -> None:
         version = begin.protocol_version
         assert PROTOCOL_VERSION_MIN <= version <= PROTOCOL_VERSION_MAX, f"version {version}"
-        self._begin: SessionBegin | None = begin
+        self._begin: SessionStart | None = begin
         """None after the opening: the journal may be large, and the attempt may run for long."""
         self._version = version
         self._codec = codec
@@ -284,7 +284,7 @@ class Session:
         """The first awaited step that has no result yet."""
         return open_step(point, self._steps, self._ended_steps, self._codec)
 
-    def _chunks(self, begin: SessionBegin) -> Iterator[bytes]:
+    def _chunks(self, begin: SessionStart) -> Iterator[bytes]:
         """Joins small frames, so that a journal is few writes."""
         parts = [self._codec.start_frame(begin)]
         size_bytes = len(parts[0])
@@ -307,7 +307,7 @@ class Session:
         if kind == MessageType.PROPOSE_RUN_COMPLETION:
             return self._take_run_proposal(frame, batch)
         if kind == MessageType.AWAITING_ON and self._version >= _AWAITING_SINCE:
-            return Awaiting(self._codec.read_awaiting_on(frame.payload))
+            return AwaitHint(self._codec.read_awaiting_on(frame.payload))
         if kind == MessageType.END:
             return self._end(AttemptEnded())
         if kind == MessageType.SUSPENSION:

@@ -17,14 +17,15 @@ from __future__ import annotations
 from typing import Final, get_args
 
 from restate_node.protocol.dedup import is_new, number_of, producer_of
+from restate_node.protocol.partition.apply_context import ApplyContext, JournalCodec
 from restate_node.protocol.partition.commands import (
     announce_leader,
     comparisons,
     flow,
     ingest,
+    invocation_control,
     invoke,
     notifications,
-    operate,
     patch_state,
     progress,
     repin,
@@ -36,7 +37,6 @@ from restate_node.protocol.partition.commands import (
 )
 from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.invocations.lifecycle import start_admitted
-from restate_node.protocol.partition.machine import JournalCodec, Machine
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types import wal
@@ -52,7 +52,7 @@ _COMMANDS: Final = {
     **ingest.COMMANDS,
     **invoke.COMMANDS,
     **notifications.COMMANDS,
-    **operate.COMMANDS,
+    **invocation_control.COMMANDS,
     **patch_state.COMMANDS,
     **progress.COMMANDS,
     **repin.COMMANDS,
@@ -75,7 +75,7 @@ def apply(
     """Apply the record at that LSN, which MUST be the one after the last applied."""
     if not _admit(partition.id, lsn, envelope.dedup, transaction):
         return []
-    machine = Machine(partition, codec, transaction, envelope.at_ms)
+    machine = ApplyContext(partition, codec, transaction, envelope.at_ms)
     machine.messages.append((envelope.partition_key, envelope.command))
     for partition_key, command in machine.messages:  # each may append further ones
         machine.partition_key = partition_key

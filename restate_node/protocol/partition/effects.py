@@ -59,7 +59,7 @@ class ComparisonReached(msgspec.Struct, frozen=True, gc=False):
 # ---------------------------------------------------------------- invocations
 
 
-class Accepted(msgspec.Struct, frozen=True, gc=False):
+class InvocationAccepted(msgspec.Struct, frozen=True, gc=False):
     """A call is in the log; its submitters get an answer."""
 
     invocation: RawInvocationId
@@ -76,7 +76,7 @@ class ArgumentMissing(msgspec.Struct, frozen=True, gc=False):
     random_seed: int
 
 
-class Ended(msgspec.Struct, frozen=True, gc=False):
+class InvocationEnded(msgspec.Struct, frozen=True, gc=False):
     """An invocation has an outcome; waiting callers get it."""
 
     invocation: RawInvocationId
@@ -101,14 +101,14 @@ class StopRun(msgspec.Struct, frozen=True, gc=False):
     invocation: RawInvocationId
 
 
-class RunAgainNow(msgspec.Struct, frozen=True, gc=False):
+class RetryNow(msgspec.Struct, frozen=True, gc=False):
     """The leader must start the next attempt of that run now."""
 
     invocation: RawInvocationId
     run: int
 
 
-class Stored(msgspec.Struct, frozen=True, gc=False):
+class EntriesStored(msgspec.Struct, frozen=True, gc=False):
     """Entries of a run were stored. The journal now has `entries` entries, of which `commands` are
     commands. The notifications are the new ones, in the order in which a handler must see them.
     `is_report`: they were in a report of the run.
@@ -122,7 +122,7 @@ class Stored(msgspec.Struct, frozen=True, gc=False):
     is_report: bool = False
 
 
-class StreamGrew(msgspec.Struct, frozen=True, gc=False):
+class StreamAppended(msgspec.Struct, frozen=True, gc=False):
     """The stream of the invocation has a new row."""
 
     invocation: RawInvocationId
@@ -145,7 +145,7 @@ class DuplicatesDropped(msgspec.Struct, frozen=True, gc=False):
     count: int
 
 
-class BacklogGrew(msgspec.Struct, frozen=True, gc=False):
+class BacklogAppended(msgspec.Struct, frozen=True, gc=False):
     """Ingested calls wait in a backlog."""
 
 
@@ -153,7 +153,7 @@ class BacklogDrained(msgspec.Struct, frozen=True, gc=False):
     """A `DrainBacklog` of the leader was applied."""
 
 
-class Operated(msgspec.Struct, frozen=True, gc=False):
+class OperationApplied(msgspec.Struct, frozen=True, gc=False):
     """The result of an operation."""
 
     ticket: bytes
@@ -175,17 +175,21 @@ RareEffect: TypeAlias = (
     | ComparisonReached
     | ArgumentMissing
     | StopRun
-    | RunAgainNow
+    | RetryNow
     | RulesApplied
     | MessageSent
     | DuplicatesDropped
-    | BacklogGrew
+    | BacklogAppended
     | BacklogDrained
-    | Operated
+    | OperationApplied
     | ScheduleChanged
     | Incident
-    | StreamGrew
+    | StreamAppended
 )
-Effect: TypeAlias = Accepted | RunInvocation | Stored | TimerSet | Ended | RareEffect
-OF_EACH_CALL: Final = frozenset((Accepted, RunInvocation, Stored, TimerSet, Ended))
+Effect: TypeAlias = (
+    InvocationAccepted | RunInvocation | EntriesStored | TimerSet | InvocationEnded | RareEffect
+)
+OF_EACH_CALL: Final = frozenset(
+    (InvocationAccepted, RunInvocation, EntriesStored, TimerSet, InvocationEnded)
+)
 """Only a leader reacts to these."""

@@ -44,7 +44,7 @@ _GROUP_AND_TIME: Final = struct.Struct(">IQ")
 _TIME_MAX: Final = (1 << 64) - 1
 
 
-class Traits(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class GroupKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the invocations of a group have in common."""
 
     stage: Stage
@@ -62,14 +62,14 @@ class Traits(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class IndexEntry(msgspec.Struct, frozen=True, gc=False):
     """The position of an invocation in the index."""
 
-    traits: Traits
+    traits: GroupKey
     created_at_ms: int
     modified_at_ms: int
     lasted_ms: int = 0
     """From its creation to its end, if it has ended."""
 
 
-class Group(msgspec.Struct, frozen=True, array_like=True):
+class InvocationGroup(msgspec.Struct, frozen=True, array_like=True):
     """A group, whose number is in the keys of its rows. Its times are inclusive bounds."""
 
     number: int
@@ -81,7 +81,7 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
     first_change_ms: int = 0
     last_change_ms: int = 0
 
-    def with_invocation(self, entry: IndexEntry) -> Group:
+    def with_invocation(self, entry: IndexEntry) -> InvocationGroup:
         """The group with one invocation more."""
         created_at_ms, modified_at_ms = entry.created_at_ms, entry.modified_at_ms
         times = created_at_ms, created_at_ms, entry.lasted_ms, modified_at_ms, modified_at_ms
@@ -93,14 +93,14 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
                 min(self.first_change_ms, modified_at_ms),
                 max(self.last_change_ms, modified_at_ms),
             )
-        return Group(self.number, self.size + 1, *times)
+        return InvocationGroup(self.number, self.size + 1, *times)
 
-    def without_invocation(self) -> Group:
+    def without_invocation(self) -> InvocationGroup:
         """The group with one invocation less."""
         return msgspec.structs.replace(self, size=self.size - 1)
 
 
-class InvokedGroup(Group, frozen=True):
+class InvokedGroup(InvocationGroup, frozen=True):
     """A group that is kept in memory and has no rows."""
 
     entries: Mapping[RawInvocationId, IndexEntry] = {}
@@ -116,7 +116,7 @@ class InvokedGroup(Group, frozen=True):
 
 def index_entry_of(invocation: RawInvocationId, row: bytes) -> IndexEntry | None:
     """The index entry of an invocation; None if lists must hide it. Raises CorruptTable,
-    NewerFormat.
+    UnsupportedFormat.
     """
     record = decode_invocation(invocation, row)
     if record.is_hidden:
@@ -127,7 +127,7 @@ def index_entry_of(invocation: RawInvocationId, row: bytes) -> IndexEntry | None
         lasted_ms = (record.completed_at_ms or 0) - record.created_at_ms
     deployment = None if record.pinned is None else record.pinned.deployment
     called = target.kind, target.service, target.handler, deployment, target.scope is not None
-    traits = Traits(record.stage, has_failed, *called)
+    traits = GroupKey(record.stage, has_failed, *called)
     return IndexEntry(traits, record.created_at_ms, record.modified_at_ms, lasted_ms)
 
 
@@ -149,27 +149,27 @@ class IndexReader(TableReader, Protocol):
         ...
 
 
-class Indexed(NamedTuple):
+class IndexedInvocation(NamedTuple):
     """An invocation at its position in a group. These compare by time."""
 
     at_ms: int
     invocation: RawInvocationId
 
 
-class Order(NamedTuple):
+class SortOrder(NamedTuple):
     """How invocations are listed."""
 
     newest_first: bool
     by_creation: bool = True
     """If False, invocations are ordered by their last change."""
 
-    def bounds(self, group: Group) -> tuple[int, int]:
+    def bounds(self, group: InvocationGroup) -> tuple[int, int]:
         """The lower and the upper bound of the invocations' times."""
         if self.by_creation:
             return group.oldest_ms, group.newest_ms
         return group.first_change_ms, group.last_change_ms
 
-    def nearest(self, group: Group) -> int:
+    def nearest(self, group: InvocationGroup) -> int:
         """The bound at which the list begins."""
         return self.bounds(group)[self.newest_first]
 
@@ -177,31 +177,31 @@ class Order(NamedTuple):
         """Whether the list reaches this time after the limit."""
         return at_ms < limit_ms if self.newest_first else at_ms > limit_ms
 
-    def turn(self, indexed: Indexed) -> int:
+    def turn(self, indexed: IndexedInvocation) -> int:
         """The sort key of an invocation: lower values come first."""
         rank = indexed.at_ms << 8 * RAW_ID_BYTES | int.from_bytes(indexed.invocation, "big")
         return -rank if self.newest_first else rank
 
-    def first_turn(self, group: Group) -> int:
+    def first_turn(self, group: InvocationGroup) -> int:
         """A lower bound of the sort keys of the group's invocations."""
         edge = b"\xff" * RAW_ID_BYTES if self.newest_first else b""
-        return self.turn(Indexed(self.nearest(group), RawInvocationId(edge)))
+        return self.turn(IndexedInvocation(self.nearest(group), RawInvocationId(edge)))
 
 
 def in_order(
     tables: IndexReader,
-    groups: Iterable[Group],
-    order: Order,
-    after: Indexed | None = None,
-    period_of: Callable[[Group], Period] = lambda _: ALWAYS,
-) -> Iterator[Indexed]:
+    groups: Iterable[InvocationGroup],
+    order: SortOrder,
+    after: IndexedInvocation | None = None,
+    period_of: Callable[[InvocationGroup], Period] = lambda _: ALWAYS,
+) -> Iterator[IndexedInvocation]:
     """The invocations of these groups that follow `after`, each group limited to its period."""
     waiting = sorted((group for group in groups if group.size), key=order.nearest)
     if not order.newest_first:
         waiting.reverse()
-    heads: list[tuple[int, Indexed, Iterator[Indexed]]] = []
+    heads: list[tuple[int, IndexedInvocation, Iterator[IndexedInvocation]]] = []
 
-    def read_next(walk: Iterator[Indexed]) -> None:
+    def read_next(walk: Iterator[IndexedInvocation]) -> None:
         for indexed in walk:
             heappush(heads, (order.turn(indexed), indexed, walk))
             break
@@ -221,8 +221,12 @@ def in_order(
 
 
 def _walk(
-    tables: IndexReader, group: Group, order: Order, period: Period, after: Indexed | None
-) -> Iterator[Indexed]:
+    tables: IndexReader,
+    group: InvocationGroup,
+    order: SortOrder,
+    period: Period,
+    after: IndexedInvocation | None,
+) -> Iterator[IndexedInvocation]:
     """Stops at the group's count of invocations, because deleted rows may follow the last one."""
     prefix = _PREFIXES[order.by_creation] + _GROUP_NUMBER.pack(group.number)
     start, end = prefix + _TIME.pack(period.from_ms), prefix + _TIME.pack(period.before_ms)
@@ -245,8 +249,8 @@ def _walk(
 
 
 def _walk_invoked(
-    group: InvokedGroup, order: Order, period: Period, after: Indexed | None
-) -> Iterator[Indexed]:
+    group: InvokedGroup, order: SortOrder, period: Period, after: IndexedInvocation | None
+) -> Iterator[IndexedInvocation]:
     if order.by_creation:
         found = sorted((entry.created_at_ms, one) for one, entry in group.entries.items())
     else:
@@ -257,17 +261,17 @@ def _walk_invoked(
     elif after is not None:
         start = max(start, bisect_left(found, (after.at_ms, after.invocation + b"\x00")))
     positions = range(end - 1, start - 1, -1) if order.newest_first else range(start, end)
-    return (Indexed(*found[at]) for at in positions)
+    return (IndexedInvocation(*found[at]) for at in positions)
 
 
 def one_of_each_key(
-    tables: IndexReader, traits: Traits, group: Group, after: bytes = b""
+    tables: IndexReader, traits: GroupKey, group: InvocationGroup, after: bytes = b""
 ) -> Iterator[RawInvocationId]:
     """One invocation per key from a group of ended invocations, continuing after `after`. A service
     without keys gives only one. Scoped ids do not identify their key, so all of them are returned.
     """
     if not traits.kind.is_keyed:
-        found = in_order(tables, [group], Order(newest_first=False)) if not after else ()
+        found = in_order(tables, [group], SortOrder(newest_first=False)) if not after else ()
         yield from (indexed.invocation for indexed in islice(found, 1))
         return
     prefix = _OF_KEY + _GROUP_NUMBER.pack(group.number)
@@ -279,7 +283,7 @@ def one_of_each_key(
         start = successor(prefix + invocation[:alike_bytes])
 
 
-def index_keys(group: Group, entry: IndexEntry, invocation: bytes) -> list[bytes]:
+def index_keys(group: InvocationGroup, entry: IndexEntry, invocation: bytes) -> list[bytes]:
     """The keys of an invocation's rows."""
     keys = [
         _PREFIXES[True] + _GROUP_AND_TIME.pack(group.number, entry.created_at_ms) + invocation,
@@ -290,6 +294,6 @@ def index_keys(group: Group, entry: IndexEntry, invocation: bytes) -> list[bytes
     return keys
 
 
-def _indexed(key: bytes) -> Indexed:
+def _indexed(key: bytes) -> IndexedInvocation:
     at = len(key) - RAW_ID_BYTES
-    return Indexed(_TIME.unpack_from(key, at - _TIME.size)[0], RawInvocationId(key[at:]))
+    return IndexedInvocation(_TIME.unpack_from(key, at - _TIME.size)[0], RawInvocationId(key[at:]))

@@ -1,18 +1,18 @@
 """Invocations in the order and in the groups in which people list and count them.
 
     xi | 0                                         covers up to          version u8 | LSN u64
-    xi | 1 | group u32                             a group               Traits, Group (msgpack)
+    xi | 1 | group u32                             a group               GroupKey, InvocationGroup (msgpack)
     xi | 2 | group u32 | created ms u64 | id       one of its invocations    (nothing)
     xi | 3 | group u32 | changed ms u64 | id       the same              (nothing)
     xi | 4 | group u32 | id                        if it has ended, and its service has keys
 
-A group holds the invocations that agree in all `Traits` (`invocation_groups`). So a count is a sum
-over groups, and the newest of some groups are found by merging their ends, however many others
+A group holds the invocations that agree in all `GroupKey` (`invocation_groups`). So a count is a
+sum over groups, and the newest of some groups are found by merging their ends, however many others
 there are.
 
-Running invocations have no rows here, but are in memory (`invoked_now`). When the store is opened,
-they are read from the table of running invocations, in steps. Only those above `IN_MEMORY_MAX` get
-rows, so that a backlog of calls takes no memory.
+Running invocations have no rows here, but are in memory (`running_invocations`). When the store is
+opened, they are read from the table of running invocations, in steps. Only those above
+`IN_MEMORY_MAX` get rows, so that a backlog of calls takes no memory.
 
 The rows are derived from those of invocations, in the same write, and belong to one replica:
 the numbers of groups differ between replicas, and no comparison of replicas looks at them. A
@@ -34,14 +34,13 @@ from typing import Final
 import msgspec
 
 from restate_node.protocol.partition.invocation_groups import (
-    Group,
+    GroupKey,
     IndexEntry,
-    Traits,
+    InvocationGroup,
     index_entry_of,
     index_keys,
 )
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.invoked_now import InvokedNow
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, running, stage_of
 from restate_node.protocol.partition.rows.tables import (
     INDEX,
@@ -53,6 +52,7 @@ from restate_node.protocol.partition.rows.tables import (
     rows_of,
     successor,
 )
+from restate_node.protocol.partition.running_invocations import RunningInvocations
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.texts.decoding import UNDECODABLE
@@ -68,17 +68,17 @@ _COVERED: Final = struct.Struct(">BQ")
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Change(msgspec.Struct, frozen=True, gc=False):
+class IndexUpdate(msgspec.Struct, frozen=True, gc=False):
     """The effect of a write on the index: its rows, its groups, and how far it is built."""
 
     mutations: list[Mutation]
-    groups: dict[Traits, Group]
+    groups: dict[GroupKey, InvocationGroup]
     invoked: dict[bytes, bytes | None]
     """The rows of running invocations for the memory, by key. None for one that no longer runs."""
     built: bytes
 
 
-_group_decoder = msgspec.msgpack.Decoder(tuple[Traits, Group])
+_group_decoder = msgspec.msgpack.Decoder(tuple[GroupKey, InvocationGroup])
 
 
 class InvocationIndex:
@@ -89,8 +89,8 @@ class InvocationIndex:
         self._tables = tables
         self._built = b""
         """The index contains the invocations whose keys are below this one."""
-        self._stored: dict[Traits, Group] = {}
-        self._invoked = InvokedNow()
+        self._stored: dict[GroupKey, InvocationGroup] = {}
+        self._invoked = RunningInvocations()
         self._unread: bytes | None = None
         """Where to continue reading the running invocations into memory."""
         if applied == 0 or _read_covered(tables) == applied:
@@ -100,12 +100,12 @@ class InvocationIndex:
             self.read_invoked(tables)
 
     @property
-    def groups(self) -> Mapping[Traits, Group]:
+    def groups(self) -> Mapping[GroupKey, InvocationGroup]:
         """All current groups."""
         return {**self._stored, **self._invoked.groups()}
 
     @property
-    def stored_groups(self) -> Mapping[Traits, Group]:
+    def stored_groups(self) -> Mapping[GroupKey, InvocationGroup]:
         """All groups except those in memory, which take time to compute."""
         return self._stored
 
@@ -126,9 +126,9 @@ class InvocationIndex:
 
     def change(
         self, mutations: Iterable[Mutation], before: Callable[[bytes], bytes | None], applied: Lsn
-    ) -> Change:
+    ) -> IndexUpdate:
         """The change of the index for these mutations. `before` returns the rows they replace."""
-        change = Change([], {}, {}, self._built)
+        change = IndexUpdate([], {}, {}, self._built)
         for mutation in mutations:
             if mutation.key < self._built:
                 self._move(change, mutation.key, before, mutation.value)
@@ -137,7 +137,7 @@ class InvocationIndex:
             change.mutations.append(Mutation(_COVER, _COVERED.pack(VERSION, applied)))
         return change
 
-    def written(self, change: Change) -> None:
+    def written(self, change: IndexUpdate) -> None:
         """Record that the change is in the store."""
         self._stored |= change.groups
         self._built = change.built
@@ -159,11 +159,11 @@ class InvocationIndex:
         is_last = not found or not running(tables, found[-1], rows_max=1)
         self._unread = None if is_last else found[-1]
 
-    def build(self, tables: TableReader, rows_max: int, applied: Lsn) -> Change:
+    def build(self, tables: TableReader, rows_max: int, applied: Lsn) -> IndexUpdate:
         """The next step of the build. The first write MUST begin by deleting all index rows."""
         start = max(self._built, INVOCATION)
         rows = tables.scan(start, successor(INVOCATION), rows_max=rows_max)
-        change = Change([], {}, {}, rows[-1][0] + b"\x00" if rows else LAST_KEY)
+        change = IndexUpdate([], {}, {}, rows[-1][0] + b"\x00" if rows else LAST_KEY)
         for key, value in rows:
             self._move(change, key, _nothing, value)
         self._note_groups(change)
@@ -175,7 +175,7 @@ class InvocationIndex:
 
     def _move(
         self,
-        change: Change,
+        change: IndexUpdate,
         key: bytes,
         before: Callable[[bytes], bytes | None],
         after: bytes | None,
@@ -217,15 +217,15 @@ class InvocationIndex:
         indexed = index_keys(group, entry, key[KIND_BYTES:])[0]
         return bool(self._tables.scan(indexed, indexed + b"\x00", rows_max=1))
 
-    def _group(self, change: Change, traits: Traits) -> Group:
+    def _group(self, change: IndexUpdate, traits: GroupKey) -> InvocationGroup:
         """The group, with the change so far applied."""
         group = change.groups.get(traits) or self._stored.get(traits)
         if group is None:
             number = len(self._stored) + len(change.groups.keys() - self._stored.keys())
-            return Group(number)
+            return InvocationGroup(number)
         return group
 
-    def _note_groups(self, change: Change) -> None:
+    def _note_groups(self, change: IndexUpdate) -> None:
         for traits, group in change.groups.items():
             assert group.size >= 0, f"{traits} has {group.size} invocations"
             key = _GROUP + _GROUP_NUMBER.pack(group.number)
@@ -251,8 +251,8 @@ def _read_covered(tables: TableReader) -> Lsn | None:
     return Lsn(_COVERED.unpack(raw)[1])
 
 
-def _read_groups(tables: TableReader) -> dict[Traits, Group]:
-    groups: dict[Traits, Group] = {}
+def _read_groups(tables: TableReader) -> dict[GroupKey, InvocationGroup]:
+    groups: dict[GroupKey, InvocationGroup] = {}
     for _, raw in rows_of(tables, _GROUP):
         try:
             traits, group = _group_decoder.decode(raw)

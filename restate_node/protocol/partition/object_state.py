@@ -14,8 +14,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.effects import PatchRejected, StatePatched
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
 from restate_node.protocol.partition.rows.value_table import whole
@@ -24,7 +24,7 @@ _INDEX: Final = struct.Struct(">Q")
 
 
 def replace_state(
-    machine: Machine, owner: StateOwner, new_state: dict[str, bytes], expected: str | None
+    machine: ApplyContext, owner: StateOwner, new_state: dict[str, bytes], expected: str | None
 ) -> None:
     """Write the new state, or reject it without a change."""
     present = list(tables.state_of(machine.rows, owner))

@@ -11,7 +11,7 @@ durable.
 from __future__ import annotations
 
 from restate_node.protocol.raft.state import RaftState
-from restate_node.protocol.raft.voters import Tally, tally
+from restate_node.protocol.raft.voters import VoteResult, tally
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.raft import (
     AnyVoteReply,
@@ -47,7 +47,7 @@ class Candidate:
             return PreVote(me, node, self._term, log.last_index, log.last_term)
         return Vote(me, node, self._term, log.last_index, log.last_term, transfer)
 
-    def count(self) -> Tally:
+    def count(self) -> VoteResult:
         """The current result of the election."""
         return tally(self._state.log.voters, self._votes)
 

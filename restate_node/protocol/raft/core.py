@@ -57,7 +57,7 @@ from restate_node.protocol.raft.ready import (
     VoterChange,
 )
 from restate_node.protocol.raft.state import IllegalState, RaftState
-from restate_node.protocol.raft.voters import Tally
+from restate_node.protocol.raft.voters import VoteResult
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.raft import (
     AnyVoteReply,
@@ -277,13 +277,13 @@ class RaftCore:
     def _conclude_election(self) -> None:
         assert self._candidate is not None
         match self._candidate.count():
-            case Tally.UNDECIDED:
+            case VoteResult.UNDECIDED:
                 pass
-            case Tally.LOST:
+            case VoteResult.LOST:
                 self._become_follower(None)
-            case Tally.WON if self._state.role is RaftRole.PRE_CANDIDATE:
+            case VoteResult.WON if self._state.role is RaftRole.PRE_CANDIDATE:
                 self._become_candidate()
-            case Tally.WON:
+            case VoteResult.WON:
                 self._become_leader()
 
     def _become_leader(self) -> None:

@@ -9,7 +9,7 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.raft import Voters
 
 
-class Tally(Enum):
+class VoteResult(Enum):
     """The result of an election so far."""
 
     UNDECIDED = "undecided"
@@ -30,12 +30,12 @@ def majority_value(voters: Voters, reached: Callable[[PlainNodeId], int]) -> int
     return values[majority_count(voters) - 1]
 
 
-def tally(voters: Voters, votes: Mapping[PlainNodeId, bool]) -> Tally:
+def tally(voters: Voters, votes: Mapping[PlainNodeId, bool]) -> VoteResult:
     """Count the votes of the voters. Missing votes are undecided."""
     granted = sum(votes.get(node, False) for node in voters.created_at_millis)
     refused = sum(not votes.get(node, True) for node in voters.created_at_millis)
     if granted >= majority_count(voters):
-        return Tally.WON
+        return VoteResult.WON
     if len(voters) - refused < majority_count(voters):
-        return Tally.LOST
-    return Tally.UNDECIDED
+        return VoteResult.LOST
+    return VoteResult.UNDECIDED

@@ -12,22 +12,22 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from restate_node.protocol.schedules.runs import id_of
-from restate_node.protocol.schedules.spellings import read_spelling
-from restate_node.protocol.schedules.timetable import (
+from restate_node.protocol.schedules.cron_dialects import read_spelling
+from restate_node.protocol.schedules.recurrence import (
     INTERVAL_MS_MIN,
     TIME_MS_MAX,
     InvalidSchedule,
-    Timetable,
+    Recurrence,
     Zones,
 )
+from restate_node.protocol.schedules.runs import id_of
 from restate_node.types.execution.invocations import Retention, id_text
-from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleRun, ScheduleView
+from restate_node.types.execution.schedule_models import NewSchedule, ScheduleRun, ScheduleView
 from restate_node.types.execution.schedules import (
     Create,
-    FormerRun,
-    Moment,
+    FireTime,
     Overlap,
+    PreviousRun,
     Run,
     Schedule,
     ScheduleRecord,
@@ -51,14 +51,14 @@ Handlers: TypeAlias = Callable[[str, str, bytes], ResolvedHandler]
 """Finds a handler of a service that accepts this argument, or raises InvalidSchedule."""
 
 
-class CatchingUp(Exception):
+class CatchUpInProgress(Exception):
     """The update would lose missed moments. It is possible when they have had their runs."""
 
 
 def creation_of(new: NewSchedule, handlers: Handlers, zones: Zones, now_ms: int) -> Create:
     """The change that creates the schedule. Raises InvalidSchedule."""
     schedule, retention = _checked(new, handlers)
-    first = Timetable(new.name, schedule.timing, zones).after(now_ms)
+    first = Recurrence(new.name, schedule.timing, zones).after(now_ms)
     if first is None:
         raise InvalidSchedule(_NO_MOMENT)
     return Create(schedule, retention, first)
@@ -67,18 +67,20 @@ def creation_of(new: NewSchedule, handlers: Handlers, zones: Zones, now_ms: int)
 def update_of(
     stored: ScheduleRecord, new: NewSchedule, handlers: Handlers, zones: Zones, now_ms: int
 ) -> Update:
-    """The change that gives a schedule this definition. Raises InvalidSchedule, CatchingUp."""
+    """The change that gives a schedule this definition. Raises InvalidSchedule,
+    CatchUpInProgress.
+    """
     schedule, retention = _checked(new, handlers)
     at_ms, old = max(now_ms, stored.reached_ms), stored.schedule.timing
-    first = Timetable(new.name, schedule.timing, zones).after(at_ms)
+    first = Recurrence(new.name, schedule.timing, zones).after(at_ms)
     if schedule.timing.has_moments_of(old):
         return Update(schedule, retention, at_ms, first, keeps_moments=True)
     if first is None:
         raise InvalidSchedule(_NO_MOMENT)
     if old.catch_up == "all" and stored.next is not None and not stored.is_paused:
-        second = Timetable(new.name, old, zones).after(stored.next.at_ms)
+        second = Recurrence(new.name, old, zones).after(stored.next.at_ms)
         if second is not None and second.at_ms <= at_ms:  # an update runs only one that is owed
-            raise CatchingUp(
+            raise CatchUpInProgress(
                 f"schedule {new.name!r} has missed moments to run before its times can change: "
                 "wait for them, or pause it to drop them"
             )
@@ -88,7 +90,7 @@ def update_of(
 def next_runs(new: NewSchedule, zones: Zones, now_ms: int) -> list[datetime]:
     """When the first runs after now would start, with their jitter. Raises InvalidSchedule."""
     _check_texts(new)
-    timetable, moments = Timetable(new.name, _timing(new), zones), list[Moment]()
+    timetable, moments = Recurrence(new.name, _timing(new), zones), list[FireTime]()
     while len(moments) < NEXT_RUNS_MAX and (moment := timetable.after(now_ms)):
         moments.append(moment)
         now_ms = moment.at_ms
@@ -124,7 +126,7 @@ def view_of(record: ScheduleRecord) -> ScheduleView:
     )
 
 
-def view_of_run(record: ScheduleRecord, run: Run | FormerRun) -> ScheduleRun:
+def view_of_run(record: ScheduleRecord, run: Run | PreviousRun) -> ScheduleRun:
     """What users see of a run."""
     return ScheduleRun(utc_of(run.at_ms), id_text(id_of(record, run)))
 

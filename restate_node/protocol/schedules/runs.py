@@ -13,7 +13,7 @@ import xxhash
 from msgspec.structs import replace
 
 from restate_node.types.execution.invocations import Header, Invocation, RawInvocationId, raw_id
-from restate_node.types.execution.schedules import FormerRun, Run, ScheduleRecord, utc_of
+from restate_node.types.execution.schedules import PreviousRun, Run, ScheduleRecord, utc_of
 from restate_node.types.execution.targets import TargetKind
 
 NAME_HEADER: Final = "x-restate-schedule"
@@ -47,9 +47,9 @@ def invocation_of(record: ScheduleRecord, run: Run) -> Invocation:
     )
 
 
-def id_of(record: ScheduleRecord, run: Run | FormerRun) -> RawInvocationId:
+def id_of(record: ScheduleRecord, run: Run | PreviousRun) -> RawInvocationId:
     """The id of a run's invocation, also if the schedule had another target then."""
-    return run.invocation if isinstance(run, FormerRun) else invocation_of(record, run).id
+    return run.invocation if isinstance(run, PreviousRun) else invocation_of(record, run).id
 
 
 def seed_of(invocation: RawInvocationId) -> int:

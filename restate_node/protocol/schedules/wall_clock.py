@@ -6,7 +6,7 @@
 
 These are the rules of Debian's cron. They hold for changes at any time and of any length, also at
 midnight, by half an hour, or by a whole day. A *wall time* here is a datetime without a zone, and a
-moment is in Unix seconds. Used by `timetable`.
+moment is in Unix seconds. Used by `recurrence`.
 """
 
 from __future__ import annotations

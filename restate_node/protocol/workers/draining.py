@@ -16,8 +16,8 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from restate_node.types.backoff import Backoff
-from restate_node.types.execution.replay_documents import DeploymentUse
-from restate_node.types.execution.replays import Misfit, Skipped, Verdict
+from restate_node.types.execution.replay_models import DeploymentUsage
+from restate_node.types.execution.replays import Mismatch, ReplaySkipped, Verdict
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.messages.workers import WorkerState
 
@@ -82,7 +82,7 @@ class Draining:
 
     def must_pause(self, service: str, handler: str, verdict: Verdict, *, is_idle: bool) -> bool:
         """A worker that dies in a replay looks like explicit recovery, so that needs two passes."""
-        if isinstance(verdict, Skipped):
+        if isinstance(verdict, ReplaySkipped):
             is_final = (f"{service}/{handler}", is_idle) in self._repeated
         else:
             is_final = verdict is None or not verdict.may_pass
@@ -107,14 +107,14 @@ class Draining:
             self._setbacks += 1
 
 
-def is_drained(use: DeploymentUse) -> bool:
+def is_drained(use: DeploymentUsage) -> bool:
     """Calls and schedules of a dropped service or handler still need this version."""
     return not (use.pinned or use.waiting or use.schedules)
 
 
-def why_stranded(old: Deployment, code: Deployment, verdict: Misfit | Skipped) -> str:
+def why_stranded(old: Deployment, code: Deployment, verdict: Mismatch | ReplaySkipped) -> str:
     """The failure of the invocation, which its hook gets."""
-    is_certain = isinstance(verdict, Misfit) and verdict.cause.is_certain
+    is_certain = isinstance(verdict, Mismatch) and verdict.cause.is_certain
     result = "does not fit" if is_certain else "is not proven to fit"
-    reason = verdict.reason if isinstance(verdict, Skipped) else str(verdict)
+    reason = verdict.reason if isinstance(verdict, ReplaySkipped) else str(verdict)
     return f"{old.uri} has no worker, and {code.uri} {result}: {reason}"

@@ -20,8 +20,12 @@ from typing import Final
 from urllib.parse import quote
 
 from restate_node.protocol import schema_registration
-from restate_node.protocol.schema_differences import differences
-from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.schema_diff import differences
+from restate_node.protocol.schema_registration import (
+    RegistrationRejection,
+    RegistrationResult,
+    RejectionKind,
+)
 from restate_node.protocol.workers.versions import (
     ANY,
     LINK,
@@ -142,7 +146,7 @@ def application_named(schema: Schema, name: str) -> Application | None:
 
 def admit(
     schema: Schema, found: Deployment, applicant: Applicant, *, served: Set[str]
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """Register what a worker serves. Only a new version becomes current. `served` has the services
     of the other connected workers of this version.
     """
@@ -171,7 +175,7 @@ def admit(
 
 def replace_code(
     schema: Schema, found: Deployment, version: str
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """Register one process of the version that an embedded application now runs."""
     program = Program(found.services)
     known = schema_registration.deployment_at(schema, found.uri) or replace(found, services={})
@@ -184,7 +188,7 @@ def replace_code(
         programs = []
         unchecked = {*known.services, *program} if known.services else unchecked
     elif program in programs:
-        return Registered(schema, known, is_new=False)
+        return RegistrationResult(schema, known, is_new=False)
     else:
         unchecked |= program.difference(*programs)
     old = unreleased(old, [program])
@@ -199,13 +203,15 @@ def replace_code(
     found = _with_unchecked(found, unchecked & kept)
     if Program().union(*programs) >= program and kept.issuperset(known.services):
         known = replace(known, metadata=found.metadata)  # An operator's options stay.
-        return Registered(schema_registration.with_deployment(schema, known), known, is_new=False)
+        return RegistrationResult(
+            schema_registration.with_deployment(schema, known), known, is_new=False
+        )
     return schema_registration.register(schema, found, force=True, breaking=True)
 
 
 def route(
     schema: Schema, application: Application, service: str, version: str
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """Send the new calls of a service to a registered version. With `ANY`, make that current."""
     known = application.versions[version]
     if service == ANY:
@@ -215,7 +221,7 @@ def route(
 
 def use(
     schema: Schema, name: str, version: str, served: Mapping[str, Set[str]]
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """An operator's choice of the current version. `served` has the services with workers at each
     address. One that has a worker where it is, and none in this version, stays until it has.
     """
@@ -225,14 +231,14 @@ def use(
     chosen = application.versions[version]
     if application.history.is_pinned and version != application.current:
         text = f"{name} is pinned to {application.current}: pin this version instead, or unpin it"
-        return RegistrationRefusal(RefusalKind.CONFLICT, text)
+        return RegistrationRejection(RejectionKind.CONFLICT, text)
     running = [one for one, known in application.versions.items() if served.get(known.uri)]
     if running and version not in running:
         text = (
             f"{chosen.uri} has no worker, so new calls would return to {running[-1]}: "
             "start one first"
         )
-        return RegistrationRefusal(RefusalKind.CONFLICT, text)
+        return RegistrationRejection(RejectionKind.CONFLICT, text)
     staying = {
         service
         for service, home in application.homes.items()
@@ -242,7 +248,9 @@ def use(
     return _promoted(schema, application, chosen, application.history.preferred(version), staying)
 
 
-def pin(schema: Schema, name: str, version: str | None) -> Registered | RegistrationRefusal:
+def pin(
+    schema: Schema, name: str, version: str | None
+) -> RegistrationResult | RegistrationRejection:
     """Keep all new calls on this version. None ends that."""
     application = application_named(schema, name)
     if application is None or version not in (None, *application.versions):
@@ -294,19 +302,21 @@ def unchecked_services(deployment: Deployment) -> set[str]:
     return set(deployment.metadata.get(UNCHECKED_KEY, "").split())
 
 
-def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> Registered:
+def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> RegistrationResult:
     """Note that the open invocations of these services were checked."""
     known = schema.deployment(deployment.id)
     is_replaced = known and known.metadata.get(VERSION_KEY) != deployment.metadata.get(VERSION_KEY)
     if known is None or is_replaced or unchecked_services(known).isdisjoint(services):
-        return Registered(schema, known or deployment, is_new=False)
+        return RegistrationResult(schema, known or deployment, is_new=False)
     known = _with_unchecked(known, unchecked_services(known) - services)
-    return Registered(schema_registration.with_deployment(schema, known), known, is_new=False)
+    return RegistrationResult(
+        schema_registration.with_deployment(schema, known), known, is_new=False
+    )
 
 
-def _not_registered(what: str) -> RegistrationRefusal:
+def _not_registered(what: str) -> RegistrationRejection:
     text = f"{what} is not registered: start one of its workers first"
-    return RegistrationRefusal(RefusalKind.NOT_FOUND, text)
+    return RegistrationRejection(RejectionKind.NOT_FOUND, text)
 
 
 def _promoted(
@@ -315,10 +325,10 @@ def _promoted(
     deployment: Deployment,
     history: History,
     staying: Set[str] = frozenset(),
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     if application is not None:
         if history == application.history:
-            return Registered(schema, deployment, is_new=False)
+            return RegistrationResult(schema, deployment, is_new=False)
         cleared: dict[str, str] = dict.fromkeys((ORDER_KEY, OVERRULED_KEY, PINNED_KEY), "")
         former = _with(application.versions[application.current], cleared)
         schema = replace(schema, deployments={**schema.deployments, former.id: former})
@@ -333,7 +343,7 @@ def _updated(
     applicant: Applicant,
     found: Deployment,
     served: Set[str],
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """Workers of one version may serve different services, but not one service differently. If one
     changes while it has no worker, the code has changed: all without a worker need a check.
     """
@@ -349,7 +359,7 @@ def _updated(
         if differences(_only(known, name), _only(found, name))
     }
     if not (changed or facts):
-        return Registered(schema, known, is_new=False)
+        return RegistrationResult(schema, known, is_new=False)
     for name, service in changed.items():
         before = known.services.get(name)
         if name in served and before is not None and _shape(before) != _shape(service):
@@ -357,7 +367,7 @@ def _updated(
                 f"other workers serve {known.uri} with other handlers in {name}: "
                 "give the changed code a version of its own"
             )
-            return RegistrationRefusal(RefusalKind.BUSY, text)
+            return RegistrationRejection(RejectionKind.BUSY, text)
     merged = replace(found, id=known.id, metadata=known.metadata, services=known.services)
     merged = _with(replace(merged, created_at_ms=known.created_at_ms), facts)
     if not (unserved := known.services.keys() - served).isdisjoint(changed):
@@ -368,7 +378,7 @@ def _updated(
 
 def _stored(
     schema: Schema, deployment: Deployment, services: Mapping[str, Service], *, is_current: bool
-) -> Registered | RegistrationRefusal:
+) -> RegistrationResult | RegistrationRejection:
     """Store the deployment with new revisions of these services: above the latest, or below."""
     refusal = schema_registration.objection(schema, replace(deployment, services=services))
     if refusal is not None:
@@ -381,7 +391,9 @@ def _stored(
         revised[name] = replace(service, revision=revision)
     deployment = replace(deployment, services=revised)
     is_new = deployment.id not in schema.deployments
-    return Registered(schema_registration.with_deployment(schema, deployment), deployment, is_new)
+    return RegistrationResult(
+        schema_registration.with_deployment(schema, deployment), deployment, is_new
+    )
 
 
 def _has_lost(schema: Schema, version: Deployment, service: str) -> bool:
@@ -396,15 +408,15 @@ def _has_lost(schema: Schema, version: Deployment, service: str) -> bool:
 
 def _why_not_its_own(
     schema: Schema, found: Deployment, known: Deployment | None, applicant: Applicant
-) -> RegistrationRefusal | None:
+) -> RegistrationRejection | None:
     if known is not None and known.uri != found.uri:  # A link and a tunnel have chosen one name.
         text = f"the version {applicant.version} is {known.uri}: choose another name"
-        return RegistrationRefusal(RefusalKind.CONFLICT, text)
+        return RegistrationRejection(RejectionKind.CONFLICT, text)
     for other in schema.deployments.values():
         owner = other.metadata.get(APPLICATION_KEY, applicant.application)
         if other.uri == found.uri and owner != applicant.application:
             text = f"{found.uri} belongs to the application {owner}: choose another name"
-            return RegistrationRefusal(RefusalKind.CONFLICT, text)
+            return RegistrationRejection(RejectionKind.CONFLICT, text)
     for name in found.services.keys() - (known.services if known else ()):
         if (other := schema.latest_deployment(name)) is None or other.uri == APPLICATION_URI:
             continue
@@ -415,13 +427,13 @@ def _why_not_its_own(
                 f"token with the role serve:{applicant.application}/{name}, or remove that "
                 "deployment"
             )
-            return RegistrationRefusal(RefusalKind.CONFLICT, text)
+            return RegistrationRejection(RejectionKind.CONFLICT, text)
         if owner not in (None, applicant.application):
             text = (
                 f"the service {name} belongs to the application {owner}: connect with that name, "
                 "or rename the service"
             )
-            return RegistrationRefusal(RefusalKind.CONFLICT, text)
+            return RegistrationRejection(RejectionKind.CONFLICT, text)
     return None
 
 

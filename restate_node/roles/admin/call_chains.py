@@ -1,6 +1,6 @@
 """Reads the callers of invocations from their leaders, level by level.
 
-Drives `protocol.invocation.chains` and `protocol.invocation.repeated_calls`.
+Drives `protocol.invocation.call_chains` and `protocol.invocation.repeated_calls`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,12 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from restate_node.protocol.invocation.chains import DEPTH_MAX, ChainRow
-from restate_node.protocol.invocation.repeated_calls import JournalCalls, JournalNeeded, Restarts
+from restate_node.protocol.invocation.call_chains import DEPTH_MAX, ChainRow
+from restate_node.protocol.invocation.repeated_calls import (
+    JournalCalls,
+    JournalNeeded,
+    RestartGraph,
+)
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.types.execution.batches import BatchAction
 from restate_node.types.execution.invocations import parse_id_text
@@ -50,7 +54,7 @@ async def read_row(controls: InvocationControl, id: str) -> ChainRow | None:
 
 async def with_journals(
     controls: InvocationControl,
-    restarts: Restarts,
+    restarts: RestartGraph,
     decide: Callable[[ChainRow], Result],
     rows: list[ChainRow],
 ) -> dict[str, Result]:
@@ -73,7 +77,7 @@ async def with_journals(
 
 
 async def _read_journal(
-    controls: InvocationControl, restarts: Restarts, id: str
+    controls: InvocationControl, restarts: RestartGraph, id: str
 ) -> JournalCalls | None:
     """The row comes first: if it has ended, the journal is complete."""
     row = restarts.known.get(id) or await read_row(controls, id)

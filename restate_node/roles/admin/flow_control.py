@@ -17,9 +17,7 @@ import structlog
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.protocol.cluster_format import (
-    FormatNow,
-)
+from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.rule_book import DeleteRule, PutRule, delete_rules, put_rules
 from restate_node.runtime.ports import Clock
 from restate_node.types.data_format import Feature
@@ -54,7 +52,7 @@ class FlowControl:
     ) -> None:
         self._rules = rules
         self._metadata = metadata
-        self._cluster_format = FormatNow(lambda: metadata.nodes.value)
+        self._cluster_format = CachedClusterFormat(lambda: metadata.nodes.value)
         self._calls = calls
         self._clock = clock
 

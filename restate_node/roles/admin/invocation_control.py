@@ -20,11 +20,11 @@ from restate_node.types.execution.invocations import RawInvocationId, partition_
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS, SYS_JOURNAL
 from restate_node.types.messages.invocations import (
-    Control,
+    ControlAction,
     ControlInBatch,
     ControlInvocation,
     ControlInvocationAs,
-    Controlled,
+    ControlReply,
     ControlStatus,
     PreviewRestart,
     ReadRows,
@@ -35,7 +35,7 @@ from restate_node.types.messages.invocations import (
 from restate_node.types.sql_table import SqlTable
 
 NOT_UPGRADED: Final = "a workflow gets a new key only when all nodes of the cluster are upgraded"
-DELETING: Final = (Control.CANCEL, Control.KILL, Control.PURGE)
+DELETING: Final = (ControlAction.CANCEL, ControlAction.KILL, ControlAction.PURGE)
 """After these, an invocation may no longer exist."""
 _UUID_BITS: Final = 128
 
@@ -44,7 +44,7 @@ _UUID_BITS: Final = 128
 class ControlRequest:
     """The operation. `ControlInvocation` and its subclasses describe the other fields."""
 
-    control: Control
+    control: ControlAction
     invocation: RawInvocationId
     deployment: str | None = None
     copy_entries: int = 0
@@ -80,14 +80,14 @@ class InvocationControl:
         self._calls = calls
         self._rng = rng
 
-    async def control(self, request: ControlRequest) -> Controlled:
+    async def control(self, request: ControlRequest) -> ControlReply:
         """The result of the operation. Raises Unanswered."""
         links = self._cluster_format.has(Feature.RESTARTS)
         if request.key is not None and not links:
             raise Unanswered(NOT_UPGRADED)
         key = partition_key_of_id(request.invocation)
         new = None
-        if request.control is Control.RESTART_AS_NEW:
+        if request.control is ControlAction.RESTART_AS_NEW:
             new = raw_id(key, await self._new_uuid(request))
 
         def message(partition: PartitionId) -> ControlInvocation:
@@ -109,13 +109,13 @@ class InvocationControl:
             return ControlInvocationAs(*fields, request.by)
 
         if request.batch is None or request.control not in DELETING:
-            return await self._calls.call(key, message, Controlled)
+            return await self._calls.call(key, message, ControlReply)
         try:
-            return await self._calls.call(key, message, Controlled, once=True)
+            return await self._calls.call(key, message, ControlReply, once=True)
         except OutcomeUnknown:
-            again = await self._calls.call(key, message, Controlled)
+            again = await self._calls.call(key, message, ControlReply)
         is_deleted = again.status is ControlStatus.NOT_FOUND  # by the request without an answer
-        return Controlled(ControlStatus.DONE) if is_deleted else again
+        return ControlReply(ControlStatus.DONE) if is_deleted else again
 
     async def preview(
         self, invocation: RawInvocationId, last_entry: int = 0, step: str | None = None

@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
-from restate_node.types.execution.selections import (
+from restate_node.types.execution.invocation_filters import (
     FAILURE_CHARACTERS_MAX,
     Condition,
     SelectedRow,
     Selection,
     Status,
 )
+from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SYS_INVOCATION, SYS_JOURNAL_EVENTS
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows

@@ -21,12 +21,12 @@ import structlog
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.protocol import schema_registration as registration
-from restate_node.protocol.cluster_format import FormatNow
+from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.invocation.hooks import hook_problems
-from restate_node.protocol.schema_differences import differences
+from restate_node.protocol.schema_diff import differences
 from restate_node.protocol.schema_registration import (
-    Registered,
-    RegistrationRefusal,
+    RegistrationRejection,
+    RegistrationResult,
     ServiceChange,
     deployment_at,
 )
@@ -48,7 +48,7 @@ from restate_node.types.execution.schema import (
 from restate_node.types.ids import Version
 from restate_node.types.texts.textual_ids import IdKind, id_text, ulid
 from restate_node.wire.metadata_keys import SCHEMA_KEY
-from restate_node.wire.schema import KnownServices, decode_schema_in_steps, encode_schema_in_steps
+from restate_node.wire.schema import ServiceCache, decode_schema_in_steps, encode_schema_in_steps
 
 logger = structlog.get_logger(__name__)
 
@@ -56,13 +56,13 @@ COMPARISON_S_MAX: Final = 3.0
 """The answer for a known address does not depend on its service, so it waits only briefly."""
 _ULID_RANDOM_BITS: Final = 80
 
-Decide = Callable[[Schema], Registered | RegistrationRefusal]
+Decide = Callable[[Schema], RegistrationResult | RegistrationRejection]
 
 
 class RegistryRefused(Exception):
     """Nothing was written."""
 
-    def __init__(self, refusal: RegistrationRefusal) -> None:
+    def __init__(self, refusal: RegistrationRejection) -> None:
         super().__init__(refusal.message)
         self.refusal = refusal
 
@@ -123,7 +123,7 @@ class SchemaRegistry:
         """The registry as this node knows it now."""
         return self._metadata.schema.value
 
-    async def register(self, wanted: Registration) -> Registered:
+    async def register(self, wanted: Registration) -> RegistrationResult:
         """Discover and store a deployment.
 
         Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError.
@@ -137,21 +137,22 @@ class SchemaRegistry:
                 return await self._unchanged(stored, known, wanted)
         return await self.store(await discover(self._transport, wanted.address), wanted)
 
-    async def store(self, found: Deployment, wanted: Registration) -> Registered:
+    async def store(self, found: Deployment, wanted: Registration) -> RegistrationResult:
         """The second half of `register`, for what `discover` has returned."""
         found = replace(self.identified(found), metadata=wanted.metadata)
 
-        def decide(schema: Schema) -> Registered | RegistrationRefusal:
+        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
             return registration.register(
                 schema, found, force=wanted.force, breaking=wanted.breaking
             )
 
         return await self.change(decide, dry_run=wanted.dry_run)
 
-    def has(self, decide: Callable[[Schema], Registered | RegistrationRefusal]) -> bool:
+    def has(self, decide: Callable[[Schema], RegistrationResult | RegistrationRejection]) -> bool:
         """Whether this node already knows the result of a change."""
         return (
-            isinstance(outcome := decide(self.schema), Registered) and outcome.schema is self.schema
+            isinstance(outcome := decide(self.schema), RegistrationResult)
+            and outcome.schema is self.schema
         )
 
     def identified(self, found: Deployment) -> Deployment:
@@ -162,7 +163,7 @@ class SchemaRegistry:
 
     async def _unchanged(
         self, schema: Schema, known: Deployment, wanted: Registration
-    ) -> Registered:
+    ) -> RegistrationResult:
         """Tell the user what `force` would change."""
         notice, differing = "nothing has changed: the address is registered already", []
         try:
@@ -179,9 +180,9 @@ class SchemaRegistry:
             log = logger.warning if differing else logger.info
             uri = without_credentials(known.uri)
             log("deployment is unchanged", deployment=known.id, uri=uri, reason=notice)
-        return Registered(schema, known, False, notice, tuple(differing))
+        return RegistrationResult(schema, known, False, notice, tuple(differing))
 
-    async def update(self, deployment: str, change: DeploymentChange) -> Registered:
+    async def update(self, deployment: str, change: DeploymentChange) -> RegistrationResult:
         """Change a deployment.
 
         Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError.
@@ -189,11 +190,11 @@ class SchemaRegistry:
         known = self.schema.deployments.get(deployment)
         if known is None:
             text = f"The requested deployment '{deployment}' does not exist"
-            raise RegistryRefused(RegistrationRefusal(registration.RefusalKind.NOT_FOUND, text))
+            raise RegistryRefused(RegistrationRejection(registration.RejectionKind.NOT_FOUND, text))
         address = _address_after(known, change)
         found = await discover(self._transport, address)
 
-        def decide(schema: Schema) -> Registered | RegistrationRefusal:
+        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
             return registration.update(schema, deployment, found, overwrite=change.overwrite)
 
         return await self.change(decide, dry_run=change.dry_run)
@@ -234,17 +235,17 @@ class SchemaRegistry:
         """Returns the changed registry. Raises RegistryRefused, MetadataError, CodecError."""
         return await self._edit(lambda schema: registration.modify(schema, service, change))
 
-    async def change(self, decide: Decide, *, dry_run: bool = False) -> Registered:
+    async def change(self, decide: Decide, *, dry_run: bool = False) -> RegistrationResult:
         """Store what the decision returns. Raises RegistryRefused, MetadataError, CodecError."""
-        outcome: Registered | None = None
+        outcome: RegistrationResult | None = None
 
-        def edit(schema: Schema) -> Schema | RegistrationRefusal:
+        def edit(schema: Schema) -> Schema | RegistrationRejection:
             nonlocal outcome
             decided = decide(schema)
-            if isinstance(decided, RegistrationRefusal):
+            if isinstance(decided, RegistrationRejection):
                 return decided
             if decided.schema is not schema and (problem := self._hook_problem(decided)):
-                return RegistrationRefusal(registration.RefusalKind.INVALID, problem)
+                return RegistrationRejection(registration.RejectionKind.INVALID, problem)
             outcome = decided
             return schema if dry_run else decided.schema
 
@@ -261,19 +262,19 @@ class SchemaRegistry:
             )
         return outcome
 
-    def _hook_problem(self, registered: Registered) -> str | None:
+    def _hook_problem(self, registered: RegistrationResult) -> str | None:
         """Why a hook that the deployment names cannot be used, if there is one."""
-        formats = FormatNow(lambda: self._metadata.nodes.value)
+        formats = CachedClusterFormat(lambda: self._metadata.nodes.value)
         services = registered.deployment.services.values()
         return next(hook_problems(registered.schema, HandlerDefaults(), formats, services), None)
 
-    async def _edit(self, decide: Callable[[Schema], Schema | RegistrationRefusal]) -> Schema:
+    async def _edit(self, decide: Callable[[Schema], Schema | RegistrationRejection]) -> Schema:
         """Apply the decision, and return the stored registry."""
 
         async def edit(blob: bytes | None) -> bytes | None:
             schema = Schema(Version(0)) if blob is None else await self._decoded(blob)
             decided = decide(schema)
-            if isinstance(decided, RegistrationRefusal):
+            if isinstance(decided, RegistrationRejection):
                 raise RegistryRefused(decided)
             if decided is schema:
                 return None
@@ -295,7 +296,7 @@ class SchemaRegistry:
         return await run_steps(decode_schema_in_steps(blob, self._metadata.known_services))
 
 
-async def _encoded(schema: Schema, known: KnownServices) -> bytes:
+async def _encoded(schema: Schema, known: ServiceCache) -> bytes:
     """Encode the registry. Raises RegistryRefused if it is too large for the metadata store."""
     blob = await run_steps(encode_schema_in_steps(schema, known))
     if len(blob) > VALUE_BYTES_MAX:
@@ -303,7 +304,7 @@ async def _encoded(schema: Schema, known: KnownServices) -> bytes:
             f"The registry is full: it would have {len(blob)} bytes with this change, and at most "
             f"{VALUE_BYTES_MAX} are possible. Remove deployments that no invocation uses any more"
         )
-        raise RegistryRefused(RegistrationRefusal(registration.RefusalKind.FULL, text))
+        raise RegistryRefused(RegistrationRejection(registration.RejectionKind.FULL, text))
     return blob
 
 

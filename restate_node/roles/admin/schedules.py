@@ -19,22 +19,22 @@ import msgspec
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
+from restate_node.protocol.schedules.cron_dialects import step_objection
 from restate_node.protocol.schedules.definition import (
-    CatchingUp,
+    CatchUpInProgress,
     Handlers,
     creation_of,
     update_of,
     view_of,
     view_of_run,
 )
+from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
 from restate_node.protocol.schedules.runs import id_of
-from restate_node.protocol.schedules.spellings import step_objection
-from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
 from restate_node.runtime.ports import Clock
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
-from restate_node.types.execution.schedule_documents import (
+from restate_node.types.execution.schedule_models import (
     NewSchedule,
     SchedulePage,
     ScheduleRun,
@@ -59,7 +59,7 @@ from restate_node.types.execution.schedules import (
     Update,
 )
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.invocations import Attached, AttachInvocation, AttachStatus
+from restate_node.types.messages.invocations import AttachInvocation, AttachReply, AttachStatus
 
 PAGE_ROWS_MAX: Final = 100
 UPDATE_TRIES_MAX: Final = 5
@@ -151,7 +151,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         """Continue with the next moment from now."""
         timing = (await self._find(name)).schedule.timing
         try:
-            following = Timetable(name, timing, ZoneInfo).after(self.clock.unix_ms())
+            following = Recurrence(name, timing, ZoneInfo).after(self.clock.unix_ms())
         except InvalidSchedule as error:
             raise ScheduleRefused(HTTPStatus.CONFLICT, str(error)) from None
         return view_of(_record_of(await self._change(name, Resume(timing, following))))
@@ -189,7 +189,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         with suppress(TimeoutError, Unanswered):
             async with asyncio.timeout(ARRIVAL_S_MAX):
                 for tries in count():
-                    found = await self.calls.call(key, attach, Attached)
+                    found = await self.calls.call(key, attach, AttachReply)
                     if found.status is not AttachStatus.NOT_FOUND:
                         return
                     await asyncio.sleep(ARRIVAL_BACKOFF.exact_pause_s(tries))
@@ -200,7 +200,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
             update = update_of(stored, new, self.handlers, ZoneInfo, self.clock.unix_ms())
         except InvalidSchedule as error:
             raise ScheduleRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
-        except CatchingUp as error:
+        except CatchUpInProgress as error:
             raise ScheduleRefused(HTTPStatus.CONFLICT, str(error)) from None
         if not self.cluster_format.has(Feature.SCHEDULE_UPDATES):
             text = "a schedule can be updated when all nodes of the cluster are upgraded"

@@ -16,7 +16,7 @@ from restate_node.cluster.partition_calls import (
     Unanswered,
 )
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol.cluster_format import FormatNow
+from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.scopes import NOT_UPGRADED
 from restate_node.types.log.offsets import Lsn
@@ -31,7 +31,7 @@ class StatePatcher:
 
     def __init__(self, metadata: MetadataCache, leaders: LeaderView, fabric: Fabric) -> None:
         self._calls = PartitionCalls(metadata, leaders, fabric, PATIENCE)
-        self._cluster_format = FormatNow(lambda: metadata.nodes.value)
+        self._cluster_format = CachedClusterFormat(lambda: metadata.nodes.value)
 
     async def patch(
         self,

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from restate_node.runtime.asgi import Receive, Send
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import LargeValue
-from restate_node.types.messages.invocations import Attached, AttachStatus
+from restate_node.types.messages.invocations import AttachReply, AttachStatus
 
 JSON: Final = b"application/json"
 STATUS_MIN: Final = 400
@@ -79,7 +79,7 @@ def error_answer(status: int, message: str) -> tuple[Headers, bytes]:
     return answer.headers, answer.body
 
 
-def status_answer(attached: Attached, headers: Headers) -> IngressResponse:
+def status_answer(attached: AttachReply, headers: Headers) -> IngressResponse:
     """The response to a status request: whether an invocation has started or ended."""
     if attached.status is AttachStatus.NOT_READY:
         return json_answer(200, {"stage": "started" if attached.has_begun else "created"}, headers)

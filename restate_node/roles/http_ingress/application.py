@@ -92,7 +92,7 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope
 from restate_node.types.execution.targets import ServiceType
-from restate_node.types.messages.invocations import Attached, AttachStatus, Submitted
+from restate_node.types.messages.invocations import AttachReply, AttachStatus, SubmitReply
 from restate_node.types.texts.timestamps import moment_text
 from restate_node.wire.awakeable_ids import parse_awakeable_id
 from restate_node.wire.journal_codec import signal
@@ -414,7 +414,7 @@ class Ingress:
         assert known is not None, "its id is computed from the key"
         return known
 
-    def _output_of(self, path: InvocationPath, attached: Attached) -> OutputRules | None:
+    def _output_of(self, path: InvocationPath, attached: AttachReply) -> OutputRules | None:
         match path.invocation:
             case IdempotentCall(service=service, handler=handler):
                 names = (service, handler)
@@ -520,7 +520,7 @@ def _unknown(id_field: tuple[bytes, bytes], wait: bool) -> IngressResponse:
     raise Refused(404, "invocation not found")
 
 
-def _send_answer(submitted: Submitted, id_field: tuple[bytes, bytes]) -> IngressResponse:
+def _send_answer(submitted: SubmitReply, id_field: tuple[bytes, bytes]) -> IngressResponse:
     content = {"invocationId": id_field[1].decode()}
     if submitted.start_at_ms is not None:
         content["executionTime"] = moment_text(submitted.start_at_ms)
@@ -530,7 +530,7 @@ def _send_answer(submitted: Submitted, id_field: tuple[bytes, bytes]) -> Ingress
 
 def _call_answer(
     called: RawInvocationId,
-    submitted: Submitted,
+    submitted: SubmitReply,
     handler: ResolvedHandler,
     id_field: tuple[bytes, bytes],
 ) -> IngressResponse:

@@ -45,7 +45,7 @@ from restate_node.types.messages.ingestion import (
     Acknowledgement,
     ErrorKind,
     IngestBatch,
-    Ingested,
+    IngestReply,
     Start,
     StreamError,
 )
@@ -294,7 +294,7 @@ class _IngestionStream:
             if (reason := self._context.no_room() or calls.no_room(key)) is not None:
                 raise StreamError(ErrorKind.UNAVAILABLE, reason)
             try:
-                if not (await calls.call(key, lambda _: batch, Ingested)).is_backlog_full:
+                if not (await calls.call(key, lambda _: batch, IngestReply)).is_backlog_full:
                     return
             except Unanswered as error:
                 text = f"not confirmed in time: {error}; send the records again in a new stream"

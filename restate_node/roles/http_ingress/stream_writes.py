@@ -14,7 +14,7 @@ from typing import Annotated, Final, TypeAlias, assert_never
 import msgspec
 
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
-from restate_node.protocol.invocation.stream_reading import on_one_line
+from restate_node.protocol.invocation.stream_cursor import on_one_line
 from restate_node.protocol.invocation.stream_writers import WRITERS_MAX
 from restate_node.roles.http_ingress.answers import IngressResponse, Refused, json_answer
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
@@ -27,7 +27,7 @@ from restate_node.types.execution.streams import (
     Amendment,
     is_name,
 )
-from restate_node.types.messages.streams import SubmitWrite, WriteAnswer, WriteStatus
+from restate_node.types.messages.streams import SubmitWrite, WriteReply, WriteStatus
 from restate_node.types.texts.decoding import UNDECODABLE
 
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
@@ -67,7 +67,7 @@ async def submit_write(
             lambda partition: SubmitWrite(
                 partition, invocation, secret, write, amendment, is_cancellable
             ),
-            WriteAnswer,
+            WriteReply,
         )
     except Unanswered as unanswered:
         text = f"the write was not confirmed: {unanswered}; send it again"

@@ -20,7 +20,7 @@ from typing import Final
 from restate_node.cluster.partition_calls import PartitionCalls
 from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
+from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
 from restate_node.roles.http_ingress.answers import IngressResponse, Refused, id_header, json_answer
 from restate_node.roles.http_ingress.paths import InvocationName, StreamAddressPath
 from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest, allow
@@ -108,22 +108,22 @@ class StreamRoutes:
 
     async def _begin(
         self, invocation: RawInvocationId, request: IngressRequest, awaits: bool
-    ) -> tuple[StreamReading, bytes]:
+    ) -> tuple[StreamCursor, bytes]:
         context, header = self._context, request.headers.get(RESUME_HEADER.encode(), b"")
         last_id = header.decode("latin-1") or request.parameter(RESUME_HEADER) or ""
         wants_status = request.parameter("status") == "true"
         try:
-            reading = StreamReading(
+            reading = StreamCursor(
                 invocation, context.fingerprint, last_id, awaits=awaits, wants_status=wants_status
             )
             if reading.has_ended:
                 return reading, b""
             return reading, await answered(next_events(context.calls, reading))
-        except NoStream as missing:
+        except StreamUnavailable as missing:
             raise Refused(missing.status, str(missing)) from None
 
     def _response(
-        self, request: IngressRequest, reading: StreamReading, events: bytes
+        self, request: IngressRequest, reading: StreamCursor, events: bytes
     ) -> IngressResponse:
         if not events:
             return IngressResponse(204)  # A browser then stops connecting.
@@ -139,7 +139,7 @@ class StreamRoutes:
 
     async def _send(
         self,
-        reading: StreamReading,
+        reading: StreamCursor,
         encoder: ResponseEncoder,
         first: list[bytes],
         receive: Receive,
@@ -156,7 +156,7 @@ class StreamRoutes:
         finally:
             self._reader_count -= 1
 
-    async def _follow(self, reading: StreamReading, body: _Body, receive: Receive) -> None:
+    async def _follow(self, reading: StreamCursor, body: _Body, receive: Receive) -> None:
         """Send events up to the end, unless no leader answers or this node stops."""
 
         async def send_pages() -> None:

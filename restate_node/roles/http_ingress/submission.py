@@ -48,19 +48,19 @@ from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.introspection import SYS_INVOCATION_STATUS
 from restate_node.types.log.records import RECORD_BYTES_MAX
 from restate_node.types.messages.invocations import (
-    Attached,
     AttachInvocation,
-    Controlled,
+    AttachReply,
+    ControlReply,
     ControlStatus,
     NotifyInPieces,
     NotifyInvocation,
-    PieceRead,
     ReadPiece,
+    ReadPieceReply,
     ReadRows,
     Rows,
     SubmitInvocation,
     SubmitPiece,
-    Submitted,
+    SubmitReply,
 )
 from restate_node.types.messages.processors import Proposed
 from restate_node.types.partition_keys import SERVICE_BUCKETS
@@ -72,7 +72,7 @@ OUTCOMES_PER_BODY: Final = 4
 """An outcome needs a quarter of the memory of other payloads: it goes from a store to a client."""
 _UUID_BITS: Final = 128
 _SEED_BITS: Final = 64
-_Answer = TypeVar("_Answer", Submitted, Attached)
+_Answer = TypeVar("_Answer", SubmitReply, AttachReply)
 
 
 class CallRequest(msgspec.Struct, frozen=True, gc=False):
@@ -173,7 +173,7 @@ class InvocationClient:
         answer = await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: NotifyInPieces(partition, invocation, entry, pieces),
-            Controlled,
+            ControlReply,
         )
         if answer.status is not ControlStatus.DONE:
             raise Unanswered("the partition has already deleted the first pieces of the value")
@@ -208,7 +208,7 @@ class InvocationClient:
         read = await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: ReadPiece(partition, result.reference, number),
-            PieceRead,
+            ReadPieceReply,
         )
         return read.content
 
@@ -222,7 +222,7 @@ class InvocationClient:
         """Why its partition takes no new work; None if it does."""
         return self._calls.no_room(partition_key_of_id(invocation.id))
 
-    async def submit(self, invocation: Invocation, *, wait: bool) -> Submitted:
+    async def submit(self, invocation: Invocation, *, wait: bool) -> SubmitReply:
         """Submit an invocation. With `wait` the answer includes its outcome. Raises Unanswered.
 
         The random seed tells the leader whether an existing invocation is this one, submitted
@@ -230,19 +230,19 @@ class InvocationClient:
         """
         return await self._whole(invocation.id, await self._submit(invocation, wait=wait))
 
-    def send(self, invocation: Invocation) -> Awaitable[Submitted]:
+    def send(self, invocation: Invocation) -> Awaitable[SubmitReply]:
         """Submit an invocation without waiting for its outcome. Raises Unanswered."""
         return self._submit(invocation, wait=False)
 
-    def _submit(self, invocation: Invocation, *, wait: bool) -> Awaitable[Submitted]:
+    def _submit(self, invocation: Invocation, *, wait: bool) -> Awaitable[SubmitReply]:
         return self._calls.call(
             partition_key_of_id(invocation.id),
             lambda partition: SubmitInvocation(partition, invocation, wait),
-            Submitted,
+            SubmitReply,
             waits=wait,
         )
 
-    def call(self, invocation: Invocation, memory: Share) -> Awaitable[Submitted]:
+    def call(self, invocation: Invocation, memory: Share) -> Awaitable[SubmitReply]:
         """Submit an invocation and wait for its outcome. The caller reads a result in pieces with
         `read_result`. Raises Unanswered.
         """
@@ -252,7 +252,7 @@ class InvocationClient:
             return self._submit(invocation, wait=True)
         return self._send_and_attach(invocation, memory)
 
-    async def _send_and_attach(self, invocation: Invocation, memory: Share) -> Submitted:
+    async def _send_and_attach(self, invocation: Invocation, memory: Share) -> SubmitReply:
         """Each round of a waiting submission sends the argument again. So a large argument is first
         submitted without waiting, and its memory is free afterwards if callers keep no reference to
         `invocation`.
@@ -266,11 +266,11 @@ class InvocationClient:
         attached = await self._attach(number, wait=True, random_seed=seed)
         if attached.outcome is None:
             raise Unanswered("the invocation has ended, but its outcome is no longer kept")
-        return Submitted(
+        return SubmitReply(
             submitted.is_new, None, attached.outcome, attached.expires_at_ms, attached.large
         )
 
-    async def attach(self, invocation: RawInvocationId, *, wait: bool) -> Attached:
+    async def attach(self, invocation: RawInvocationId, *, wait: bool) -> AttachReply:
         """The outcome of an invocation. With `wait` the answer comes when it has ended. Raises
         Unanswered.
         """
@@ -283,17 +283,17 @@ class InvocationClient:
         wait: bool,
         random_seed: int | None = None,
         stored_bytes_max: int = 0,
-    ) -> Attached:
+    ) -> AttachReply:
         return await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: AttachInvocation(
                 partition, invocation, wait, random_seed, stored_bytes_max
             ),
-            Attached,
+            AttachReply,
             waits=wait,
         )
 
-    async def fetch(self, invocation: RawInvocationId, memory: Share, *, wait: bool) -> Attached:
+    async def fetch(self, invocation: RawInvocationId, memory: Share, *, wait: bool) -> AttachReply:
         """As `attach`, but a stored outcome stays there until there is memory for it. The caller
         reads a result in pieces with `read_result`.
         """

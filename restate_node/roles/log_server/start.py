@@ -26,7 +26,7 @@ from restate_node.protocol.log.storage_start import (
 from restate_node.roles.log_server.log_store import DIRECTORY, REPLACE_ADVICE, LogStore
 from restate_node.runtime.ports import Clock, StoreDamaged
 from restate_node.types.cluster.metadata import MetadataKind
-from restate_node.types.data_format import NewerFormat, objection
+from restate_node.types.data_format import UnsupportedFormat, objection
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.log.storage_marker import StorageMarker, decode_marker, encode_marker
 from restate_node.types.nodes import Node, NodesConfiguration, StorageState
@@ -57,7 +57,7 @@ async def prepare(
     *,
     repairable: bool = False,
 ) -> StartMode:
-    """Decide the mode, and prepare the store for it. Raises CannotStart, NewerFormat,
+    """Decide the mode, and prepare the store for it. Raises CannotStart, UnsupportedFormat,
     StoreError.
     """
     me = cache.me
@@ -182,7 +182,7 @@ def _marker(store: LogStore) -> StorageMarker | None:
     except (ValueError, StoreDamaged) as error:
         raise CannotStart(f"the log store is damaged ({error}): {REPLACE_ADVICE}") from None
     if (reason := objection(marker.format)) is not None:
-        raise NewerFormat(f"the log store of this node has {reason}")
+        raise UnsupportedFormat(f"the log store of this node has {reason}")
     return marker
 
 

@@ -51,10 +51,9 @@ from restate_node.types.messages.metadata import (
     NOT_PROVISIONED_TEXT,
     NOT_VOTER_TEXT,
     ChangeReply,
-    ChangeVerdict,
     Executed,
-    NotFounded,
-    NotLeading,
+    NotLeaderReply,
+    NotProvisionedReply,
     NotVoter,
     Operation,
     ReadValue,
@@ -63,6 +62,7 @@ from restate_node.types.messages.metadata import (
     TryAgain,
     ValueFound,
     VersionFound,
+    VoterChangeStatus,
 )
 from restate_node.wire.nodes import decode_nodes_configuration, with_dropped_fields
 from restate_node.wire.pb import common_pb2, metadata_pb2
@@ -71,12 +71,12 @@ from restate_node.wire.pb import metadata_server_svc_pb2 as server_pb2
 from restate_node.wire.storage_codec import CodecError
 
 _CODE: Final = {
-    ChangeVerdict.ALREADY_VOTER: StatusCode.ALREADY_EXISTS,
-    ChangeVerdict.NOT_A_VOTER: StatusCode.INVALID_ARGUMENT,
-    ChangeVerdict.NOT_LEADER: StatusCode.INTERNAL,
-    ChangeVerdict.FORBIDDEN: StatusCode.PERMISSION_DENIED,
-    ChangeVerdict.REFUSED: StatusCode.FAILED_PRECONDITION,
-    ChangeVerdict.TRY_LATER: StatusCode.UNAVAILABLE,
+    VoterChangeStatus.ALREADY_VOTER: StatusCode.ALREADY_EXISTS,
+    VoterChangeStatus.NOT_A_VOTER: StatusCode.INVALID_ARGUMENT,
+    VoterChangeStatus.NOT_LEADER: StatusCode.INTERNAL,
+    VoterChangeStatus.FORBIDDEN: StatusCode.PERMISSION_DENIED,
+    VoterChangeStatus.REFUSED: StatusCode.FAILED_PRECONDITION,
+    VoterChangeStatus.TRY_LATER: StatusCode.UNAVAILABLE,
 }
 
 
@@ -195,12 +195,12 @@ class MetadataServerHandlers:
         match answer:
             case ValueFound() | VersionFound() | Executed():
                 return answer
-            case NotLeading(leader):
+            case NotLeaderReply(leader):
                 hint = "no leader is known" if leader is None else f"ask {plain_text(leader.node)}"
                 raise GrpcError(StatusCode.UNAVAILABLE, f"not leader: {hint}")
             case NotVoter():
                 raise GrpcError(StatusCode.UNAVAILABLE, NOT_VOTER_TEXT)
-            case NotFounded():
+            case NotProvisionedReply():
                 raise GrpcError(StatusCode.UNAVAILABLE, NOT_PROVISIONED_TEXT)
             case TryAgain(reason):
                 raise GrpcError(StatusCode.UNAVAILABLE, reason)
@@ -249,7 +249,7 @@ class MetadataProxyHandlers:
 
 
 def _check_verdict(reply: ChangeReply) -> None:
-    if reply.verdict is not ChangeVerdict.DONE:
+    if reply.verdict is not VoterChangeStatus.DONE:
         raise GrpcError(_CODE[reply.verdict], reply.reason)
 
 

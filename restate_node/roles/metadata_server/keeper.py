@@ -36,11 +36,11 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.metadata import (
     ChangeReply,
-    ChangeVerdict,
     JoinMetadataCluster,
     LeaderHint,
     MetadataServerPhase,
     RemoveFromMetadataCluster,
+    VoterChangeStatus,
 )
 from restate_node.types.nodes import MetadataServerState, Node, Role
 from restate_node.types.texts.timestamps import hlc
@@ -153,7 +153,7 @@ class VoteKeeper:
         if not wants_to_join(me, self._server.options.auto_join) or now < self._next_join:
             return
         reply = await self.join(automatic=True)
-        if reply.verdict in (ChangeVerdict.DONE, ChangeVerdict.ALREADY_VOTER):
+        if reply.verdict in (VoterChangeStatus.DONE, VoterChangeStatus.ALREADY_VOTER):
             self._join_failures = 0
         else:
             self._join_failures += 1
@@ -171,13 +171,13 @@ class VoteKeeper:
         """Ask servers until the leader has answered, or none is left."""
         server, replica = self._server, self._server.replica
         if server.refusal is not None:
-            return ChangeReply(ChangeVerdict.FORBIDDEN, server.refusal)
+            return ChangeReply(VoterChangeStatus.FORBIDDEN, server.refusal)
         if replica is None:
             text = "the node has not joined the cluster yet: provision it or wait"
-            return ChangeReply(ChangeVerdict.REFUSED, text)
+            return ChangeReply(VoterChangeStatus.REFUSED, text)
         if server.phase is MetadataServerPhase.MEMBER:
             text = "cannot add node because it is still a member of the metadata cluster"
-            return ChangeReply(ChangeVerdict.ALREADY_VOTER, text)
+            return ChangeReply(VoterChangeStatus.ALREADY_VOTER, text)
         identity = server.cache.identity()
         request = JoinMetadataCluster(
             replica.me,
@@ -200,16 +200,16 @@ class VoteKeeper:
             server, reply = self._server, await self.join(automatic=False)
             me = server.cache.me
             is_unfit = server.refusal is not None and not server.is_older_copy
-            if reply.verdict is not ChangeVerdict.FORBIDDEN or me is None or is_unfit:
+            if reply.verdict is not VoterChangeStatus.FORBIDDEN or me is None or is_unfit:
                 return reply
             order = RemoveFromMetadataCluster(me.id)
             removal = await self._ask_leader(order, self._servers(me.id))
-            if removal.verdict not in (ChangeVerdict.DONE, ChangeVerdict.NOT_A_VOTER):
+            if removal.verdict not in (VoterChangeStatus.DONE, VoterChangeStatus.NOT_A_VOTER):
                 return removal
             await server.replace_older_copy(me.id)
             for attempt in range(REJOIN_ATTEMPTS_MAX):
                 reply = await self.join(automatic=False)
-                if reply.verdict is not ChangeVerdict.TRY_LATER:
+                if reply.verdict is not VoterChangeStatus.TRY_LATER:
                     break
                 await asyncio.sleep(JOIN_BACKOFF.pause_s(attempt, server.rng))
             return reply
@@ -231,12 +231,12 @@ class VoteKeeper:
             except RpcFailure as failure:
                 reasons.append(f"[{target}] {failure}")
                 continue
-            if reply.verdict is not ChangeVerdict.NOT_LEADER:
+            if reply.verdict is not VoterChangeStatus.NOT_LEADER:
                 return reply
             reasons.append(f"[{target}] {reply.reason}")
             servers[:0] = self._followed(reply.leader)
         text = "; ".join(reasons) or "no other metadata server is known"
-        return ChangeReply(ChangeVerdict.TRY_LATER, f"no leader was found: {text}")
+        return ChangeReply(VoterChangeStatus.TRY_LATER, f"no leader was found: {text}")
 
     def _followed(self, hint: LeaderHint | None) -> list[Target]:
         if hint is None:

@@ -76,6 +76,7 @@ from restate_node.types.cluster.metadata_kv import (
     Rejected,
     VersionedValue,
 )
+from restate_node.types.cooperative import Steps
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.metadata import (
@@ -96,7 +97,6 @@ from restate_node.types.raft import (
     Term,
     Voters,
 )
-from restate_node.types.steps import Steps
 from restate_node.types.texts.timestamps import hlc
 from restate_node.wire.nodes import decode_nodes_configuration
 from restate_node.wire.storage_codec import CodecError

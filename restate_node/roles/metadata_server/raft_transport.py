@@ -40,7 +40,7 @@ from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.metadata import (
-    FragmentTaken,
+    FragmentAck,
     GroupRecovered,
     RaftEnvelope,
     RaftFragment,
@@ -184,9 +184,7 @@ class RaftTransport:
             piece = data[part * FRAGMENT_BYTES : (part + 1) * FRAGMENT_BYTES]
             fragment = RaftFragment(route, stream, part, parts, piece)
             try:
-                await self._fabric.call(
-                    target, fragment, FragmentTaken, timeout_s=FRAGMENT_TIMEOUT_S
-                )
+                await self._fabric.call(target, fragment, FragmentAck, timeout_s=FRAGMENT_TIMEOUT_S)
             except RpcFailure as failure:
                 logger.info("large Raft message not sent", to=target, reason=str(failure))
                 return
@@ -206,7 +204,7 @@ class RaftTransport:
             raise RpcFailure(RpcCode.FORBIDDEN, text)
         data = self._assemble(fragment)
         message = None if data is None else _decoder.decode(data)
-        reply(FragmentTaken())
+        reply(FragmentAck())
         if message is not None and self._is_meant(peer, fragment.route, message):
             self._deliver(message)
 

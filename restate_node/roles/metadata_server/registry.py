@@ -17,11 +17,7 @@ from dataclasses import replace
 
 from restate_node.types.cluster.metadata_kv import ClusterIdentity
 from restate_node.types.ids import PlainNodeId, Version, plain_text
-from restate_node.types.messages.metadata import (
-    ChangeReply,
-    ChangeVerdict,
-    JoinMetadataCluster,
-)
+from restate_node.types.messages.metadata import ChangeReply, JoinMetadataCluster, VoterChangeStatus
 from restate_node.types.nodes import MetadataServerState, Node, NodesConfiguration, Role
 from restate_node.types.raft import Voters
 
@@ -75,25 +71,25 @@ def objection_to_join(
     name = plain_text(request.node)
     group = request.recovered_at_millis
     if group is not None and group != voters.recovered_at_millis:
-        return ChangeReply(ChangeVerdict.FORBIDDEN, left_behind_text(name))
+        return ChangeReply(VoterChangeStatus.FORBIDDEN, left_behind_text(name))
     asked = ClusterIdentity(request.cluster_name, request.fingerprint)
     if asked != identity:
         text = f"{name} belongs to another cluster: check its addresses and its data directory"
-        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
+        return ChangeReply(VoterChangeStatus.FORBIDDEN, text)
     known = voters.created_at_millis.get(request.node)
     if known == request.created_at_millis:
         text = "cannot add node because it is still a member of the metadata cluster"
-        return ChangeReply(ChangeVerdict.ALREADY_VOTER, text)
+        return ChangeReply(VoterChangeStatus.ALREADY_VOTER, text)
     if known is not None:
         text = (
             f"node '{name}' has registered before with a different storage id: it has lost its "
             f"disk; restore its vote with `restatectl metadata-server add-node {name}`"
         )
-        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
+        return ChangeReply(VoterChangeStatus.FORBIDDEN, text)
     node = configuration.node(request.node)
     if node is None:
         text = f"node '{name}' is not in the nodes configuration: let it join the cluster first"
-        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
+        return ChangeReply(VoterChangeStatus.FORBIDDEN, text)
     return _objection_to_state(node, request.automatic)
 
 
@@ -111,10 +107,10 @@ def _objection_to_state(node: Node, automatic: bool) -> ChangeReply | None:
     name = plain_text(node.id)
     if not node.has_role(Role.METADATA_SERVER):
         text = f"node '{name}' does not have the metadata-server role: add it and restart the node"
-        return ChangeReply(ChangeVerdict.FORBIDDEN, text)
+        return ChangeReply(VoterChangeStatus.FORBIDDEN, text)
     if automatic and node.metadata_server_state is not MetadataServerState.PROVISIONING:
         text = f"node '{name}' was removed: add it with restatectl metadata-server add-node"
-        return ChangeReply(ChangeVerdict.REFUSED, text)
+        return ChangeReply(VoterChangeStatus.REFUSED, text)
     return None
 
 
@@ -125,7 +121,7 @@ def objection_to_removal(
     known = voters.created_at_millis.get(node)
     if known is None or created_at_millis not in (None, known):
         text = f"node '{plain_text(node)}' is not a member"
-        return ChangeReply(ChangeVerdict.NOT_A_VOTER, text)
+        return ChangeReply(VoterChangeStatus.NOT_A_VOTER, text)
     if len(voters) == 1:
-        return ChangeReply(ChangeVerdict.REFUSED, "cannot remove the only member")
+        return ChangeReply(VoterChangeStatus.REFUSED, "cannot remove the only member")
     return None

@@ -32,7 +32,6 @@ from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.metadata import (
     Answer,
     ChangeReply,
-    ChangeVerdict,
     Executed,
     GroupRecovered,
     JoinMetadataCluster,
@@ -40,7 +39,7 @@ from restate_node.types.messages.metadata import (
     KvRequest,
     MetadataServerPhase,
     MetadataServerStatusRequest,
-    NotFounded,
+    NotProvisionedReply,
     NotVoter,
     Operation,
     ReadValue,
@@ -49,6 +48,7 @@ from restate_node.types.messages.metadata import (
     TryAgain,
     ValueFound,
     VersionFound,
+    VoterChangeStatus,
 )
 from restate_node.types.nodes import MetadataServerState
 
@@ -89,7 +89,7 @@ class MetadataServer(Participant):
             case MetadataServerPhase.AWAITING_PROVISIONING:
                 if isinstance(operation, Provision):
                     return await self._found(operation)
-                return NotFounded()
+                return NotProvisionedReply()
             case MetadataServerPhase.STANDBY:
                 if isinstance(operation, Provision):
                     return Executed(Provisioned(newly_provisioned=False))
@@ -108,7 +108,7 @@ class MetadataServer(Participant):
             if isinstance(operation, Provision) and replica.kv.is_provisioned:
                 return Executed(Provisioned(newly_provisioned=False))
             leader = replica.leader if error.leader is None else error.leader
-            return messages.NotLeading(None if leader is None else self.hint(leader))
+            return messages.NotLeaderReply(None if leader is None else self.hint(leader))
         except Unserved as error:
             return TryAgain(error.reason, error.maybe_executed)
 
@@ -148,7 +148,7 @@ class MetadataServer(Participant):
     async def restore_vote(self) -> str | None:
         """`join_now` for the repair of this node. Returns the error, if any."""
         reply = await self.join_now()
-        if reply.verdict in (ChangeVerdict.DONE, ChangeVerdict.ALREADY_VOTER):
+        if reply.verdict in (VoterChangeStatus.DONE, VoterChangeStatus.ALREADY_VOTER):
             return None
         return (
             f"its metadata vote was not restored ({reply.reason}): use `restatectl metadata-server "
@@ -185,18 +185,18 @@ class MetadataServer(Participant):
         replica = self.replica
         if replica is None or self.phase is not MetadataServerPhase.MEMBER:
             hint = self.leader_hint()
-            return ChangeReply(ChangeVerdict.NOT_LEADER, messages.NOT_VOTER_TEXT, hint)
+            return ChangeReply(VoterChangeStatus.NOT_LEADER, messages.NOT_VOTER_TEXT, hint)
         try:
             await replica.read_barrier()
             objection = await change(replica)
         except NotLeading:
             text = "command needs to be processed by the metadata cluster leader"
-            return ChangeReply(ChangeVerdict.NOT_LEADER, text, self.leader_hint())
+            return ChangeReply(VoterChangeStatus.NOT_LEADER, text, self.leader_hint())
         except Unserved as error:
             text = f"pending reconfiguration, try at a later point: {error.reason}"
-            return ChangeReply(ChangeVerdict.TRY_LATER, text)
+            return ChangeReply(VoterChangeStatus.TRY_LATER, text)
         except ChangeRefused as error:
-            return ChangeReply(ChangeVerdict.REFUSED, str(error))
+            return ChangeReply(VoterChangeStatus.REFUSED, str(error))
         finally:
             self.changed.set()
-        return objection or ChangeReply(ChangeVerdict.DONE)
+        return objection or ChangeReply(VoterChangeStatus.DONE)

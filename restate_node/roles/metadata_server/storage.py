@@ -41,10 +41,10 @@ from restate_node.runtime.ports import (
 )
 from restate_node.runtime.steps import run_steps
 from restate_node.types.cluster.metadata_kv import ClusterIdentity
+from restate_node.types.cooperative import pause_if_large
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.storage_marker import RESTORE_ADVICE
 from restate_node.types.raft import Entry, HardState, Index, Snapshot
-from restate_node.types.steps import pause_if_large
 
 logger = structlog.get_logger(__name__)
 

@@ -15,7 +15,7 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
-from restate_node.protocol.memory_shares import STATE_CACHE_BYTES_MAX
+from restate_node.protocol.memory_quotas import STATE_CACHE_BYTES_MAX
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.leader.drain_pace import DrainPace
 from restate_node.roles.worker.replica.log import Log

@@ -53,7 +53,7 @@ from restate_node.types.backoff import jittered
 from restate_node.types.execution.rules import RulesSynced, SyncRules
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.messages.checkpoints import OpenCheckpoint
-from restate_node.types.messages.comparisons import EndComparison, Hashing, HashRows
+from restate_node.types.messages.comparisons import EndComparison, HashRows, HashRowsReply
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.invocations import (
@@ -248,7 +248,7 @@ class PartitionManager:
     def _offered_store(self, request: OpenCheckpoint) -> PartitionStore:
         return self.processor(request.partition).sound_store(is_chosen=request.is_chosen)
 
-    async def _serve_hash_rows(self, _: Peer, request: HashRows) -> Hashing:
+    async def _serve_hash_rows(self, _: Peer, request: HashRows) -> HashRowsReply:
         return await self.processor(request.partition).copies.answer(request)
 
     def _on_end_comparison(self, _: Peer, request: EndComparison, reply: Reply) -> None:

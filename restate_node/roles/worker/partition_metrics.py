@@ -11,8 +11,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from restate_node.protocol.lag import Lag
-from restate_node.protocol.partition.invocation_groups import Group, Order, in_order
+from restate_node.protocol.lag import LagTracker
+from restate_node.protocol.partition.invocation_groups import InvocationGroup, SortOrder, in_order
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.backlog_table import waiting_calls
 from restate_node.protocol.workers.releases import applications
@@ -38,7 +38,7 @@ class PartitionMetrics:
         self._context = context
         self._meters = context.services.meters
         self._processors = processors
-        self._lags: dict[tuple[Metric, PartitionId], Lag] = {}
+        self._lags: dict[tuple[Metric, PartitionId], LagTracker] = {}
 
     def sample(self) -> None:
         """Note how far each replica is behind its log, and each snapshot behind its replica."""
@@ -46,7 +46,7 @@ class PartitionMetrics:
         now_s = self._context.clock.monotonic()
         for number, processor in self._processors().items():
             for metric, position, target in _positions(processor.life):
-                lag = self._lags[metric, number] = former.get((metric, number)) or Lag()
+                lag = self._lags[metric, number] = former.get((metric, number)) or LagTracker()
                 lag.note(position, target, now_s)
 
     def read(self) -> Readings:
@@ -137,8 +137,8 @@ def _quantiles(metric: Metric, values: Sequence[float]) -> Readings:
         yield (metric, str(quantile)), ordered[math.ceil(quantile * len(ordered)) - 1]
 
 
-def _groups(store: PartitionStore, *stages: Stage) -> Mapping[str, list[Group]]:
-    by_service = defaultdict[str, list[Group]](list)
+def _groups(store: PartitionStore, *stages: Stage) -> Mapping[str, list[InvocationGroup]]:
+    by_service = defaultdict[str, list[InvocationGroup]](list)
     for traits, group in store.index.stored_groups.items():
         if traits.stage in stages and group.size:
             by_service[traits.service].append(group)
@@ -147,7 +147,7 @@ def _groups(store: PartitionStore, *stages: Stage) -> Mapping[str, list[Group]]:
 
 def _inboxed(store: PartitionStore) -> Iterator[tuple[str, int, int]]:
     """For each service, how many invocations wait in the tables, and since when."""
-    by_last_change = Order(newest_first=False, by_creation=False)
+    by_last_change = SortOrder(newest_first=False, by_creation=False)
     with suppress(StoreError):  # the processor reports it
         for service, groups in _groups(store, Stage.INBOXED, Stage.READY).items():
             if first := next(in_order(store.summaries, groups, by_last_change), None):

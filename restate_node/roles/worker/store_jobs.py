@@ -20,7 +20,7 @@ from restate_node.runtime.ports import Disk, StoreDamaged, StoreError
 from restate_node.runtime.processes import Coprocess, ProcessEnded
 from restate_node.runtime.watch import Watch
 from restate_node.types.archives.backups import BackupError
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 
 LENGTH_BYTES: Final = 4
 IDLE_S_MAX: Final = 10.0
@@ -66,7 +66,7 @@ async def outcome_of(job: Job[Result], disk: Disk, report: Report) -> Result | J
     """Run a job in this process."""
     try:
         return await job.run(disk, report)
-    except (StoreError, CorruptTable, NewerFormat, BackupError) as error:
+    except (StoreError, CorruptTable, UnsupportedFormat, BackupError) as error:
         return JobFailure.of(error)
 
 

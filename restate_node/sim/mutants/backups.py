@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from restate_node.protocol.backup.clock_steps import Stamp
-from restate_node.protocol.backup.cut import NEVER, Dependency, Traffic
+from restate_node.protocol.backup.clock_steps import IncrementTimes
+from restate_node.protocol.backup.consistent_cut import NEVER, Dependency, MessageHistory
 from restate_node.roles.worker.backup import catalog, increments
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.backup.archive import History, number_in
@@ -18,13 +18,13 @@ from restate_node.types.archives.backups import Increment
 from restate_node.types.log.offsets import Lsn
 
 
-@mutant(Traffic, "needs_of_accepted")
+@mutant(MessageHistory, "needs_of_accepted")
 def cut_invents_message(*_: object) -> list[Dependency]:
     """A receiver has a message that its sender has not created within the cut."""
     return []
 
 
-@mutant(Traffic, "needs_of_deleted")
+@mutant(MessageHistory, "needs_of_deleted")
 def cut_loses_message(*_: object) -> list[Dependency]:
     """A sender has deleted a message that its receiver has not accepted within the cut."""
     return []
@@ -38,13 +38,13 @@ def trim_before_upload(*_: object) -> Lsn:
 
 @mutant(increments, "stamp")
 def times_never_go_back(
-    stamp: Callable[..., Stamp], former: Increment | None, *times: int, **more: int
-) -> Stamp:
+    stamp: Callable[..., IncrementTimes], former: Increment | None, *times: int, **more: int
+) -> IncrementTimes:
     """The uploader hides a step of the clock, and keeps the highest time that it has seen."""
     found = stamp(former, *times, **more)
     if former is None:
         return found
-    return Stamp(
+    return IncrementTimes(
         max(found.complete_ms, former.complete_ms), max(found.written_ms, former.written_ms)
     )
 

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.invocation import chains
+from restate_node.protocol.invocation import call_chains
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.batches import BatchAction
 
 
-@mutant(chains, "is_covered")
+@mutant(call_chains, "is_covered")
 def restart_takes_callees(inner: Original, row: object, action: BatchAction, *rest: object) -> bool:
     """A batch restarts a callee, and also its caller, which calls it again (B1)."""
     return action is not BatchAction.RESTART and inner(row, action, *rest)
 
 
-@mutant(chains, "_had")
+@mutant(call_chains, "_had")
 def cancel_forgets_callers(inner: Original, row: object, action: BatchAction) -> bool:
     """A repeated batch cancels the calls by which a cancelled caller undoes its work (B2)."""
     return action is not BatchAction.CANCEL and inner(row, action)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restate_node.cluster.address_round import AddressRound
-from restate_node.protocol import forming
+from restate_node.protocol import formation
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 
@@ -17,6 +17,6 @@ async def name_is_one_node(
     return found if isinstance(found, str) else found[:1]
 
 
-@mutant(forming, "_rival")
+@mutant(formation, "_rival")
 def hasty_founder(*_: object) -> None:
     """A node founds a cluster although another one has precedence, or was about to (M6)."""

@@ -8,7 +8,7 @@ from restate_node.protocol.partition.rows.backlog_table import Backlog
 from restate_node.roles.worker.leader import requests
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.messages.ingestion import Ingested
+from restate_node.types.messages.ingestion import IngestReply
 
 
 @mutant(ingest, "is_new")
@@ -23,7 +23,7 @@ def batch_overtakes_backlog(*_: object) -> Backlog:
     return Backlog()
 
 
-@mutant(requests, "Ingested")
-def full_backlog_acknowledges(*_: object, **__: bool) -> Ingested:
+@mutant(requests, "IngestReply")
+def full_backlog_acknowledges(*_: object, **__: bool) -> IngestReply:
     """A leader confirms a batch that it has rejected, so the records are lost (I1)."""
-    return Ingested()
+    return IngestReply()

@@ -14,11 +14,11 @@ from restate_node.bifrost.errors import AppendFailed
 from restate_node.cluster.destination import Destination
 from restate_node.protocol.invocation import session
 from restate_node.protocol.invocation.run_queue import RunQueue
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands import patch_state, progress
 from restate_node.protocol.partition.effects import Effect
 from restate_node.protocol.partition.invocations import lifecycle
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.tables import Mutation
 from restate_node.roles.http_ingress.submission import InvocationClient
@@ -37,7 +37,7 @@ from restate_node.runtime.simulated.substitution import Original
 from restate_node.runtime.tasks import TaskKind
 from restate_node.sim.mutant import mutant
 from restate_node.types import wal
-from restate_node.types.execution.attempts import SessionBegin
+from restate_node.types.execution.attempts import SessionStart
 from restate_node.types.execution.invocations import Invocation, RawInvocationId
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK
@@ -120,7 +120,7 @@ async def lost_outbox_message(
 @mutant(progress, "stop")
 def lock_released_early(
     inner: Original,
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     stage: Stage,
@@ -186,7 +186,7 @@ async def _start(call: Invocation, context: RunContext) -> None:
     if not isinstance(destination, Destination):
         return
     journal = [service_commands.input(call.argument, call.headers)]
-    begin = SessionBegin(
+    begin = SessionStart(
         call.id, destination.protocol_version, journal, random_seed=call.random_seed
     )
     head, body = (

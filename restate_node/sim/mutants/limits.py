@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restate_node.protocol.partition.flow.scheduler import Scheduler
 from restate_node.protocol.partition.flow.token_bucket import TokenBucket
-from restate_node.protocol.partition.flow.tree import Counter, Row
+from restate_node.protocol.partition.flow.tree import Counter, TreeNode
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.rules import Limits
@@ -23,6 +23,6 @@ def tokens_pile_up(inner: Original, bucket: TokenBucket, _: int) -> TokenBucket:
 
 
 @mutant(Scheduler, "_first_of")
-def last_come_first_served(inner: Original, scheduler: Scheduler, parent: Row) -> Row:
+def last_come_first_served(inner: Original, scheduler: Scheduler, parent: TreeNode) -> TreeNode:
     """A free slot goes to the end of the line (F3)."""
-    return inner(scheduler, Row(parent.key, first=parent.last))
+    return inner(scheduler, TreeNode(parent.key, first=parent.last))

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.gossip.links import Links
+from restate_node.protocol.gossip.links import LinkMonitor
 from restate_node.sim.mutant import mutant
 
 
-@mutant(Links, "_third_node")
+@mutant(LinkMonitor, "_third_node")
 def no_detour(*_: object) -> None:
     """A node finds that a link is broken, but keeps sending its calls over it (V5)."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands import repin
 from restate_node.protocol.partition.invocations.lifecycle import run
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
@@ -19,7 +19,7 @@ def move_ignores_growth(_: Original, record: InvocationRecord, change: Repinning
 
 
 @mutant(repin, "_repin")
-def move_wakes(inner: Original, machine: Machine, change: Repinning) -> object:
+def move_wakes(inner: Original, machine: ApplyContext, change: Repinning) -> object:
     """A move starts a suspended invocation, as a resume does (R1)."""
     status = inner(machine, change)
     record = find_invocation(machine.rows, change.invocation)

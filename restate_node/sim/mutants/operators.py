@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from restate_node.protocol.invocation.awaiting import Known
-from restate_node.protocol.partition.commands import operate, progress, restart
+from restate_node.protocol.invocation.await_points import Known
+from restate_node.protocol.partition.commands import invocation_control, progress, restart
 from restate_node.protocol.partition.invocations import lifecycle
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
@@ -37,7 +37,7 @@ def late_report_counts(
     return record.with_(stage=Stage.INVOKED, run=record.run - 1)
 
 
-@mutant(operate, "stop")
+@mutant(invocation_control, "stop")
 def pause_is_only_said(*arguments: Any) -> InvocationRecord:
     """An operator gets the answer that an invocation is paused, but it continues (P13)."""
     *_, record, _stage = arguments
@@ -48,7 +48,7 @@ def _kept(*key: object) -> None:
     """The value is dropped."""
 
 
-@mutant(operate, "complete")
+@mutant(invocation_control, "complete")
 def killed_keeps_key(inner: Original, *arguments: object) -> None:
     """A killed invocation never releases the key of its object (V3)."""
     with substituted([replaced(lifecycle, "_pass_on", _kept)]):

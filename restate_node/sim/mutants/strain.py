@@ -7,7 +7,7 @@ from typing import Any, Final
 from restate_node.cluster.membership import Membership
 from restate_node.protocol.controller import leaders
 from restate_node.protocol.gossip import peer as gossip_peer
-from restate_node.protocol.gossip.peer import JudgingRules, PeerRecord
+from restate_node.protocol.gossip.peer import DetectorTimeouts, PeerRecord
 from restate_node.runtime.simulated.substitution import Original, replaced
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.gossip import Gossip
@@ -27,7 +27,7 @@ def future_is_false(inner: Original, membership: Membership, gossip: Gossip) -> 
 
 
 @mutant(PeerRecord, "_patience_s", replaced(gossip_peer, "BUSY_FACTOR", 0))
-def slow_is_dead(_: Original, peer: PeerRecord, rules: JudgingRules) -> float:
+def slow_is_dead(_: Original, peer: PeerRecord, rules: DetectorTimeouts) -> float:
     """A node that is silent for a fifth of the configured time counts as dead, although the
     connection to it is open, and has to prove itself when it is back (C6).
     """

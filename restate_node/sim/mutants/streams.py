@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.protocol.invocation.stream_writers import StreamWriters
-from restate_node.protocol.partition.invocations import passages
+from restate_node.protocol.partition.invocations import stream_commits
 from restate_node.roles.worker.invoker import run
 from restate_node.runtime.simulated.substitution import Original
 from restate_node.sim.mutant import mutant
@@ -32,7 +32,7 @@ def repeated_write_counts(_: Original, *_arguments: object) -> None:
     """A write that is repeated after a lost answer goes to the log again (P17)."""
 
 
-@mutant(passages, "add")
+@mutant(stream_commits, "add")
 def any_result_keeps_text(
     inner: Original, machine: object, invocation: object, write: StreamWrite
 ) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 
 from restate_node.protocol.partition import apply
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands.invoke import invoke
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.schedules.runs import MOMENT_HEADER, NAME_HEADER
 from restate_node.runtime.simulated.substitution import Substitution
@@ -21,7 +21,7 @@ from restate_node.types.wal import Invoke
 def arrival_probe(recorder: Recorder) -> Substitution:
     """Records `MomentInvoked` and `OffsetInvoked`."""
 
-    def note(machine: Machine, command: Invoke) -> None:
+    def note(machine: ApplyContext, command: Invoke) -> None:
         call, partition = command.invocation, machine.partition.id
         headers = {header.name: header.value for header in call.headers}
         where = recorder.now(), partition, tables.read_applied(machine.rows, partition) or 0

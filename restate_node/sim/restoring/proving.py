@@ -33,7 +33,7 @@ from restate_node.sim.restoring.bank import Bank
 from restate_node.sim.restoring.site import BACKUP, URL, NodeDied, NotReached, SiteOptions, until
 from restate_node.sim.restoring.stage import StagedRun
 from restate_node.types.diagnosis.findings import Severity
-from restate_node.types.messages.backups import RestoreOrder
+from restate_node.types.messages.backups import RestoreSpec
 
 OPTIONS: Final = replace(
     BACKUP, upload_interval_ms=1000, full_interval_ms=600_000, verify_interval_ms=30_000
@@ -188,7 +188,7 @@ class ProvingRun(StagedRun):
         archive = Archive(lambda url: (objects, url.rpartition("/")[2]), URL)
         self.restores += 1
         try:
-            order, now_ms = RestoreOrder(URL, at_ms), self.clock.unix_ms()
+            order, now_ms = RestoreSpec(URL, at_ms), self.clock.unix_ms()
             restored = await restore(archive, await find_catalog(archive), order, workshop, now_ms)
         except FAILURES as error:
             self.timeline.add(self.loop.time(), "operator", "refused", str(error))

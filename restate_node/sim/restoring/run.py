@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from restate_node.protocol.backup.ranges import Catalog
+from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.protocol.partition.rows import value_table
 from restate_node.roles.worker.backup import sharing
 from restate_node.roles.worker.backup.archive import Archive
@@ -45,8 +45,8 @@ from restate_node.sim.restoring.site import (
 from restate_node.sim.restoring.stage import StagedRun
 from restate_node.sim.running import run_to_end
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX
-from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
-from restate_node.wire import service_pieces
+from restate_node.types.messages.backups import RestoreSpec, RestoreSummary
+from restate_node.wire import value_splitter
 
 TRANSFER_PAUSE_SECONDS: Final = 0.1
 FAULTS: Final = 2
@@ -88,7 +88,7 @@ class _RestoringRun(StagedRun):
         new = self.site(SiteOptions(hosts), beside=old)
         times = catalog.ranges()[-1]
         to_ms = self.rng.choice((None, *(self.rng.randint(times.from_ms, times.to_ms),) * 3))
-        order = RestoreOrder(URL, to_ms, partitions * self.rng.choice((1, 1, 1, 2, 3)))
+        order = RestoreSpec(URL, to_ms, partitions * self.rng.choice((1, 1, 1, 2, 3)))
         self.summary = await self._restore(new, order)
         await self._check_hold(new, bank)
         at_ms = self.summary.restored_ms
@@ -120,7 +120,7 @@ class _RestoringRun(StagedRun):
 
     async def _check_cut(self, archive: Archive, catalog: Catalog) -> None:
         times, workshop = catalog.ranges()[-1], self.workshop()
-        order = RestoreOrder(URL, self.rng.randint(times.from_ms, times.to_ms))
+        order = RestoreSpec(URL, self.rng.randint(times.from_ms, times.to_ms))
         restored = await restore(archive, catalog, order, workshop, self.clock.unix_ms())
         stores = {
             one.partition.id: await PartitionStore.open(workshop.disk, one.partition.id, one.path)
@@ -144,7 +144,7 @@ class _RestoringRun(StagedRun):
             case _:
                 world.bucket.faults = BUCKET_FAULTS
 
-    async def _restore(self, site: Site, order: RestoreOrder) -> RestoreSummary:
+    async def _restore(self, site: Site, order: RestoreSpec) -> RestoreSummary:
         """The operator repeats the command until it succeeds. The founder may die at any moment."""
         world, founder, reason = site.world, site.world.hosts[0], ""
         world.bucket.faults = READ_FAULTS
@@ -187,7 +187,7 @@ def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = No
     second one, the leaders upload even the smallest round.
     """
     pieces = [
-        replaced(service_pieces, "INLINE_BYTES_MAX", 2),
+        replaced(value_splitter, "INLINE_BYTES_MAX", 2),
         replaced(value_table, "KEPT_MS", 1500),
     ]
     if seed % 3 == 0:

@@ -17,7 +17,7 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.scenario import PLAIN, Scenario
 from restate_node.sim.world import World, WorldOptions
 from restate_node.types.archives.backups import Progress
-from restate_node.types.messages.backups import RestoreOrder, RestoreSummary
+from restate_node.types.messages.backups import RestoreSpec, RestoreSummary
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.options.backup import BackupOptions
 from restate_node.types.options.node import NodeOptions
@@ -107,7 +107,7 @@ class Site:
             raise NodeDied(host)
         return task.result()
 
-    async def restore(self, order: RestoreOrder) -> RestoreSummary:
+    async def restore(self, order: RestoreSpec) -> RestoreSummary:
         """`restatectl restore` at the first node. Raises NodeDied, BackupError and the like."""
         return await self.ask(
             self.world.hosts[0], lambda node: node.restorer.restore(order, Progress())

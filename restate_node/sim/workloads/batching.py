@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
-from restate_node.protocol.invocation.chains import ChainRow
+from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.roles.admin.call_chains import CHAIN_COLUMNS
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.rest.batches import Batches
@@ -35,8 +35,8 @@ from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.execution.batches import BatchAction, BatchPart, BatchRequest
+from restate_node.types.execution.invocation_filters import Selection
 from restate_node.types.execution.invocations import Failure
-from restate_node.types.execution.selections import Selection
 from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import ReadRows, Rows
 

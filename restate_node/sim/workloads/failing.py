@@ -28,7 +28,7 @@ from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.execution.invocations import Failure, RawInvocationId, Success
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 
 AGAIN: Final = "+"
 """Each restart appends this to the key."""
@@ -117,7 +117,7 @@ class _Operator:
         kept = ORDERS_DEPLOYMENT, LAST_KEPT_ENTRY
         try:
             said = await self._control.control(
-                ControlRequest(Control.RESTART_AS_NEW, former, *kept, key=key)
+                ControlRequest(ControlAction.RESTART_AS_NEW, former, *kept, key=key)
             )
         except Unanswered:
             return None

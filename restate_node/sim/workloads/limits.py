@@ -9,7 +9,7 @@ from typing import Final
 
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.protocol.rule_book import DeleteRule, NewLimits, PutRule
+from restate_node.protocol.rule_book import DeleteRule, LimitsUpdate, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.sim.workloads.book import Book, PlannedCall
 from restate_node.sim.workloads.workload import Stage, pause
@@ -57,7 +57,7 @@ def _planned_call(rng: Random) -> PlannedCall:
 
 async def _change_rules(flow: FlowControl, rng: Random) -> None:
     deleted, *written = rng.sample(PATTERNS, 3)
-    limits = [NewLimits(rng.choice((1, 2, 3, None)), rng.choice(RATES)) for _ in written]
+    limits = [LimitsUpdate(rng.choice((1, 2, 3, None)), rng.choice(RATES)) for _ in written]
     with suppress(MetadataError):
         await flow.put(list(map(PutRule, written, limits)))
         await flow.delete([DeleteRule(deleted)])

@@ -25,16 +25,16 @@ from restate_node.sim.workloads.book import SAFE_FROM_OPERATORS, Book, OpenCall
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text
-from restate_node.types.messages.invocations import Control, Controlled
+from restate_node.types.messages.invocations import ControlAction, ControlReply
 
 WEIGHTS: Final = {
-    Control.CANCEL: 3,
-    Control.KILL: 3,
-    Control.PAUSE: 4,
-    Control.RESUME: 3,
-    Control.PURGE: 2,
-    Control.PURGE_JOURNAL: 1,
-    Control.RESTART_AS_NEW: 2,
+    ControlAction.CANCEL: 3,
+    ControlAction.KILL: 3,
+    ControlAction.PAUSE: 4,
+    ControlAction.RESUME: 3,
+    ControlAction.PURGE: 2,
+    ControlAction.PURGE_JOURNAL: 1,
+    ControlAction.RESTART_AS_NEW: 2,
 }
 CALL_PROBABILITY: Final = 0.5
 """The probability of choosing an open call instead of a recently started invocation."""
@@ -50,7 +50,9 @@ class Meddler:
         self._life = life
         self._control = InvocationControl(node.parts.calls, Random(life.rng.getrandbits(64)))
 
-    async def order(self, control: Control, invocation: RawInvocationId) -> Controlled | None:
+    async def order(
+        self, control: ControlAction, invocation: RawInvocationId
+    ) -> ControlReply | None:
         """Send the order until there is a result. Returns None if no leader answers."""
         number = self._life.recorder.next_number()
         self._life.record(ControlOrdered, number, id_text(invocation), control.name)
@@ -67,7 +69,7 @@ class Meddler:
         controls, weights = zip(*WEIGHTS.items(), strict=True)
         control = rng.choices(controls, weights)[0]
         found = self._find(stage, control, about_a_call=rng.random() < CALL_PROBABILITY)
-        if control is Control.RESTART_AS_NEW:
+        if control is ControlAction.RESTART_AS_NEW:
             if stage.book.ended:
                 await self._again(stage.book, rng.choice(stage.book.ended))
         elif found:
@@ -77,7 +79,7 @@ class Meddler:
         """Restart an ended call. The new invocation counts as acknowledged, and clients ask for its
         outcome.
         """
-        said = await self.order(Control.RESTART_AS_NEW, before.id)
+        said = await self.order(ControlAction.RESTART_AS_NEW, before.id)
         if said is None or said.new_invocation is None:
             return
         again = msgspec.structs.replace(before, id=said.new_invocation, start_at_ms=None)
@@ -89,8 +91,10 @@ class Meddler:
         recorder.add(InvocationAcknowledged(now, name, number))
         book.open[number] = OpenCall(number, again, False, None, True, now)
 
-    def _find(self, stage: Stage, control: Control, *, about_a_call: bool) -> list[RawInvocationId]:
-        is_purge = control in (Control.PURGE, Control.PURGE_JOURNAL)
+    def _find(
+        self, stage: Stage, control: ControlAction, *, about_a_call: bool
+    ) -> list[RawInvocationId]:
+        is_purge = control in (ControlAction.PURGE, ControlAction.PURGE_JOURNAL)
         if not (about_a_call or is_purge):
             return list(stage.book.running)
         calls = [call for call in stage.book.open.values() if _is_fair_game(call)]

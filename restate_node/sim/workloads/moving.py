@@ -28,7 +28,7 @@ from restate_node.sim.workloads.registration import RELEASES
 from restate_node.sim.workloads.tiny_sdk import Conversation, served
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.execution.replay_documents import MoveInvocations
+from restate_node.types.execution.replay_models import MoveInvocations
 from restate_node.types.execution.replays import CHECK_HEADER
 
 SERVICE: Final = "Release"

@@ -16,7 +16,7 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.schedules import ScheduleConfirmed
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife
-from restate_node.types.execution.schedule_documents import NewSchedule
+from restate_node.types.execution.schedule_models import NewSchedule
 from restate_node.types.execution.schedules import CatchUp, Overlap, utc_of
 
 PROBABILITY: Final = 0.3

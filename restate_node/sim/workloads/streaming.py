@@ -19,7 +19,7 @@ from typing import Final
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.cluster.stream_reader import next_events
-from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
+from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.stream_writes import submit_write
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
@@ -188,7 +188,7 @@ class Stories:
     async def _read(self, life: NodeLife, number: int, reader: _Reader) -> None:
         try:
             await _read_a_while(life, reader)
-        except NoStream as missing:
+        except StreamUnavailable as missing:
             assert missing.status == 404, f"the id of a reader was refused: {missing}"
             del self._readers[number]  # Its retention is over.
             return
@@ -219,7 +219,7 @@ async def _write_at(life: NodeLife, address: str, write: Mapping[str, object]) -
 
 async def _read_a_while(life: NodeLife, reader: _Reader) -> None:
     last_id, parser = reader.events[-1].id if reader.events else "", EventParser()
-    reading = StreamReading(reader.invocation, life.node.cache.fingerprint, last_id)
+    reading = StreamCursor(reader.invocation, life.node.cache.fingerprint, last_id)
     while not reading.has_ended:
         for event in parser.receive(await next_events(life.node.parts.calls, reading)):
             reader.events.append(event)

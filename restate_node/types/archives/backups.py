@@ -31,7 +31,7 @@ class BackupError(Exception):
     """The backup cannot be used or continued like this. The message is one line with the cause."""
 
 
-class DamagedBackup(BackupError):
+class CorruptBackup(BackupError):
     """A file of the backup is missing, cut or changed."""
 
 
@@ -39,7 +39,7 @@ class RestoreRefused(BackupError):
     """This machine cannot do the work. That says nothing about the backup."""
 
 
-class MissingFile(DamagedBackup):
+class MissingFile(CorruptBackup):
     """The destination does not have the file."""
 
 
@@ -53,7 +53,7 @@ class TimeRange(msgspec.Struct, frozen=True):
         return self.from_ms <= at_ms <= self.to_ms
 
 
-class Claim(msgspec.Struct, frozen=True):
+class OwnershipClaim(msgspec.Struct, frozen=True):
     """The cluster that may write to a destination."""
 
     cluster_name: str
@@ -66,14 +66,14 @@ class Claim(msgspec.Struct, frozen=True):
         return *self.former, self.fingerprint
 
 
-class Position(msgspec.Struct, frozen=True, array_like=True):
+class LogPosition(msgspec.Struct, frozen=True, array_like=True):
     """The last record of a log that a series covers, and its CRC-32 if that is known."""
 
     lsn: Lsn
     checksum: int | None = None
 
 
-Positions: TypeAlias = dict[PartitionId, Position]
+Positions: TypeAlias = dict[PartitionId, LogPosition]
 
 
 class ArchivedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -141,7 +141,7 @@ class Increment(msgspec.Struct, frozen=True, kw_only=True):
     """As in the metadata store, once the cluster has one. Since format 6."""
 
 
-class StoreCopy(msgspec.Struct, frozen=True):
+class StoreCheckpoint(msgspec.Struct, frozen=True):
     """The files of a partition's store."""
 
     partition: PartitionId
@@ -171,7 +171,7 @@ class FullBackup(msgspec.Struct, frozen=True, kw_only=True):
     """The earliest time that it restores."""
     copies: int
     """The replication of the cluster."""
-    stores: tuple[StoreCopy, ...]
+    stores: tuple[StoreCheckpoint, ...]
     is_extra: bool = False
     """It only shortens the replay, and expires when newer ones do that. Since format 4."""
 

@@ -148,7 +148,7 @@ class TokenEntry(msgspec.Struct, frozen=True):
         return bytes.fromhex(self.hash.removeprefix("sha256:"))
 
 
-class _Written(msgspec.Struct, forbid_unknown_fields=True):
+class _StoredToken(msgspec.Struct, forbid_unknown_fields=True):
     """A misspelt key must not leave a token without its limit."""
 
     name: str
@@ -160,7 +160,7 @@ class _Written(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
-    tokens: list[_Written] = []
+    tokens: list[_StoredToken] = []
 
 
 def hash_of(token: str) -> str:
@@ -219,7 +219,7 @@ def parse_tokens(text: str) -> tuple[TokenEntry, ...]:
     return entries
 
 
-def _entry(number: int, written: _Written) -> TokenEntry:
+def _entry(number: int, written: _StoredToken) -> TokenEntry:
     try:
         if written.services == []:
             raise ValueError("name a service, or remove the key services to allow all")

@@ -1,7 +1,7 @@
 """One attempt to run a handler: its start, the SDK's messages, and how it can fail.
 
     Invocation ─▶ attempt 1 ─▶ failed ─▶ pause ─▶ attempt 2 ─▶ suspended … attempt 3 ─▶ ended
-                  SessionBegin AttemptFailure
+                  SessionStart AttemptFailure
 
 A failed attempt is not a failed invocation (`types.execution.invocations.Failure`).
 `protocol.invocation.retry` decides whether and when the next attempt starts.
@@ -80,7 +80,7 @@ class ServiceFrame(msgspec.Struct, frozen=True, gc=False):
     payload: bytes
 
 
-class SessionBegin(msgspec.Struct, frozen=True):
+class SessionStart(msgspec.Struct, frozen=True):
     """The start of an attempt.
 
     `state` contains the entries that the handler can read without a request. `is_state_partial`

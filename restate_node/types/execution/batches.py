@@ -14,7 +14,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from restate_node.types.execution.selections import Selection
+from restate_node.types.execution.invocation_filters import Selection
 
 PLAN_PATH: Final = "/internal/batches/plan"
 APPLY_PATH: Final = "/internal/batches/apply"
@@ -54,7 +54,7 @@ class BatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The new key of each workflow. `{key}` stands for its former key."""
 
 
-class Subject(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+class BatchItem(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """An invocation to act on. A restart also has its last kept entry, and its new key."""
 
     id: str
@@ -62,7 +62,7 @@ class Subject(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     key: str | None = None
 
 
-class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):
+class ItemRejection(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why an invocation is not changed."""
 
     id: str
@@ -76,9 +76,9 @@ class BatchPlan(msgspec.Struct, frozen=True):
 
     batch: int
     """Identifies the batch in its parts."""
-    subjects: list[Subject]
+    subjects: list[BatchItem]
     """The oldest first."""
-    refusals: list[Refusal]
+    refusals: list[ItemRejection]
     matched: int
     """The subjects, and the existing invocations that are refused."""
     left_alone: int
@@ -95,7 +95,7 @@ class BatchPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     action: BatchAction
     batch: Annotated[int, msgspec.Meta(ge=0, lt=1 << BATCH_BITS)]
-    subjects: Annotated[list[Subject], msgspec.Meta(max_length=SUBJECTS_MAX)]
+    subjects: Annotated[list[BatchItem], msgspec.Meta(max_length=SUBJECTS_MAX)]
     deployment: str | None = None
 
 
@@ -108,6 +108,6 @@ class PartResults(msgspec.Struct):
     """They no longer needed the action."""
     gone: int = 0
     """They no longer existed, and the action may delete. An earlier copy of the part may have."""
-    refusals: list[Refusal] = []
+    refusals: list[ItemRejection] = []
     restarts: dict[str, str] = {}
     """The new id of each restarted invocation."""

@@ -42,7 +42,7 @@ class Incident(msgspec.Struct, frozen=True):
     """The id of the invocation that made the call."""
 
 
-class Stranding(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class StrandedReason(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """An invocation is stranded: its deployment has no worker, and it cannot move to another."""
 
     invocation: RawInvocationId

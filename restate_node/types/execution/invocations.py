@@ -77,12 +77,12 @@ WORKFLOW_ALREADY_INVOKED: Final = Failure(409, "the workflow method was already 
 NOT_FOUND: Final = Failure(404, "not found")
 NOT_READY: Final = Failure(470, "not ready")
 STOP_TEXTS: Final = ("killed", "canceled", "cancelled", "Canceled", "Cancelled")
-"""The messages of a 409 by which releases before format 5 recognised a `Stop`."""
+"""The messages of a 409 by which releases before format 5 recognised a `TerminationKind`."""
 ACTED_ON_AT_ONCE_MAX: Final = 32
 """By one request of `restatectl` 0.4.0. The audit trail names them all."""
 
 
-class Stop(IntEnum):
+class TerminationKind(IntEnum):
     """What an operator or a caller has done to end an invocation. Rows contain these numbers."""
 
     CANCELLED = 0

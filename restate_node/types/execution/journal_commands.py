@@ -2,7 +2,7 @@
 
 The journal keeps an SDK's message in its original form (`types.execution.journal.Entry`). These
 types contain what the server needs to know of it. Commands that are only recorded (Run, eager
-reads, Input, custom commands of an SDK) mean `Nothing`.
+reads, Input, custom commands of an SDK) mean `NoOp`.
 
 The SDK chooses the `completion` numbers. The notification that completes the command contains the
 same number.
@@ -18,68 +18,68 @@ from restate_node.types.execution.invocations import Header, Outcome, RawInvocat
 from restate_node.types.execution.journal import SignalIndex, SignalName
 
 
-class _Meaning(msgspec.Struct, frozen=True):
+class _DecodedCommand(msgspec.Struct, frozen=True):
     """Base of all meanings."""
 
 
-class Nothing(_Meaning, frozen=True):
+class NoOp(_DecodedCommand, frozen=True):
     """The command is only recorded."""
 
 
-class Output(_Meaning, frozen=True):
+class Output(_DecodedCommand, frozen=True):
     """The outcome of the handler."""
 
     outcome: Outcome
 
 
-class SetState(_Meaning, frozen=True):
+class SetState(_DecodedCommand, frozen=True):
     name: str
     value: bytes
 
 
-class ClearState(_Meaning, frozen=True):
+class ClearState(_DecodedCommand, frozen=True):
     name: str
 
 
-class ClearAllState(_Meaning, frozen=True):
+class ClearAllState(_DecodedCommand, frozen=True):
     pass
 
 
-class GetState(_Meaning, frozen=True):
+class GetState(_DecodedCommand, frozen=True):
     """Read a state entry that was not sent at the start."""
 
     name: str
     completion: int
 
 
-class GetStateKeys(_Meaning, frozen=True):
+class GetStateKeys(_DecodedCommand, frozen=True):
     completion: int
 
 
-class GetPromise(_Meaning, frozen=True):
+class GetPromise(_DecodedCommand, frozen=True):
     """Wait for a promise of the workflow."""
 
     name: str
     completion: int
 
 
-class PeekPromise(_Meaning, frozen=True):
+class PeekPromise(_DecodedCommand, frozen=True):
     name: str
     completion: int
 
 
-class CompletePromise(_Meaning, frozen=True):
+class CompletePromise(_DecodedCommand, frozen=True):
     name: str
     outcome: Outcome
     completion: int
 
 
-class Sleep(_Meaning, frozen=True):
+class Sleep(_DecodedCommand, frozen=True):
     wake_up_ms: int
     completion: int
 
 
-class Call(_Meaning, frozen=True):
+class Call(_DecodedCommand, frozen=True):
     """Call another handler. `completion` is None if the caller does not wait for the outcome."""
 
     service: str
@@ -96,7 +96,7 @@ class Call(_Meaning, frozen=True):
     limit_key: str | None = None
 
 
-class SendSignal(_Meaning, frozen=True):
+class SendSignal(_DecodedCommand, frozen=True):
     """Send a signal to another invocation. With outcome None the signal has no value. Awakeables
     are completed the same way.
     """
@@ -106,7 +106,7 @@ class SendSignal(_Meaning, frozen=True):
     outcome: Outcome | None
 
 
-class WorkflowTarget(_Meaning, frozen=True):
+class WorkflowTarget(_DecodedCommand, frozen=True):
     """The run of a workflow."""
 
     service: str
@@ -114,7 +114,7 @@ class WorkflowTarget(_Meaning, frozen=True):
     scope: str | None = None
 
 
-class IdempotentTarget(_Meaning, frozen=True):
+class IdempotentTarget(_DecodedCommand, frozen=True):
     """The invocation with this idempotency key. `key` is None for a service."""
 
     service: str
@@ -127,7 +127,7 @@ class IdempotentTarget(_Meaning, frozen=True):
 OtherInvocation: TypeAlias = RawInvocationId | WorkflowTarget | IdempotentTarget
 
 
-class Attach(_Meaning, frozen=True):
+class Attach(_DecodedCommand, frozen=True):
     """Get the outcome of another invocation. With `wait`, only after its end."""
 
     other: OtherInvocation
@@ -136,7 +136,7 @@ class Attach(_Meaning, frozen=True):
 
 
 Meaning: TypeAlias = (
-    Nothing
+    NoOp
     | Output
     | SetState
     | ClearState

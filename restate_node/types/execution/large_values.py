@@ -11,7 +11,7 @@ size of a value.
 A reference is `MARK` and a random number. A user's value may look the same. So bytes count as a
 reference only if the partition has a value for them, and users never see the number of one.
 
-`protocol.partition.rows.value_table` stores the pieces, and `wire.service_pieces` edits the
+`protocol.partition.rows.value_table` stores the pieces, and `wire.value_splitter` edits the
 messages of SDKs. Since format 2 (`protocol.cluster_format`).
 """
 
@@ -37,7 +37,7 @@ Reference = NewType("Reference", bytes)
 assert len(MARK) < REFERENCE_BYTES < PIECE_BYTES <= INLINE_BYTES_MAX, "a reference saves space"
 
 
-class SendingRun(msgspec.Struct, frozen=True, array_like=True, tag="run"):
+class ValueSender(msgspec.Struct, frozen=True, array_like=True, tag="run"):
     """The run whose handler sends a large value."""
 
     invocation: RawInvocationId

@@ -1,6 +1,6 @@
 """Replays: a recorded journal is sent to code, to learn whether the code would accept it.
 
-    Journal ─▶ code ─▶ fits │ does not fit: a Misfit │ not proven: a Misfit that is not certain
+    Journal ─▶ code ─▶ fits │ does not fit: a Mismatch │ not proven: a Mismatch that is not certain
 
 `protocol.invocation.replay` decides what is sent, and what the answers mean.
 """
@@ -51,7 +51,7 @@ class Journal(msgspec.Struct, frozen=True, array_like=True):
     last_wait: LastWait | None = None
 
 
-class MisfitCause(StrEnum):
+class MismatchCause(StrEnum):
     """Why an invocation does not fit, or is not known to."""
 
     DIFFERS = "differs"
@@ -64,7 +64,7 @@ class MisfitCause(StrEnum):
     VERSION = "version"
     """The SDK does not support the protocol version of the journal."""
     UNANSWERED = "unanswered"
-    """The service gave no answer, or none that decides: see `Doubt`."""
+    """The service gave no answer, or none that decides: see `InconclusiveReason`."""
     TOO_LARGE = "too-large"
     BUSY = "busy"
     """It fits, but it cannot move while its handler works."""
@@ -72,10 +72,10 @@ class MisfitCause(StrEnum):
     @property
     def is_certain(self) -> bool:
         """Whether the cause proves that the invocation does not fit."""
-        return self not in (MisfitCause.UNANSWERED, MisfitCause.TOO_LARGE, MisfitCause.BUSY)
+        return self not in (MismatchCause.UNANSWERED, MismatchCause.TOO_LARGE, MismatchCause.BUSY)
 
 
-class Doubt(StrEnum):
+class InconclusiveReason(StrEnum):
     """What a check could not prove, although it has found no difference. These are no causes of
     their own, because `restatectl` 0.4.0 rejects a cause that it does not know.
     """
@@ -86,10 +86,10 @@ class Doubt(StrEnum):
     INPUT = "input"
 
 
-class Misfit(msgspec.Struct, frozen=True):
+class Mismatch(msgspec.Struct, frozen=True):
     """Where and how code departs from a journal."""
 
-    cause: MisfitCause
+    cause: MismatchCause
     now: str
     """What happens now, such as `the code issues Run 'screen'`."""
     recorded: str | None = None
@@ -100,13 +100,13 @@ class Misfit(msgspec.Struct, frozen=True):
     step: int | None = None
     """The number of the recorded command, as in the errors of SDKs and on the page."""
     doubt: str | None = None
-    """A `Doubt`, with the cause UNANSWERED."""
+    """An `InconclusiveReason`, with the cause UNANSWERED."""
 
     @property
     def may_pass(self) -> bool:
         """Whether the same check of the same code may give another verdict."""
-        is_unanswered = self.cause is MisfitCause.UNANSWERED and self.doubt is None
-        return is_unanswered or self.cause is MisfitCause.BUSY
+        is_unanswered = self.cause is MismatchCause.UNANSWERED and self.doubt is None
+        return is_unanswered or self.cause is MismatchCause.BUSY
 
     def __str__(self) -> str:
         if self.recorded is None:
@@ -114,22 +114,22 @@ class Misfit(msgspec.Struct, frozen=True):
         return f"entry {self.entry} is {self.recorded}, but {self.now}"
 
 
-def not_proven(doubt: Doubt, now: str, detail: str = "") -> Misfit:
+def not_proven(doubt: InconclusiveReason, now: str, detail: str = "") -> Mismatch:
     """The verdict for a journal that may fit."""
-    return Misfit(MisfitCause.UNANSWERED, now, detail=detail, doubt=doubt.value)
+    return Mismatch(MismatchCause.UNANSWERED, now, detail=detail, doubt=doubt.value)
 
 
-class Skipped(msgspec.Struct, frozen=True):
+class ReplaySkipped(msgspec.Struct, frozen=True):
     """No journal of this handler is replayed."""
 
     reason: str
 
 
-Verdict: TypeAlias = Misfit | Skipped | None
+Verdict: TypeAlias = Mismatch | ReplaySkipped | None
 """None: the journal fits."""
 
 
-class Fit(StrEnum):
+class Compatibility(StrEnum):
     """The three answers of a check."""
 
     FITS = "fits"
@@ -137,11 +137,11 @@ class Fit(StrEnum):
     NOT_PROVEN = "not proven"
 
     @staticmethod
-    def of(verdict: Verdict) -> Fit:
+    def of(verdict: Verdict) -> Compatibility:
         if verdict is None:
-            return Fit.FITS
-        is_certain = isinstance(verdict, Misfit) and verdict.cause.is_certain
-        return Fit.DOES_NOT_FIT if is_certain else Fit.NOT_PROVEN
+            return Compatibility.FITS
+        is_certain = isinstance(verdict, Mismatch) and verdict.cause.is_certain
+        return Compatibility.DOES_NOT_FIT if is_certain else Compatibility.NOT_PROVEN
 
 
-EXPLICIT_RECOVERY: Final = Skipped("it uses explicit recovery, which ignores journals")
+EXPLICIT_RECOVERY: Final = ReplaySkipped("it uses explicit recovery, which ignores journals")

@@ -2,8 +2,8 @@
 
     Schedule ─ Timing ─▶ moments ─ catch-up, overlap ─▶ runs: ordinary invocations
 
-One partition keeps all schedules: the one that owns `SCHEDULES_KEY`. `Update` and `FormerRun`
-belong to format 3, and the rest to format 2. `types.execution.schedule_documents` has what users
+One partition keeps all schedules: the one that owns `SCHEDULES_KEY`. `Update` and `PreviousRun`
+belong to format 3, and the rest to format 2. `types.execution.schedule_models` has what users
 write and read.
 """
 
@@ -41,11 +41,11 @@ def unix_ms_of(time: datetime) -> int:
     return (time - UNIX_EPOCH) // timedelta(milliseconds=1)
 
 
-class _Stored(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class _StrictStruct(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Rejects unknown fields: replicas that ignored one would differ."""
 
 
-class Timing(_Stored, frozen=True):
+class Timing(_StrictStruct, frozen=True):
     """When a schedule runs."""
 
     rule: str | int
@@ -61,7 +61,7 @@ class Timing(_Stored, frozen=True):
         return other == replace(self, jitter_ms=other.jitter_ms, catch_up=other.catch_up)
 
 
-class Schedule(_Stored, frozen=True):
+class Schedule(_StrictStruct, frozen=True):
     """What a user has defined."""
 
     name: str
@@ -72,14 +72,14 @@ class Schedule(_Stored, frozen=True):
     limit_key: str | None = None
 
 
-class Moment(_Stored, frozen=True):
+class FireTime(_StrictStruct, frozen=True):
     """A time that a schedule names. With jitter, its run is due later."""
 
     at_ms: int
     due_ms: int
 
 
-class Run(_Stored, frozen=True):
+class Run(_StrictStruct, frozen=True):
     """The run of a moment. If an operator asked for it, it has the ticket of that request."""
 
     at_ms: int
@@ -87,7 +87,7 @@ class Run(_Stored, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class FormerRun:
+class PreviousRun:
     """A run that started before an `Update` changed the target, so its id no longer follows from
     the schedule. It is stored as a map, which tells it from a `Run`.
     """
@@ -97,12 +97,12 @@ class FormerRun:
     invocation: RawInvocationId
 
 
-class ScheduleRecord(_Stored, frozen=True):
+class ScheduleRecord(_StrictStruct, frozen=True):
     """A schedule and its progress."""
 
     schedule: Schedule
     retention: Retention
-    next: Moment | None
+    next: FireTime | None
     """Later than all moments that had a run. None after the last moment."""
     timer_number: int = 0
     """Changes when the timer is removed, or its step is outdated: the leader proposes each key of a
@@ -111,11 +111,11 @@ class ScheduleRecord(_Stored, frozen=True):
     is_paused: bool = False
     problem: str | None = None
     """Why the leader has paused it."""
-    last: Run | FormerRun | None = None
+    last: Run | PreviousRun | None = None
     running: RawInvocationId | None = None
     """The invocation of the last run, until it ends."""
     queue: tuple[Run, ...] = ()
-    requested: tuple[Run | FormerRun, ...] = ()
+    requested: tuple[Run | PreviousRun, ...] = ()
     """The latest runs that operators asked for. A repeated request finds its run here."""
     started_count: int = 0
     skipped_count: int = 0
@@ -133,45 +133,45 @@ class ScheduleRecord(_Stored, frozen=True):
 # ---------------------------------------------------------------- changes
 
 
-class Create(_Stored, frozen=True, tag=0):
+class Create(_StrictStruct, frozen=True, tag=0):
     """Add the schedule, unless its name is taken."""
 
     schedule: Schedule
     retention: Retention
-    first: Moment
+    first: FireTime
 
 
-class Pause(_Stored, frozen=True, tag=1):
+class Pause(_StrictStruct, frozen=True, tag=1):
     """Start no more runs."""
 
 
-class Resume(_Stored, frozen=True, tag=2):
+class Resume(_StrictStruct, frozen=True, tag=2):
     """Continue at `next`, which was computed for this timing."""
 
     timing: Timing
-    next: Moment | None
+    next: FireTime | None
 
 
-class Delete(_Stored, frozen=True, tag=3):
+class Delete(_StrictStruct, frozen=True, tag=3):
     """Remove the schedule. Its invocations continue."""
 
 
-class RunNow(_Stored, frozen=True, tag=4):
+class RunNow(_StrictStruct, frozen=True, tag=4):
     """Add one run."""
 
 
-class Update(_Stored, frozen=True, tag=5):
+class Update(_StrictStruct, frozen=True, tag=5):
     """Replace the definition. The old timing holds up to `at_ms`, and the new one from `first`."""
 
     schedule: Schedule
     retention: Retention
     at_ms: int
-    first: Moment | None
+    first: FireTime | None
     keeps_moments: bool = False
     """By the definition that the caller has read. It has then not looked for missed moments."""
 
 
-class Detach(_Stored, frozen=True, tag=6):
+class Detach(_StrictStruct, frozen=True, tag=6):
     """Continue as if this run had ended."""
 
     run: RawInvocationId

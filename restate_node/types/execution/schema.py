@@ -192,7 +192,7 @@ class Service:
 
     @property
     def weight(self) -> int:
-        """The work to decode, encode or show it, in the units of `types.steps`."""
+        """The work to decode, encode or show it, in the units of `types.cooperative`."""
         return 1 + len(self.handlers)
 
     @property

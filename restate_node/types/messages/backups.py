@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from restate_node.types.archives.backups import Positions, StoreCopy, TimeRange
+from restate_node.types.archives.backups import Positions, StoreCheckpoint, TimeRange
 from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.offsets import Lsn
@@ -13,7 +13,7 @@ from restate_node.types.messages.comparisons import RowHashes
 # ---------------------------------------------------------------- in the metadata store
 
 
-class Verified(msgspec.Struct, frozen=True):
+class VerificationResult(msgspec.Struct, frozen=True):
     """The result of a verification or a drill."""
 
     at_ms: int
@@ -23,20 +23,20 @@ class Verified(msgspec.Struct, frozen=True):
     """A restore of the newest time meets no problem."""
 
 
-class Damage(msgspec.Struct, frozen=True):
+class BackupCorruption(msgspec.Struct, frozen=True):
     """A restore of the newest time from this full backup meets a damaged file."""
 
     full_backup: str
     reason: str
 
 
-class Proof(msgspec.Struct, frozen=True):
+class VerificationRecord(msgspec.Struct, frozen=True):
     """What the cluster has found out about the backup at a destination. Since format 4."""
 
     version: int = 0
     destination: str = ""
-    verified: Verified | None = None
-    damage: Damage | None = None
+    verified: VerificationResult | None = None
+    damage: BackupCorruption | None = None
 
 
 # ---------------------------------------------------------------- between workers
@@ -49,10 +49,10 @@ class GetBackupStatus(msgspec.Struct, frozen=True, array_like=True):
 
     after_upload: bool = False
     has_verified: bool = False
-    """The sender has changed the `Proof`, or has failed to verify."""
+    """The sender has changed the `VerificationRecord`, or has failed to verify."""
 
 
-class RestoreTime(msgspec.Struct, frozen=True):
+class RestoreEstimate(msgspec.Struct, frozen=True):
     """The estimate for a restore of the newest time."""
 
     total_ms: int
@@ -76,11 +76,11 @@ class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why the last upload, full backup or expiry has failed, or why a check could not run."""
     damage: str | None = None
     """Why the newest time cannot be restored, until the next full backup."""
-    verified: Verified | None = None
-    restore_time: RestoreTime | None = None
+    verified: VerificationResult | None = None
+    restore_time: RestoreEstimate | None = None
 
 
-class UploadShare(msgspec.Struct, frozen=True, array_like=True):
+class UploadRecords(msgspec.Struct, frozen=True, array_like=True):
     """Asks a leader to upload records for an increment. Release 0.3.0 does not serve it."""
 
     number: int
@@ -92,7 +92,7 @@ class UploadShare(msgspec.Struct, frozen=True, array_like=True):
     """Random. The leader writes it after its files, which shows where they have gone."""
 
 
-class ShareUploaded(msgspec.Struct, frozen=True, array_like=True):
+class RecordsUploaded(msgspec.Struct, frozen=True, array_like=True):
     """The files have all records up to the positions, which may lie before or after the ends."""
 
     positions: Positions
@@ -111,7 +111,7 @@ class CopyStore(msgspec.Struct, frozen=True, array_like=True):
 class StoreCopied(msgspec.Struct, frozen=True, array_like=True):
     """The uploaded copy of a store. Without one, the upload still runs: ask again."""
 
-    copy: StoreCopy | None
+    copy: StoreCheckpoint | None
 
 
 class HashStore(msgspec.Struct, frozen=True, array_like=True):
@@ -133,7 +133,7 @@ class StoreHashed(msgspec.Struct, frozen=True, array_like=True):
 # ---------------------------------------------------------------- for operators
 
 
-class ListedFull(msgspec.Struct, frozen=True):
+class FullBackupInfo(msgspec.Struct, frozen=True):
     """A full backup."""
 
     name: str
@@ -145,24 +145,24 @@ class ListedFull(msgspec.Struct, frozen=True):
     is_read: bool = False
 
 
-class Listing(msgspec.Struct, frozen=True):
+class BackupListing(msgspec.Struct, frozen=True):
     """What the manifests at a destination say. All lists begin with the oldest."""
 
     destination: str
     cluster_name: str
     ranges: list[TimeRange]
     gaps: list[TimeRange]
-    full_backups: list[ListedFull]
+    full_backups: list[FullBackupInfo]
     problems: list[str]
     newest_ms: int | None = None
     """The time of a restore without one. Ranges omit it while it is in doubt."""
-    restore_time: RestoreTime | None = None
-    verified: Verified | None = None
+    restore_time: RestoreEstimate | None = None
+    verified: VerificationResult | None = None
     """Only the cluster knows it."""
     is_from_cluster: bool = False
 
 
-class Verification(msgspec.Struct):
+class VerificationReport(msgspec.Struct):
     """What a verification or a drill has read, and what is wrong with it."""
 
     files: int = 0
@@ -177,10 +177,10 @@ class Verification(msgspec.Struct):
     """The problem that a restore of the newest time meets."""
 
 
-class Drill(msgspec.Struct, frozen=True):
+class DrillResult(msgspec.Struct, frozen=True):
     """The result of a trial restore."""
 
-    found: Verification
+    found: VerificationReport
     history: str
     took_ms: int
     """For the restore alone."""
@@ -190,15 +190,15 @@ class Drill(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-class Expiry(msgspec.Struct, frozen=True):
+class ExpiryResult(msgspec.Struct, frozen=True):
     """What an expiry has deleted, or would delete."""
 
-    full_backups: list[ListedFull]
+    full_backups: list[FullBackupInfo]
     files: int
     size_bytes: int
 
 
-class Reclaimed(msgspec.Struct, frozen=True):
+class ReclaimResult(msgspec.Struct, frozen=True):
     """The cluster writes to its destination."""
 
     destination: str
@@ -206,7 +206,7 @@ class Reclaimed(msgspec.Struct, frozen=True):
     """That of the cluster that had it. None if nothing has changed."""
 
 
-class RestoreOrder(msgspec.Struct, frozen=True):
+class RestoreSpec(msgspec.Struct, frozen=True):
     """What an operator wants restored. None: the newest time, or as in the backup."""
 
     source: str
@@ -217,7 +217,7 @@ class RestoreOrder(msgspec.Struct, frozen=True):
     history: str | None = None
 
 
-class Outlook(msgspec.Struct):
+class PendingWork(msgspec.Struct):
     """The work that a restored cluster continues after its release."""
 
     running: dict[str, int] = {}
@@ -231,7 +231,7 @@ class Outlook(msgspec.Struct):
 class RestoreSummary(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a restore."""
 
-    order: RestoreOrder
+    order: RestoreSpec
     cluster_name: str
     """Of the cluster that wrote the backup."""
     restored_ms: int
@@ -240,7 +240,7 @@ class RestoreSummary(msgspec.Struct, frozen=True, kw_only=True):
     former_partitions: int
     partitions: int
     replication: str
-    outlook: Outlook
+    outlook: PendingWork
     warnings: list[str]
     held_since_ms: int
     history: str = ""

@@ -36,7 +36,7 @@ class RowHashes(msgspec.Struct, frozen=True, array_like=True, tag="hashes"):
     """The key at which the next page begins. None after the last one."""
 
 
-class Hashing(msgspec.Struct, frozen=True, array_like=True):
+class HashRowsReply(msgspec.Struct, frozen=True, array_like=True):
     """The answer to HashRows. Without hashes, the replica is still working."""
 
     hashes: RowHashes | None

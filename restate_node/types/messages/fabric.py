@@ -4,7 +4,7 @@ connecting node                      accepting node
     Hello (who I am, which cluster) ->
                                   <- Welcome (who I am) | Refused (why), then hang up
 
-With a cluster secret, `protocol.secret_proofs` puts two proofs before that.
+With a cluster secret, `protocol.challenge_response` puts two proofs before that.
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ class Welcome(msgspec.Struct, frozen=True, tag=2, array_like=True):
     node: GenerationalNodeId | None
 
 
-class Refused(msgspec.Struct, frozen=True, tag=3, array_like=True):
+class HandshakeRejected(msgspec.Struct, frozen=True, tag=3, array_like=True):
     """The accepting node closes the connection after this message. `reason` is for operators."""
 
     reason: str
 
 
-class Proof(msgspec.Struct, frozen=True, tag=4, array_like=True):
+class ChallengeResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
     """Proves that the sender knows the cluster secret. Sent only to peers that sent a nonce."""
 
     nonce: bytes

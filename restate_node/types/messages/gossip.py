@@ -28,7 +28,7 @@ class NodeLiveness(Enum):
     """Still answers but will stop soon. Placement treats it as dead."""
 
 
-class Phase(IntEnum):
+class LifecyclePhase(IntEnum):
     """The progress of a process, as it reports itself. It never moves back."""
 
     STARTING = 1
@@ -45,13 +45,13 @@ class BrokenLink(Message, frozen=True):
     """The node that relays the calls. None if no node reaches both."""
 
 
-class Beat(Message, frozen=True):
+class Heartbeat(Message, frozen=True):
     """The latest known beat of a node. Its process started at `instance_ts`, in Unix ms."""
 
     node: GenerationalNodeId
     instance_ts: int
     beat: int
-    phase: Phase
+    phase: LifecyclePhase
     broken_links: tuple[BrokenLink, ...] = ()
     """Those that begin at the node. They travel with its beat, so they reach the other end, too."""
 
@@ -73,7 +73,7 @@ class DiskReport(Message, frozen=True):
     is_failing: bool = False
 
 
-class DiskVerdicts(msgspec.Struct, frozen=True):
+class NodesByDiskHealth(msgspec.Struct, frozen=True):
     """The living nodes, by their disks. Those that report none are in neither set."""
 
     sound: frozenset[PlainNodeId] = frozenset()
@@ -86,10 +86,10 @@ class Gossip(Message, frozen=True):
     beating: the message then proves only one direction of the network.
     """
 
-    sender: Beat
+    sender: Heartbeat
     sent_at_ms: int
     lonely: bool
-    nodes: tuple[Beat, ...]
+    nodes: tuple[Heartbeat, ...]
     leaderships: tuple[Leadership, ...] = ()
     disk_is_full: bool = False
     """Whether the sender's disk is full."""
@@ -97,7 +97,7 @@ class Gossip(Message, frozen=True):
     """None from a node that is starting, and from release 0.3.0 and older."""
 
 
-class AskGossip(Message, frozen=True):
+class GossipRequest(Message, frozen=True):
     """Contains the sender's gossip and asks for the receiver's. A node gets its first view this
     way.
     """

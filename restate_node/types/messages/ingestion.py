@@ -1,7 +1,7 @@
 """The messages of ingestion: between a producer and the ingress, and from there to a leader.
 
     producer ─ Start, Defaults, Record … ─▶ ingress ─ IngestBatch ─▶ leader of a partition
-             ◀─ Acknowledgement … ─────────         ◀─ Ingested ────
+             ◀─ Acknowledgement … ─────────         ◀─ IngestReply ────
 
 `protocol.ingestion.stream` has the rules, and `wire.ingestion` the bytes of the left half.
 """
@@ -118,7 +118,7 @@ class IngestBatch(msgspec.Struct, frozen=True, array_like=True):
     """That of the last call."""
 
 
-class Ingested(msgspec.Struct, frozen=True, array_like=True):
+class IngestReply(msgspec.Struct, frozen=True, array_like=True):
     """The batch is in the log, unless the producer's backlog is full."""
 
     is_backlog_full: bool = False

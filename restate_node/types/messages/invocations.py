@@ -57,13 +57,13 @@ class ReadPiece(Message, frozen=True):
     number: int
 
 
-class PieceRead(Message, frozen=True):
+class ReadPieceReply(Message, frozen=True):
     """The answer to ReadPiece."""
 
     content: bytes
 
 
-class Submitted(Message, frozen=True):
+class SubmitReply(Message, frozen=True):
     """The invocation is in the log. `outcome` is present only if the caller asked to wait."""
 
     is_new: bool
@@ -100,7 +100,7 @@ class AttachStatus(IntEnum):
     ENDED = 2
 
 
-class Attached(Message, frozen=True):
+class AttachReply(Message, frozen=True):
     """The outcome of an invocation, if it has ended."""
 
     status: AttachStatus
@@ -115,7 +115,7 @@ class Attached(Message, frozen=True):
     large_outcome_bytes: int = 0
     """The size of an outcome that is missing because it exceeds the limit of the request."""
     large: LargeValue | None = None
-    """As in `Submitted`."""
+    """As in `SubmitReply`."""
 
 
 class NotifyInvocation(Message, frozen=True):
@@ -129,7 +129,7 @@ class NotifyInvocation(Message, frozen=True):
 
 
 class NotifyInPieces(Message, frozen=True):
-    """Send a signal whose value was sent before with `SubmitPiece`. The answer is `Controlled`,
+    """Send a signal whose value was sent before with `SubmitPiece`. The answer is `ControlReply`,
     with NOT_FOUND if the pieces are no longer kept. Since format 2.
     """
 
@@ -139,7 +139,7 @@ class NotifyInPieces(Message, frozen=True):
     pieces: int
 
 
-class Control(IntEnum):
+class ControlAction(IntEnum):
     """What an operator can do with an invocation."""
 
     CANCEL = 0
@@ -161,7 +161,7 @@ class ControlInvocation(Message, frozen=True):
 
     partition: PartitionId
     invocation: RawInvocationId
-    control: Control
+    control: ControlAction
     deployment: str | None = None
     new_invocation: RawInvocationId | None = None
     """The id of the restarted invocation. The caller chooses it, so that a repeated request does
@@ -225,7 +225,7 @@ class ControlStatus(IntEnum):
     """Refused: the journal is no longer the one that was checked. Since format 4."""
 
 
-class Controlled(Message, frozen=True):
+class ControlReply(Message, frozen=True):
     """The answer to ControlInvocation."""
 
     status: ControlStatus

@@ -1,8 +1,8 @@
 """The requests with which an admin node checks an invocation against other code, and moves it.
 
-    ReadJournal       return the journal, with all else that a replay needs
-    MoveInvocation    pin the invocation to another deployment, if it is still as it was read
-    StrandInvocation  pause it, because it cannot move and its deployment has no worker
+    ReadJournal              return the journal, with all else that a replay needs
+    MoveInvocation           pin the invocation to another deployment, if it is still as it was read
+    PauseStrandedInvocation  pause it, because it cannot move and its deployment has no worker
 
 All go to the leader of the partition, and may be repeated. Since format 4.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import msgspec
 
-from restate_node.types.execution.incidents import RECONCILER, Stranding
+from restate_node.types.execution.incidents import RECONCILER, StrandedReason
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.execution.replays import Journal
@@ -27,7 +27,7 @@ class ReadJournal(msgspec.Struct, frozen=True, array_like=True):
     start: int = 0
 
 
-class JournalPart(msgspec.Struct, frozen=True, array_like=True):
+class JournalPage(msgspec.Struct, frozen=True, array_like=True):
     """The answer to ReadJournal. `journal` has the entries that were read. It is None if the
     invocation is unknown, or its journal is no longer kept.
     """
@@ -40,7 +40,7 @@ class JournalPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MoveInvocation(msgspec.Struct, frozen=True, array_like=True):
-    """The answer is `Controlled`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED, or PIN_FIXED
+    """The answer is `ControlReply`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED, or PIN_FIXED
     while an attempt may be executing a step.
     """
 
@@ -48,12 +48,12 @@ class MoveInvocation(msgspec.Struct, frozen=True, array_like=True):
     change: Repinning
 
 
-class StrandInvocation(msgspec.Struct, frozen=True, array_like=True):
-    """The answer is `Controlled`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED if it has moved,
+class PauseStrandedInvocation(msgspec.Struct, frozen=True, array_like=True):
+    """The answer is `ControlReply`: DONE, ALREADY, NOT_FOUND, NOT_RUNNING, CHANGED if it has moved,
     or PIN_FIXED while a worker runs it. Since format 5.
     """
 
     partition: PartitionId
-    change: Stranding
+    change: StrandedReason
     by: str = RECONCILER
     """Since format 6. Any other name makes it a `wal.StrandAs`, which also ends an attempt."""

@@ -70,7 +70,7 @@ class LeaderHint(msgspec.Struct, frozen=True, array_like=True):
     address: str | None
 
 
-class NotLeading(msgspec.Struct, frozen=True, array_like=True, tag="not-leading"):
+class NotLeaderReply(msgspec.Struct, frozen=True, array_like=True, tag="not-leading"):
     """The server is a voter but not the leader. Nothing was executed."""
 
     leader: LeaderHint | None
@@ -82,7 +82,7 @@ class NotVoter(msgspec.Struct, frozen=True, array_like=True, tag="not-member"):
     leader: LeaderHint | None
 
 
-class NotFounded(msgspec.Struct, frozen=True, array_like=True, tag="not-founded"):
+class NotProvisionedReply(msgspec.Struct, frozen=True, array_like=True, tag="not-founded"):
     """The server waits for the cluster to be provisioned. Nothing was executed."""
 
 
@@ -93,7 +93,15 @@ class TryAgain(msgspec.Struct, frozen=True, array_like=True, tag="again"):
     maybe_executed: bool
 
 
-Answer = ValueFound | VersionFound | Executed | NotLeading | NotVoter | NotFounded | TryAgain
+Answer = (
+    ValueFound
+    | VersionFound
+    | Executed
+    | NotLeaderReply
+    | NotVoter
+    | NotProvisionedReply
+    | TryAgain
+)
 
 
 class KvReply(msgspec.Struct, frozen=True, array_like=True):
@@ -154,7 +162,7 @@ class RaftFragment(msgspec.Struct, frozen=True, array_like=True):
     data: bytes
 
 
-class FragmentTaken(msgspec.Struct, frozen=True, array_like=True):
+class FragmentAck(msgspec.Struct, frozen=True, array_like=True):
     """Requests the next part."""
 
 
@@ -179,7 +187,7 @@ class RemoveFromMetadataCluster(msgspec.Struct, frozen=True, array_like=True):
     created_at_millis: int | None = None
 
 
-class ChangeVerdict(Enum):
+class VoterChangeStatus(Enum):
     """The result of a change of voters."""
 
     DONE = "done"
@@ -197,7 +205,7 @@ class ChangeVerdict(Enum):
 class ChangeReply(msgspec.Struct, frozen=True, array_like=True):
     """The answer to a change of voters. `reason` is for operators."""
 
-    verdict: ChangeVerdict
+    verdict: VoterChangeStatus
     reason: str = ""
     leader: LeaderHint | None = None
 

@@ -38,9 +38,9 @@ class MemberMetrics(msgspec.Struct, frozen=True, array_like=True):
     page: bytes
 
 
-class EndRequests(msgspec.Struct, frozen=True, array_like=True):
+class DrainRequests(msgspec.Struct, frozen=True, array_like=True):
     """The host stops: the member lets the requests of its clients end, and keeps its partitions."""
 
 
-class RequestsEnded(msgspec.Struct, frozen=True, array_like=True):
+class RequestsDrained(msgspec.Struct, frozen=True, array_like=True):
     """The member has no clients any more."""

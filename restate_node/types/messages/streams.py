@@ -39,7 +39,7 @@ class WriteStatus(IntEnum):
     """As `DONE`, but the invocation was cancelled after the writer's step had begun."""
 
 
-class WriteAnswer(Message, frozen=True):
+class WriteReply(Message, frozen=True):
     """The answer to SubmitWrite."""
 
     status: WriteStatus

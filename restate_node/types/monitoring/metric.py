@@ -34,7 +34,7 @@ Series: TypeAlias = Metric | tuple[Metric, *tuple[str | int, ...]]
 
 
 @dataclass(frozen=True, slots=True)
-class Topic:
+class MetricGroup:
     """Related metrics: one table in the manual, and one row of the dashboard."""
 
     title: str

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.types.monitoring.metric import Topic
+from restate_node.types.monitoring.metric import MetricGroup
 
-_INVOCATIONS: Final = Topic("Invocations")
+_INVOCATIONS: Final = MetricGroup("Invocations")
 INVOCATION_DURATION: Final = _INVOCATIONS.summary(
     "restate_invocation_duration_seconds",
     "Latency of invocations. It is the time from the creation of an invocation, or the end of its "
@@ -58,7 +58,7 @@ INVOCATIONS_PAUSED: Final = _INVOCATIONS.gauge(
     "rpc_service",
 )
 
-_WORKERS: Final = Topic("Workers that dial in")
+_WORKERS: Final = MetricGroup("Workers that dial in")
 WAITING_ATTEMPTS: Final = _WORKERS.gauge(
     "restate_worker_waiting_attempts",
     "Attempts that wait for a worker. No worker is connected, none has room, or the node's limit "
@@ -72,7 +72,7 @@ CONNECTED_WORKERS: Final = _WORKERS.gauge(
     "restate_workers_connected", "Workers that are connected to a node.", "application", "version"
 )
 
-_INGRESS: Final = Topic("Ingress")
+_INGRESS: Final = MetricGroup("Ingress")
 INGRESS_REQUESTS: Final = _INGRESS.counter(
     "restate_ingress_requests_total",
     "Requests to the ingress. Each counts as `rate-limited` or `admitted`. With its response it "
@@ -106,7 +106,7 @@ INGRESS_PROCESSES: Final = _INGRESS.gauge(
     "restate_ingress_processes", "Further members of the host that take connections of clients."
 )
 
-_INVOKER: Final = Topic("Attempts")
+_INVOKER: Final = MetricGroup("Attempts")
 ATTEMPTS: Final = _INVOKER.counter(
     "restate_invoker_invocation_tasks_total",
     "Attempts to run a handler. Each counts as `started`, and then as `completed`, `suspended` or"
@@ -130,7 +130,7 @@ SLOTS_RELEASED: Final = _INVOKER.counter(
     "restate_invoker_concurrency_slots_released", "Runs of invocations that ended."
 )
 
-_POOL: Final = Topic("Connections to services")
+_POOL: Final = MetricGroup("Connections to services")
 CONNECTIONS_OPENED: Final = _POOL.counter(
     "restate_connection_pool_connection_opened_total", "Connections that were opened."
 )
@@ -159,7 +159,7 @@ STREAM_DURATION: Final = _POOL.summary(
     "restate_connection_pool_stream_duration_seconds", "Time for which a request was open."
 )
 
-_NODE: Final = Topic("Nodes")
+_NODE: Final = MetricGroup("Nodes")
 NODES: Final = _NODE.gauge(
     "restate_failure_detector_nodes_total", "Nodes of the cluster, as this node sees them.", "state"
 )
@@ -193,7 +193,7 @@ DROPPED_AUDIT_RECORDS: Final = _NODE.counter(
     "restate_dropped_audit_records_total", "Audit records among the dropped log lines."
 )
 
-_PARTITIONS: Final = Topic("Partitions")
+_PARTITIONS: Final = MetricGroup("Partitions")
 PARTITIONS: Final = _PARTITIONS.gauge("restate_num_partitions", "Partitions of the cluster.")
 ACTIVE_PARTITIONS: Final = _PARTITIONS.gauge(
     "restate_num_active_partitions", "Replicas that have caught up since their start."
@@ -281,7 +281,7 @@ BACKUP_RESTORE_TIME: Final = _PARTITIONS.gauge(
     "How long a restore of the newest time would take on two cores.",
 )
 
-_LOG: Final = Topic("Replicated log")
+_LOG: Final = MetricGroup("Replicated log")
 LOGS: Final = _LOG.gauge("restate_bifrost_logs", "Logs of the cluster.")
 LOG_SERVER_READY: Final = _LOG.gauge(
     "restate_log_server_ready", "Whether the log server accepts records."
@@ -319,7 +319,7 @@ STORE_DURATION: Final = _LOG.summary(
     "node_id",
 )
 
-_METADATA: Final = Topic("Metadata")
+_METADATA: Final = MetricGroup("Metadata")
 METADATA_VERSION: Final = _METADATA.gauge(
     "restate_metadata_version", "Version of each metadata object.", "kind"
 )
@@ -355,12 +355,12 @@ RAFT_SNAPSHOT_SIZE: Final = _METADATA.gauge(
     "restate_metadata_server_replicated_snapshot_size_bytes", "Size of the last Raft snapshot."
 )
 
-FORMER: Final = Topic("Former names")
+FORMER: Final = MetricGroup("Former names")
 FORMER_NODES: Final = FORMER.gauge(
     "restate_failure_detector_nodes", "Use `restate_failure_detector_nodes_total` instead.", "state"
 )
 
-_ROCKSDB: Final = Topic("RocksDB")
+_ROCKSDB: Final = MetricGroup("RocksDB")
 WRITE_BUFFERS_CAPACITY: Final = _ROCKSDB.gauge(
     "restate_rocksdb_memory_write_buffer_manager_capacity_bytes",
     "Limit of the memory of all memtables.",

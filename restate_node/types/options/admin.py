@@ -17,7 +17,7 @@ from restate_node.types.options.ports import (
 )
 from restate_node.types.options.settings import (
     MINUTE_MS,
-    Kind,
+    ValueKind,
     choice,
     count,
     duration,
@@ -35,10 +35,10 @@ class AdminOptions:
 
     bind_ip: Annotated[str | None, text(BIND_IP)] = None
     bind_port: Annotated[int, count("Port to listen on.", maximum=PORT_MAX)] = 9070
-    bind_address: Annotated[str | None, of_kind(Kind.ADDRESS, BIND_ADDRESS)] = None
+    bind_address: Annotated[str | None, of_kind(ValueKind.ADDRESS, BIND_ADDRESS)] = None
     advertised_host: Annotated[str | None, text(ADVERTISED_HOST)] = None
     advertised_address: Annotated[
-        str | None, of_kind(Kind.URL, "Where users reach it. Unset: made from bind-address.")
+        str | None, of_kind(ValueKind.URL, "Where users reach it. Unset: made from bind-address.")
     ] = None
     tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None
     auth_mode: Annotated[AuthMode | None, reloaded(choice(PORT_AUTH_MODE, AuthMode))] = None
@@ -46,7 +46,9 @@ class AdminOptions:
     concurrent_api_requests_limit: Annotated[int, reloaded(count(REQUESTS, minimum=1))] = 8192
     allowed_hosts: Annotated[
         tuple[str, ...],
-        of_kind(Kind.TEXTS, "Other names of this API, such as a proxy's, for use by web pages."),
+        of_kind(
+            ValueKind.TEXTS, "Other names of this API, such as a proxy's, for use by web pages."
+        ),
     ] = ()
     heartbeat_interval_ms: Annotated[
         int, duration("Pause between two collections of every node's state.")

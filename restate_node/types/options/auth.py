@@ -8,7 +8,7 @@ from typing import Annotated, Final
 from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.settings import (
     MINUTE_MS,
-    Kind,
+    ValueKind,
     choice,
     duration,
     of_kind,
@@ -36,7 +36,7 @@ class JwtOptions:
     audience_claim: Annotated[
         str, text("The claim that has the audience, such as client_id for tokens without aud.")
     ] = "aud"
-    algorithms: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Accepted signatures.")] = (
+    algorithms: Annotated[tuple[str, ...], of_kind(ValueKind.TEXTS, "Accepted signatures.")] = (
         "RS256",
         "ES256",
     )
@@ -62,10 +62,16 @@ class JwtOptions:
 class NetworkOptions:
     """The networks, such as `10.0.0.0/8`, whose clients have a role without a token."""
 
-    invoke: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role invoke.")] = ()
-    read: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role read.")] = ()
-    operate: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role operate.")] = ()
-    admin: Annotated[tuple[str, ...], of_kind(Kind.TEXTS, "Networks with the role admin.")] = ()
+    invoke: Annotated[
+        tuple[str, ...], of_kind(ValueKind.TEXTS, "Networks with the role invoke.")
+    ] = ()
+    read: Annotated[tuple[str, ...], of_kind(ValueKind.TEXTS, "Networks with the role read.")] = ()
+    operate: Annotated[
+        tuple[str, ...], of_kind(ValueKind.TEXTS, "Networks with the role operate.")
+    ] = ()
+    admin: Annotated[
+        tuple[str, ...], of_kind(ValueKind.TEXTS, "Networks with the role admin.")
+    ] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

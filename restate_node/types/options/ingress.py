@@ -21,7 +21,7 @@ from restate_node.types.options.settings import (
     MEBIBYTE,
     MINUTE_MS,
     SECOND_MS,
-    Kind,
+    ValueKind,
     choice,
     count,
     duration,
@@ -55,10 +55,10 @@ class IngressOptions:
 
     bind_ip: Annotated[str | None, text(BIND_IP)] = None
     bind_port: Annotated[int, count("Port to listen on.", maximum=PORT_MAX)] = 8080
-    bind_address: Annotated[str | None, of_kind(Kind.ADDRESS, BIND_ADDRESS)] = None
+    bind_address: Annotated[str | None, of_kind(ValueKind.ADDRESS, BIND_ADDRESS)] = None
     advertised_host: Annotated[str | None, text(ADVERTISED_HOST)] = None
     advertised_address: Annotated[
-        str | None, of_kind(Kind.URL, "Where clients reach it. Unset: made from bind-address.")
+        str | None, of_kind(ValueKind.URL, "Where clients reach it. Unset: made from bind-address.")
     ] = None
     tls_mode: Annotated[TlsMode | None, choice(PORT_MODE, TlsMode)] = None
     auth_mode: Annotated[AuthMode | None, reloaded(choice(PORT_AUTH_MODE, AuthMode))] = None

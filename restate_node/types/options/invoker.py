@@ -10,7 +10,7 @@ from restate_node.types.options.settings import (
     MEBIBYTE,
     MINUTE_MS,
     SECOND_MS,
-    Kind,
+    ValueKind,
     count,
     duration,
     flag,
@@ -71,12 +71,12 @@ class InvokerOptions:
     http_proxy: Annotated[
         str | None,
         of_kind(
-            Kind.URL,
+            ValueKind.URL,
             "Proxy for requests to http:// services. The variable HTTP_PROXY has precedence.",
         ),
     ] = field(default=None, repr=False)
     no_proxy: Annotated[
-        tuple[str, ...], of_kind(Kind.TEXTS, "Hosts, domains and networks that need no proxy.")
+        tuple[str, ...], of_kind(ValueKind.TEXTS, "Hosts, domains and networks that need no proxy.")
     ] = ()
     allow_link_local_addresses: Annotated[
         bool,
@@ -103,7 +103,7 @@ class InvokerOptions:
     ] = MINUTE_MS
     additional_request_headers: Annotated[
         tuple[tuple[str, str], ...] | None,
-        of_kind(Kind.HEADERS, "Sent with each request. Unset: x-restate-cluster-name."),
+        of_kind(ValueKind.HEADERS, "Sent with each request. Unset: x-restate-cluster-name."),
     ] = field(default=None, repr=False)
     message_size_limit_bytes: Annotated[
         int, size("Largest message from a service.", follows=MESSAGE_LIMIT_KEY)

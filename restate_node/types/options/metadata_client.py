@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from restate_node.types.options.retry import RetryOptions
-from restate_node.types.options.settings import Kind, of_kind, table
+from restate_node.types.options.settings import ValueKind, of_kind, table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,7 +16,7 @@ class MetadataClientOptions:
     addresses: Annotated[
         tuple[str, ...],
         of_kind(
-            Kind.URLS,
+            ValueKind.URLS,
             "Nodes to ask first; one that answers is enough. A name may stand for several "
             "nodes. Empty: this node's own advertised address.",
         ),

@@ -25,7 +25,7 @@ from restate_node.types.options.settings import (
     DAY_MS,
     MEBIBYTE,
     SECOND_MS,
-    Kind,
+    ValueKind,
     choice,
     count,
     duration,
@@ -52,9 +52,9 @@ _NOWHERE = NodeLocation()
 class NodeOptions:
     """Everything about one node."""
 
-    roles: Annotated[tuple[Role, ...], of_kind(Kind.CHOICES, "What this node hosts.", Role)] = (
-        tuple(Role)
-    )
+    roles: Annotated[
+        tuple[Role, ...], of_kind(ValueKind.CHOICES, "What this node hosts.", Role)
+    ] = tuple(Role)
     members: Annotated[
         int | None,
         count("Members on this host, on Linux. auto: one per core.", None, 1, MEMBERS_MAX, "auto"),
@@ -76,7 +76,8 @@ class NodeOptions:
         text("Permanent name of this node, unique in the cluster. Unset: from its data or host."),
     ] = ""
     location: Annotated[
-        NodeLocation, of_kind(Kind.LOCATION, "The location of the node: region or region.zone.")
+        NodeLocation,
+        of_kind(ValueKind.LOCATION, "The location of the node: region or region.zone."),
     ] = _NOWHERE
     force_node_id: Annotated[
         int | None,
@@ -104,7 +105,7 @@ class NodeOptions:
     bind_port: Annotated[int, count("Port for nodes, operators and metrics.", maximum=PORT_MAX)] = (
         5122
     )
-    bind_address: Annotated[str | None, of_kind(Kind.ADDRESS, BIND_ADDRESS)] = None
+    bind_address: Annotated[str | None, of_kind(ValueKind.ADDRESS, BIND_ADDRESS)] = None
     use_random_ports: Annotated[
         bool, flag("Take free ports where none is given, also for admin and ingress.")
     ] = False
@@ -114,7 +115,7 @@ class NodeOptions:
     ] = None
     advertised_address: Annotated[
         str | None,
-        of_kind(Kind.URL, "Where other nodes reach this one. Unset: made from bind-address."),
+        of_kind(ValueKind.URL, "Where other nodes reach this one. Unset: made from bind-address."),
     ] = None
     default_num_partitions: Annotated[
         int,
@@ -123,7 +124,7 @@ class NodeOptions:
     default_replication: Annotated[
         ReplicationProperty,
         of_kind(
-            Kind.REPLICATION, "Copies of logs and partitions in a new cluster: 2 or {node: 2}."
+            ValueKind.REPLICATION, "Copies of logs and partitions in a new cluster: 2 or {node: 2}."
         ),
     ] = _ONE_COPY
     shutdown_timeout_ms: Annotated[

@@ -33,7 +33,7 @@ KIBIBYTE = 1024
 MEBIBYTE = 1024 * KIBIBYTE
 
 
-class Kind(Enum):
+class ValueKind(Enum):
     """What a value is, and therefore how it is written."""
 
     TEXT = "text"
@@ -53,7 +53,7 @@ class Kind(Enum):
     HEADERS = "table of headers"
 
 
-_UNIT_SUFFIX = {Kind.DURATION: "_ms", Kind.SIZE: "_bytes"}
+_UNIT_SUFFIX = {ValueKind.DURATION: "_ms", ValueKind.SIZE: "_bytes"}
 
 
 HIDDEN: Final = "***"
@@ -64,7 +64,7 @@ HIDDEN: Final = "***"
 class Setting:
     """One value. Bounds are inclusive and in the unit of the field."""
 
-    kind: Kind
+    kind: ValueKind
     documentation: str
     minimum: float | None = None
     maximum: float | None = None
@@ -92,7 +92,7 @@ About = TypeVar("About", Setting, Table)
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class OptionField:
     """One field of an option class, ready for a reader."""
 
     name: str
@@ -103,12 +103,12 @@ class Entry:
 
 def text(documentation: str, key: str | None = None) -> Setting:
     """Any text."""
-    return Setting(kind=Kind.TEXT, documentation=documentation, key=key)
+    return Setting(kind=ValueKind.TEXT, documentation=documentation, key=key)
 
 
 def flag(documentation: str, key: str | None = None) -> Setting:
     """`true` or `false`."""
-    return Setting(kind=Kind.FLAG, documentation=documentation, key=key)
+    return Setting(kind=ValueKind.FLAG, documentation=documentation, key=key)
 
 
 def count(
@@ -120,7 +120,7 @@ def count(
 ) -> Setting:
     """A whole number."""
     return Setting(
-        kind=Kind.COUNT,
+        kind=ValueKind.COUNT,
         documentation=documentation,
         key=key,
         minimum=minimum,
@@ -131,7 +131,9 @@ def count(
 
 def ratio(documentation: str, minimum: float = 0.0, maximum: float | None = None) -> Setting:
     """A number with a fraction."""
-    return Setting(kind=Kind.RATIO, documentation=documentation, minimum=minimum, maximum=maximum)
+    return Setting(
+        kind=ValueKind.RATIO, documentation=documentation, minimum=minimum, maximum=maximum
+    )
 
 
 def duration(
@@ -139,7 +141,7 @@ def duration(
 ) -> Setting:
     """Milliseconds, written as in `100ms`."""
     return Setting(
-        kind=Kind.DURATION, documentation=documentation, key=key, minimum=minimum, unset=unset
+        kind=ValueKind.DURATION, documentation=documentation, key=key, minimum=minimum, unset=unset
     )
 
 
@@ -148,16 +150,16 @@ def size(
 ) -> Setting:
     """Bytes, written as in `32MiB`."""
     return Setting(
-        kind=Kind.SIZE, documentation=documentation, key=key, minimum=minimum, follows=follows
+        kind=ValueKind.SIZE, documentation=documentation, key=key, minimum=minimum, follows=follows
     )
 
 
 def choice(documentation: str, choices: type[Enum], key: str | None = None) -> Setting:
     """A choice among the values of an enumeration."""
-    return Setting(kind=Kind.CHOICE, documentation=documentation, choices=choices, key=key)
+    return Setting(kind=ValueKind.CHOICE, documentation=documentation, choices=choices, key=key)
 
 
-def of_kind(kind: Kind, documentation: str, choices: type[Enum] | None = None) -> Setting:
+def of_kind(kind: ValueKind, documentation: str, choices: type[Enum] | None = None) -> Setting:
     """A kind that needs no bounds."""
     return Setting(kind=kind, documentation=documentation, choices=choices)
 
@@ -180,23 +182,23 @@ def reloaded(about: About) -> About:
 
 
 @cache
-def entries(options: type[Any]) -> tuple[Entry, ...]:
+def entries(options: type[Any]) -> tuple[OptionField, ...]:
     """The described fields of an option class, in order; every field must be described."""
     hints = get_type_hints(options, include_extras=True)
     return tuple(_entry(item.name, hints[item.name]) for item in fields(options))
 
 
-def _entry(name: str, hint: Any) -> Entry:
+def _entry(name: str, hint: Any) -> OptionField:
     found = [about for about in hint.__metadata__ if isinstance(about, (Setting, Table))]
     assert len(found) == 1, f"option {name} needs exactly one description"
     about = found[0]
     if isinstance(about, Table):
-        return Entry(name, name.replace("_", "-"), about, False)
+        return OptionField(name, name.replace("_", "-"), about, False)
     optional = type(None) in get_args(hint.__origin__)
-    return Entry(name, about.key or _key(name, about.kind), about, optional)
+    return OptionField(name, about.key or _key(name, about.kind), about, optional)
 
 
-def _key(name: str, kind: Kind) -> str:
+def _key(name: str, kind: ValueKind) -> str:
     return name.removesuffix(_UNIT_SUFFIX.get(kind, "")).replace("_", "-")
 
 
@@ -212,7 +214,7 @@ def walk(options: object, path: tuple[str, ...] = ()) -> Iterator[tuple[str, Set
 
 
 def mapped(
-    options: Options, change: Callable[[str, Entry, Any], Any], path: tuple[str, ...] = ()
+    options: Options, change: Callable[[str, OptionField, Any], Any], path: tuple[str, ...] = ()
 ) -> Options:
     """The same options, each value replaced by `change(dotted key, entry, value)`."""
     changes: dict[str, Any] = {}
@@ -253,8 +255,8 @@ def without_secrets(options: Options) -> Options:
     """The options for people to read: each secret that is set becomes `HIDDEN`."""
     hidden = set(secrets(options))
 
-    def shown(key: str, entry: Entry, value: Any) -> Any:
-        is_plain = isinstance(entry.about, Setting) and entry.about.kind is Kind.URL
+    def shown(key: str, entry: OptionField, value: Any) -> Any:
+        is_plain = isinstance(entry.about, Setting) and entry.about.kind is ValueKind.URL
         if key not in hidden or not value or (is_plain and "@" not in value):
             return value  # an address without credentials is not a secret
         return HIDDEN

@@ -8,7 +8,7 @@ from typing import Annotated
 from restate_node.types.options.choices import TlsMode
 from restate_node.types.options.settings import (
     HOUR_MS,
-    Kind,
+    ValueKind,
     choice,
     duration,
     flag,
@@ -45,7 +45,7 @@ class TlsOptions:
         tuple[str, ...],
         reloaded(
             of_kind(
-                Kind.TEXTS,
+                ValueKind.TEXTS,
                 "PEM files with the authorities that sign certificates of nodes. Empty: those that "
                 "the system trusts.",
             )
@@ -57,7 +57,7 @@ class TlsOptions:
     allowed_subject_names: Annotated[
         tuple[str, ...],
         of_kind(
-            Kind.TEXTS,
+            ValueKind.TEXTS,
             "Patterns such as *.example.com; a name in the certificate of a node or operator must "
             "match one. Empty: nodes are called by a name in their certificate.",
         ),

@@ -8,7 +8,7 @@ from enum import Enum
 from typing import Annotated, Final
 from urllib.parse import urlsplit
 
-from restate_node.types.options.settings import Kind, of_kind, text
+from restate_node.types.options.settings import ValueKind, of_kind, text
 
 _SCHEME: Final = re.compile(
     r"(?P<grpc>https?|(otlp\+)?grpc)|otlp\+(?P<http>https?)(\+proto|(?P<json>\+json))?"
@@ -34,7 +34,8 @@ class TracingOptions:
     ] = None
     services_endpoint: Annotated[str | None, text("Overrides tracing-endpoint.")] = None
     headers: Annotated[
-        tuple[tuple[str, str], ...] | None, of_kind(Kind.HEADERS, "Sent with each export of spans.")
+        tuple[tuple[str, str], ...] | None,
+        of_kind(ValueKind.HEADERS, "Sent with each export of spans."),
     ] = field(default=None, repr=False)
 
     def receiver(self) -> tuple[OtlpProtocol, str] | None:

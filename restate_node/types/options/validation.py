@@ -17,7 +17,7 @@ from restate_node.types.options.auth import ALGORITHMS, NetworkOptions
 from restate_node.types.options.choices import AuthMode, TlsMode
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import out_of_bounds, walk
-from restate_node.types.texts.moments import parse_moment_ms
+from restate_node.types.texts.time_parsing import parse_moment_ms
 
 SECRET_CHARACTERS_MIN = 16
 _ANY_TIME_MS = 1 << 41

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from restate_node.protocol.access.credentials import bearer_token, cookie_token, without_cookie
+from restate_node.protocol.access.denial_sampling import LINES_MAX, WINDOW_S, DenialLogSampler
 from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.protocol.access.keyring import NO_TOKEN, Keyring
 from restate_node.protocol.access.principals import Principal
-from restate_node.protocol.access.refusals import LINES_MAX, WINDOW_S, RefusalLines
 from restate_node.types.cluster.access import (
     AccessRole,
     TokenEntry,
@@ -108,7 +108,7 @@ def test_credentials_in_headers() -> None:
 
 def test_a_flood_costs_neither_memory_nor_lines() -> None:
     """Goal: both stay bounded, and the lines count what they left out. How: 5,000 wrong tokens."""
-    ring, lines = Keyring(AuthOptions(), [SHOP]), RefusalLines()
+    ring, lines = Keyring(AuthOptions(), [SHOP]), DenialLogSampler()
     tracemalloc.start()
     logged = sum(lines.admit((n, ring.by_token(b"%d" % n, 0)), 0) is not None for n in range(5000))
     kept_bytes, _ = tracemalloc.get_traced_memory()

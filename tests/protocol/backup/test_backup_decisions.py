@@ -9,27 +9,27 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from restate_node.protocol.backup.claims import decide_claim
-from restate_node.protocol.backup.founding import replication_for
-from restate_node.protocol.backup.ranges import Base, Catalog
-from restate_node.protocol.backup.series import SeriesEnds, new_records, position_after
-from restate_node.protocol.backup.window import Window
+from restate_node.protocol.backup.cut_bounds import CutBounds
+from restate_node.protocol.backup.initial_metadata import replication_for
+from restate_node.protocol.backup.log_continuity import LogDiverged, new_records, position_after
+from restate_node.protocol.backup.ownership import decide_claim
+from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.types.archives.backups import (
     BackupError,
-    Claim,
-    DamagedBackup,
+    CorruptBackup,
     FullBackup,
     Increment,
-    Position,
+    LogPosition,
+    OwnershipClaim,
     TimeRange,
 )
 from restate_node.types.log.records import pack
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.texts.moments import moment_text, parse_moment_ms
+from restate_node.types.texts.time_parsing import moment_text, parse_moment_ms
 from restate_node.wire.backups import decode_manifest, encode_manifest
 
-OWN = Claim("shop", 7)
+OWN = OwnershipClaim("shop", 7)
 
 
 def increment(number: int, series: int = 1, *, is_whole: bool = True) -> Increment:
@@ -41,11 +41,11 @@ def increment(number: int, series: int = 1, *, is_whole: bool = True) -> Increme
         is_whole=is_whole,
         complete_ms=10 * (number if is_whole else number - 1),
         written_ms=10 * number + 1,
-        positions={0: Position(100 * number)},
+        positions={0: LogPosition(100 * number)},
     )
 
 
-def base(last: int, end: int, series: int = 1) -> Base:
+def base(last: int, end: int, series: int = 1) -> BaseBackup:
     full = FullBackup(
         fingerprint=7,
         name=str(last),
@@ -56,7 +56,7 @@ def base(last: int, end: int, series: int = 1) -> Base:
         copies=2,
         stores=(),
     )
-    return Base(full, increment(end, series))
+    return BaseBackup(full, increment(end, series))
 
 
 BASES = (base(2, 9), base(5, 9), base(14, 20, series=12), base(17, 20, series=12))
@@ -64,7 +64,7 @@ CATALOG = Catalog(OWN, BASES, {7: increment(20, 12)})
 NOW_MS = 1000
 
 
-def expired(bases: Sequence[Base], horizon_ms: int) -> list[Base]:
+def expired(bases: Sequence[BaseBackup], horizon_ms: int) -> list[BaseBackup]:
     return Catalog(OWN, tuple(bases)).expired(NOW_MS, NOW_MS - horizon_ms)
 
 
@@ -96,7 +96,7 @@ def test_a_time_outside_the_ranges_is_refused(at_ms: int) -> None:
 def test_expiry_keeps_every_time_from_the_horizon_on(horizon_ms: int) -> None:
     """Goal: it also keeps the newest full backup, and none that is needless."""
 
-    def restorable(bases: list[Base]) -> set[int]:
+    def restorable(bases: list[BaseBackup]) -> set[int]:
         spans = (range(one.full.at_ms, one.newest_ms + 1) for one in bases)
         return {at_ms for span in spans for at_ms in span if at_ms >= horizon_ms}
 
@@ -109,7 +109,7 @@ def test_expiry_keeps_every_time_from_the_horizon_on(horizon_ms: int) -> None:
 def test_a_former_history_outlives_its_restore_by_the_retention() -> None:
     """Goal: after a restore of an old backup to the wrong time, the right one is still there."""
     new = base(50, 60)
-    bases = [*BASES, Base(replace(new.full, fingerprint=9), new.end)]
+    bases = [*BASES, BaseBackup(replace(new.full, fingerprint=9), new.end)]
     assert expired(bases, new.full.at_ms - 1) == []
     assert expired(bases, new.full.at_ms) == list(BASES)
 
@@ -118,17 +118,20 @@ def test_a_former_history_outlives_its_restore_by_the_retention() -> None:
     ("found", "restored_from", "is_silent", "decision"),
     [
         (None, None, False, OWN),
-        (Claim("shop", 7, (3,)), 3, False, Claim("shop", 7, (3,))),
-        (Claim("shop", 3), None, True, "another cluster"),
-        (Claim("shop", 3), 5, True, "another cluster"),
-        (Claim("shop", 3), 3, False, "may still write there"),
-        (Claim("shop", 3), 3, True, Claim("shop", 7, (3,))),
-        (Claim("shop", 5, (3,)), 3, True, Claim("shop", 7, (3, 5))),
-        (Claim("shop", 9, (3, 7)), 3, True, "has taken it over"),
+        (OwnershipClaim("shop", 7, (3,)), 3, False, OwnershipClaim("shop", 7, (3,))),
+        (OwnershipClaim("shop", 3), None, True, "another cluster"),
+        (OwnershipClaim("shop", 3), 5, True, "another cluster"),
+        (OwnershipClaim("shop", 3), 3, False, "may still write there"),
+        (OwnershipClaim("shop", 3), 3, True, OwnershipClaim("shop", 7, (3,))),
+        (OwnershipClaim("shop", 5, (3,)), 3, True, OwnershipClaim("shop", 7, (3, 5))),
+        (OwnershipClaim("shop", 9, (3, 7)), 3, True, "has taken it over"),
     ],
 )
 def test_who_may_write(
-    found: Claim | None, restored_from: int | None, is_silent: bool, decision: Claim | str
+    found: OwnershipClaim | None,
+    restored_from: int | None,
+    is_silent: bool,
+    decision: OwnershipClaim | str,
 ) -> None:
     """Goal: only the first cluster, and one that was restored from it once it has stopped."""
     decided = decide_claim(found, OWN, restored_from, is_owner_silent=is_silent)
@@ -139,15 +142,15 @@ def test_who_may_write(
     ("found", "is_held", "is_ordered", "decision"),
     [
         (None, True, False, "on hold"),
-        (Claim("shop", 3), True, False, "on hold"),
-        (Claim("shop", 3), True, True, "on hold"),
-        (Claim("shop", 7, (3,)), True, False, Claim("shop", 7, (3,))),
-        (Claim("shop", 9, (3, 7)), False, True, Claim("shop", 7, (3, 9))),
-        (Claim("shop", 5), False, True, "another cluster"),
+        (OwnershipClaim("shop", 3), True, False, "on hold"),
+        (OwnershipClaim("shop", 3), True, True, "on hold"),
+        (OwnershipClaim("shop", 7, (3,)), True, False, OwnershipClaim("shop", 7, (3,))),
+        (OwnershipClaim("shop", 9, (3, 7)), False, True, OwnershipClaim("shop", 7, (3, 9))),
+        (OwnershipClaim("shop", 5), False, True, "another cluster"),
     ],
 )
 def test_hold_and_orders(
-    found: Claim | None, is_held: bool, is_ordered: bool, decision: Claim | str
+    found: OwnershipClaim | None, is_held: bool, is_ordered: bool, decision: OwnershipClaim | str
 ) -> None:
     """Goal: a cluster on hold claims nothing, and an order takes back only what was its own."""
     decided = decide_claim(
@@ -159,7 +162,7 @@ def test_hold_and_orders(
 def test_extra_full_backups_expire_early() -> None:
     """Goal: only the newest two stay, and one with which its series begins."""
     bases = [base(last, 60) for last in (2, 10, 20, 30, 40, 50)]
-    bases = [Base(replace(one.full, is_extra=one.full.last != 20), one.end) for one in bases]
+    bases = [BaseBackup(replace(one.full, is_extra=one.full.last != 20), one.end) for one in bases]
     assert [one.full.last for one in expired(bases, 0)] == [10, 30]
 
 
@@ -172,7 +175,7 @@ def test_a_series_takes_only_records_that_continue_it() -> None:
     assert new_records(position, RecordRun(10, pack([b"ten"]))) is None
     assert new_records(position, TrimGap(10, 10)) is None
     for delivery in (TrimGap(10, 11), RecordRun(10, pack([b"other", b"eleven"]))):
-        with pytest.raises(SeriesEnds):
+        with pytest.raises(LogDiverged):
             new_records(position, delivery)
 
 
@@ -190,7 +193,7 @@ def test_the_window_of_a_time(
     at_ms: int | None, partial: tuple[int, ...], missing: tuple[int, ...], bounds: tuple[int, ...]
 ) -> None:
     """Goal: floor, anchor and ceiling. The anchor is whole, and not before the full backup ends."""
-    window = Window(Catalog(OWN, (base(3, 8),)), base(3, 8), at_ms, NOW_MS)
+    window = CutBounds(Catalog(OWN, (base(3, 8),)), base(3, 8), at_ms, NOW_MS)
     for number in range(2, 9):
         if number not in missing and not window.has_reached_time:
             window.add(increment(number, is_whole=number not in partial))
@@ -213,7 +216,7 @@ def test_no_changed_manifest_is_read() -> None:
     data = encode_manifest(increment(3))
     assert decode_manifest(data, Increment, "m") == increment(3)
     for at in range(len(data)):
-        with pytest.raises(DamagedBackup, match="m is damaged"):
+        with pytest.raises(CorruptBackup, match="m is damaged"):
             decode_manifest(data[:at], Increment, "m")
         with pytest.raises(BackupError):
             decode_manifest(data[:at] + bytes([data[at] ^ 4]) + data[at + 1 :], Increment, "m")

@@ -9,22 +9,30 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.backup.clock_steps import STEPS_MAX, stamp, steps_to_keep
-from restate_node.protocol.backup.due import Occasion, is_verification_due, occasion_for_full
-from restate_node.protocol.backup.ranges import Base, Catalog
+from restate_node.protocol.backup.cut_bounds import CutBounds
+from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog
 from restate_node.protocol.backup.restore_time import restore_time
-from restate_node.protocol.backup.window import Window
+from restate_node.protocol.backup.scheduling import (
+    BackupReason,
+    is_verification_due,
+    occasion_for_full,
+)
 from restate_node.types.archives.backups import (
     BackupError,
-    Claim,
     ClockStep,
     FullBackup,
     Increment,
+    LogPosition,
     MetadataVersion,
-    Position,
-    StoreCopy,
+    OwnershipClaim,
+    StoreCheckpoint,
 )
 from restate_node.types.archives.snapshots import SnapshotFile
-from restate_node.types.messages.backups import Damage, Proof, Verified
+from restate_node.types.messages.backups import (
+    BackupCorruption,
+    VerificationRecord,
+    VerificationResult,
+)
 from restate_node.types.options.backup import BackupOptions
 from restate_node.types.partitions import KeyRange
 
@@ -50,7 +58,7 @@ def history(times: Iterable[int], *, is_watched: bool = True) -> list[Increment]
                 is_whole=True,
                 complete_ms=found.complete_ms,
                 written_ms=found.written_ms,
-                positions={0: Position(10 * number)},
+                positions={0: LogPosition(10 * number)},
                 steps=(*(former.steps if former else ()), *filter(None, [found.step])),
             )
         )
@@ -68,15 +76,15 @@ def catalog_of(increments: list[Increment], *lasts: int, **changes: object) -> C
             last=last,
             at_ms=increments[last - 1].written_ms,
             copies=1,
-            stores=(StoreCopy(0, KeyRange(0, 9), "0", 1, (), rows=5),),
+            stores=(StoreCheckpoint(0, KeyRange(0, 9), "0", 1, (), rows=5),),
         )
-        bases.append(Base(replace(full, **changes), increments[-1], increments[last - 1]))
-    return Catalog(Claim("shop", 7), tuple(bases), {7: increments[-1]})
+        bases.append(BaseBackup(replace(full, **changes), increments[-1], increments[last - 1]))
+    return Catalog(OwnershipClaim("shop", 7), tuple(bases), {7: increments[-1]})
 
 
-def window_for(increments: list[Increment], at: int, now: int = 10_000) -> Window:
+def window_for(increments: list[Increment], at: int, now: int = 10_000) -> CutBounds:
     catalog = catalog_of(increments)
-    window = Window(catalog, catalog.bases_for(at * 1000)[0], at * 1000, now * 1000)
+    window = CutBounds(catalog, catalog.bases_for(at * 1000)[0], at * 1000, now * 1000)
     for increment in increments:
         if not window.has_reached_time:
             window.add(increment)
@@ -175,32 +183,42 @@ def test_a_wrong_clock_neither_hastens_nor_stops_the_expiry(
 
 def busy(records: int, partitions: int = 1) -> list[Increment]:
     first, last = history((100, 105))
-    positions = [{p: Position(lsn) for p in range(partitions)} for lsn in (0, records)]
+    positions = [{p: LogPosition(lsn) for p in range(partitions)} for lsn in (0, records)]
     return [replace(first, positions=positions[0]), replace(last, positions=positions[1])]
 
 
 @pytest.mark.parametrize(
     ("catalog", "proof", "now", "occasion"),
     [
-        (Catalog(Claim("shop", 7)), Proof(), 105, Occasion.BEGINNING),
-        (catalog_of(busy(10)), Proof(), 105, None),
-        (catalog_of(busy(10)), Proof(), DAY + 100, Occasion.AGE),
-        (catalog_of(history(AHEAD), 5), Proof(), 135, Occasion.AGE),
-        (catalog_of(history((100, YEAR))), Proof(), YEAR, None),
-        (catalog_of(busy(10)), Proof(damage=Damage("1", "lost")), 105, Occasion.DAMAGE),
-        (catalog_of(busy(10), 1, 2), Proof(damage=Damage("1", "lost")), 105, None),
-        (catalog_of(busy(2_900_000)), Proof(), 105, None),
-        (catalog_of(busy(3_000_000)), Proof(), 105, Occasion.LOAD),
+        (Catalog(OwnershipClaim("shop", 7)), VerificationRecord(), 105, BackupReason.BEGINNING),
+        (catalog_of(busy(10)), VerificationRecord(), 105, None),
+        (catalog_of(busy(10)), VerificationRecord(), DAY + 100, BackupReason.AGE),
+        (catalog_of(history(AHEAD), 5), VerificationRecord(), 135, BackupReason.AGE),
+        (catalog_of(history((100, YEAR))), VerificationRecord(), YEAR, None),
         (
-            catalog_of(busy(10), stores=(StoreCopy(0, KeyRange(0, 9), "0", 1, ()),)),
-            Proof(),
+            catalog_of(busy(10)),
+            VerificationRecord(damage=BackupCorruption("1", "lost")),
             105,
-            Occasion.UNREAD,
+            BackupReason.DAMAGE,
+        ),
+        (
+            catalog_of(busy(10), 1, 2),
+            VerificationRecord(damage=BackupCorruption("1", "lost")),
+            105,
+            None,
+        ),
+        (catalog_of(busy(2_900_000)), VerificationRecord(), 105, None),
+        (catalog_of(busy(3_000_000)), VerificationRecord(), 105, BackupReason.LOAD),
+        (
+            catalog_of(busy(10), stores=(StoreCheckpoint(0, KeyRange(0, 9), "0", 1, ()),)),
+            VerificationRecord(),
+            105,
+            BackupReason.UNREAD,
         ),
     ],
 )
 def test_when_a_full_backup_is_due(
-    catalog: Catalog, proof: Proof, now: int, occasion: Occasion | None
+    catalog: Catalog, proof: VerificationRecord, now: int, occasion: BackupReason | None
 ) -> None:
     """Goal: each occasion, and none because of a wrong clock but to replace its full backup."""
     assert occasion_for_full(catalog, proof, OPTIONS, now * 1000, reads_rows=True) is occasion
@@ -210,7 +228,7 @@ def test_the_bound_can_be_switched_off() -> None:
     """Goal: with 0, the load takes no full backup."""
     options = replace_options(OPTIONS, replay_ms_max=0)
     assert not occasion_for_full(
-        catalog_of(busy(10**9)), Proof(), options, 105_000, reads_rows=True
+        catalog_of(busy(10**9)), VerificationRecord(), options, 105_000, reads_rows=True
     )
 
 
@@ -227,16 +245,21 @@ def test_one_core_replays_a_partition(partitions: int, seconds: int) -> None:
         (None, DAY, 599, False),
         (None, DAY, 600, True),
         (None, 0, DAY, False),
-        (Verified(YEAR * 1000 - 1), DAY, DAY, False),
-        (Verified((YEAR - DAY) * 1000), DAY, 0, True),
-        (Verified(2 * YEAR * 1000), DAY, 0, True),
-        (Verified(YEAR * 1000, "lost", is_restorable=False), DAY, 0, True),
-        (Verified(YEAR * 1000, "an old file is lost"), DAY, 0, False),
+        (VerificationResult(YEAR * 1000 - 1), DAY, DAY, False),
+        (VerificationResult((YEAR - DAY) * 1000), DAY, 0, True),
+        (VerificationResult(2 * YEAR * 1000), DAY, 0, True),
+        (VerificationResult(YEAR * 1000, "lost", is_restorable=False), DAY, 0, True),
+        (VerificationResult(YEAR * 1000, "an old file is lost"), DAY, 0, False),
     ],
 )
 def test_when_a_verification_is_due(
-    verified: Verified | None, interval: int, uploading: int, is_due: bool
+    verified: VerificationResult | None, interval: int, uploading: int, is_due: bool
 ) -> None:
     """Goal: soon after the start, at the interval, after a repair, and after a wrong clock."""
-    arguments = (Proof(verified=verified), interval * 1000, YEAR * 1000, uploading * 1000)
+    arguments = (
+        VerificationRecord(verified=verified),
+        interval * 1000,
+        YEAR * 1000,
+        uploading * 1000,
+    )
     assert is_verification_due(catalog_of(busy(10)), *arguments) is is_due

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.backup.shares import Shares
+from restate_node.protocol.backup.upload_assignment import UploadAssigner
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.gossip import Leadership
 
@@ -18,13 +18,13 @@ def test_the_uploader_keeps_the_logs_without_a_living_leader() -> None:
         3: Leadership(3, 1, LEADER, has_ended=True),
         5: Leadership(5, 1, LEADER),
     }
-    shares = Shares(UPLOADER).divide([4, 5, 0, 1, 2, 3], leaders, {UPLOADER, LEADER}, 0)
+    shares = UploadAssigner(UPLOADER).divide([4, 5, 0, 1, 2, 3], leaders, {UPLOADER, LEADER}, 0)
     assert shares == {UPLOADER: [4, 1, 2, 3], LEADER: [5, 0]}
 
 
 def test_pauses_grow_until_a_success_or_a_restart() -> None:
     """Goal: a leader that cannot upload is asked ever more rarely, but never given up."""
-    shares = Shares(UPLOADER)
+    shares = UploadAssigner(UPLOADER)
 
     def is_asked(leader: GenerationalNodeId, now_s: float) -> bool:
         return leader in shares.divide([0], {0: Leadership(0, 1, leader)}, {leader}, now_s)

@@ -7,14 +7,14 @@ from itertools import pairwise
 
 import pytest
 
-from restate_node.protocol.backup.split import Split, children_of
+from restate_node.protocol.backup.split import PartitionSplit, children_of
 from restate_node.protocol.partition.rows import backlog_table, bookmark_table, tables
 from restate_node.protocol.partition.rows.tables import CorruptTable, Mutation
 from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.types.cooperative import at_once
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.partitions import PARTITION_KEY_MAX, PartitionTable
-from restate_node.types.steps import at_once
 from tests.tidy.sources import ROOT
 
 PARENT = PartitionTable.equal_ranges(1).partitions[0]
@@ -32,7 +32,7 @@ class NoRows:
 
 def divided(rows: Transaction) -> dict[int, Transaction]:
     children = {number: Transaction(NoRows()) for number in CHILDREN.partitions}
-    at_once(Split(PARENT.id, rows, CHILDREN, children).steps())
+    at_once(PartitionSplit(PARENT.id, rows, CHILDREN, children).steps())
     return children
 
 

@@ -23,6 +23,7 @@ from restate_node.roles.log_server.log_store import DATA, LogStore, position_of
 from restate_node.roles.worker.replica.buffered_rows import BufferedRows
 from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS, store_path
 from restate_node.runtime.real.disk import RealDisk
+from restate_node.types.cooperative import at_once
 from restate_node.types.execution.invocations import Invocation, Retention, Success, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.execution.trace_context import InvocationTrace, SpanContext
@@ -31,7 +32,6 @@ from restate_node.types.log.records import iterate
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.comparisons import HashRows
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.steps import at_once
 from restate_node.types.wal import Invoke
 from restate_node.wire import journal_codec
 from restate_node.wire.wal import decode_record, format_of_record

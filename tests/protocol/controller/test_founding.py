@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.controller.cluster_view import ClusterView
-from restate_node.protocol.controller.founding import why_wait
+from restate_node.protocol.controller.initial_placement import why_wait
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState, WorkerState

@@ -11,12 +11,12 @@ import pytest
 from restate_node.protocol.clock_skew import shared_clocks
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.replica_sets import wanted_replica_sets
-from restate_node.protocol.controller.retirement import Retirement, Step, joint_steps
-from restate_node.protocol.gossip.contact import is_cut_off
-from restate_node.protocol.joining import Joined, JoiningProcess, join
+from restate_node.protocol.controller.retirement import Retirement, RetirementStep, joint_steps
+from restate_node.protocol.gossip.isolation import is_cut_off
+from restate_node.protocol.joining import JoiningProcess, JoinResult, join
 from restate_node.protocol.log.nodesets import select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.protocol.member_plan import Fate, MemberPlan, fate_of, plan_members
+from restate_node.protocol.member_plan import MemberAction, MemberPlan, fate_of, plan_members
 from restate_node.types.cluster.hosts import member_name
 from restate_node.types.ids import GenerationalNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
@@ -116,7 +116,7 @@ def test_a_further_member_waits_for_the_last_upgrade() -> None:
     """Goal: no node counts it as a copy. How: join beside release 0.2.0, and without a first."""
     nodes = cluster("ab")
     process = JoiningProcess("a/member-2", "http://a:2/", MEMBER_ROLES, NodeLocation(), VERSION)
-    assert isinstance(join(nodes, process, 1), Joined)
+    assert isinstance(join(nodes, process, 1), JoinResult)
     mixed = nodes.edited([2], lambda node: replace(node, binary_version="0.2.0+format.2"))
     assert "upgrade them" in join(mixed, process, 1).reason
     assert "not in the cluster" in join(nodes.removed(1, None), process, 1).reason
@@ -128,7 +128,7 @@ def test_a_host_retires_with_its_first_member() -> None:
     first = Retirement(
         nodes.node(1), nodes, logs_of("34", 2, 2, ended=False), table, {}, frozenset()
     )
-    taker, count = joint_steps(first.with_members())[Step.REMOVAL]
+    taker, count = joint_steps(first.with_members())[RetirementStep.REMOVAL]
     assert (taker.node.id, count, first.refusal()) == (2, 2, None)
     without_c = replace(first, dead=frozenset({4}))
     assert "available=1 nodes but replication=2" in without_c.refusal()
@@ -163,5 +163,5 @@ def test_only_retired_data_is_deleted() -> None:
     """Goal: no other data is deleted, and a marked member always leaves. How: all cases."""
     for wanted, known, marked, data in product((False, True), repeat=4):
         fate = fate_of(is_wanted=wanted, is_in_cluster=known, is_marked=marked, has_data=data)
-        assert fate is not Fate.DELETE or (not known and (marked or not data))
-        assert (fate is Fate.RUN) == (wanted and not marked and (known or not data))
+        assert fate is not MemberAction.DELETE or (not known and (marked or not data))
+        assert (fate is MemberAction.RUN) == (wanted and not marked and (known or not data))

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.protocol.controller.retirement import Retirement, Step
+from restate_node.protocol.controller.retirement import Retirement, RetirementStep
 from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState, Role, StorageState, WorkerState
@@ -46,9 +46,11 @@ def of_first(
 def test_the_steps_are_in_a_safe_order() -> None:
     """Goal: data moves before the vote goes. How: the steps before and after the first one."""
     retirement = of_first()
-    assert list(retirement.remaining()) == [step for step in Step if step is not Step.LEADERS]
+    assert list(retirement.remaining()) == [
+        step for step in RetirementStep if step is not RetirementStep.LEADERS
+    ]
     drained = replace(retirement, node=retirement.drained())
-    assert next(iter(drained.remaining())) is Step.REPLICAS
+    assert next(iter(drained.remaining())) is RetirementStep.REPLICAS
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.controller.turn import controller_of
+from restate_node.protocol.controller.election import controller_of
 from restate_node.types.ids import GenerationalNodeId, Version
-from restate_node.types.messages.gossip import DiskVerdicts
+from restate_node.types.messages.gossip import NodesByDiskHealth
 from restate_node.types.nodes import Node, NodesConfiguration, Role
 
 ADMINS = (2, 3, 4)
@@ -36,5 +36,5 @@ def test_the_first_admin_with_a_usable_disk(
         node = Node(f"n{number}", GenerationalNodeId(number, 1), "http://n/", roles)
         nodes = nodes.updated(node, None)
     lives = {GenerationalNodeId(number, 1) for number in alive}
-    chosen = controller_of(nodes, lives, DiskVerdicts(frozenset(sound), frozenset(failing)))
+    chosen = controller_of(nodes, lives, NodesByDiskHealth(frozenset(sound), frozenset(failing)))
     assert (chosen and chosen.id) == expected

@@ -9,7 +9,7 @@ import pytest
 from restate_node.protocol.diagnosis.catalog import WAIT, Code
 from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.trends import Trend, full_in_ms
-from restate_node.protocol.invocation.failure_tally import GRACE_MS, FailureTally
+from restate_node.protocol.invocation.failure_counter import GRACE_MS, FailureCounter
 from restate_node.types.diagnosis.facts import Blame
 from restate_node.types.diagnosis.findings import Remedy, Severity
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
@@ -59,7 +59,7 @@ def test_a_finding_is_logged_once() -> None:
 
 def test_failing_invocations_are_counted_until_they_go_on() -> None:
     """Goal: count, beginning and blame follow the attempts. How: two calls of a dead service."""
-    tally, called, (one, two) = FailureTally(), ("dp_1", "Cart/add"), (raw_id(1, 1), raw_id(2, 2))
+    tally, called, (one, two) = FailureCounter(), ("dp_1", "Cart/add"), (raw_id(1, 1), raw_id(2, 2))
     refused = AttemptFailure(500, "refused\nagain", error_code=ErrorCode.UNREACHABLE)
     for invocation, now_ms in ((one, 1000), (two, 2000), (one, 3000)):
         tally.failed(invocation, called, refused, now_ms, 100)

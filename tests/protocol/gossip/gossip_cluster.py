@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from restate_node.protocol.gossip.detector import FailureDetector
-from restate_node.protocol.gossip.effects import Ask, Effect, Send
+from restate_node.protocol.gossip.effects import Effect, RequestGossip, SendGossip
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
-from restate_node.types.messages.gossip import Gossip, NodeLiveness, Phase
+from restate_node.types.messages.gossip import Gossip, LifecyclePhase, NodeLiveness
 from restate_node.types.options.gossip import GossipOptions
 
 STEP_MS = 5
@@ -68,7 +68,7 @@ class Cluster:
         self.processes[node] = Process(detector, first_tick)
         self.publish_members()
         if ready:
-            self.act(node, detector.enter(Phase.READY, self.now_s(), self.unix_ms()))
+            self.act(node, detector.enter(LifecyclePhase.READY, self.now_s(), self.unix_ms()))
 
     def kill(self, node: int) -> None:
         del self.processes[node]
@@ -92,11 +92,11 @@ class Cluster:
 
     def act(self, node: int, effects: list[Effect]) -> None:
         for effect in effects:
-            if isinstance(effect, Send | Ask):
+            if isinstance(effect, SendGossip | RequestGossip):
                 for target in effect.peers:
                     if (node, target) in self.cannot_connect:
                         continue
-                    self._send(node, target, effect.gossip, asks=isinstance(effect, Ask))
+                    self._send(node, target, effect.gossip, asks=isinstance(effect, RequestGossip))
 
     def run(self, duration_ms: int, check: Callable[[], None] | None = None) -> None:
         """Let time pass; `check` is called after every step."""

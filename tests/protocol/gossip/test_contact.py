@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.gossip.contact import is_cut_off
+from restate_node.protocol.gossip.isolation import is_cut_off
 from restate_node.types.ids import LogId, SegmentIndex, Version, loglet_id
 from restate_node.types.log.chains import ReplicatedParams, ReplicatedSegment
 from restate_node.types.log.offsets import Lsn

@@ -8,15 +8,27 @@ import msgspec
 import pytest
 
 from restate_node.protocol.gossip.detector import FailureDetector
-from restate_node.protocol.gossip.effects import Ask, Effect, LeadersChanged, Send, StatesChanged
+from restate_node.protocol.gossip.effects import (
+    Effect,
+    LeadersChanged,
+    RequestGossip,
+    SendGossip,
+    StatesChanged,
+)
 from restate_node.protocol.gossip.leaders import (
     LEADERSHIPS_PER_MESSAGE_MAX,
     NEWS_MESSAGES,
     LeaderTable,
 )
-from restate_node.protocol.gossip.time import STEP_TICKS_MAX, PatientTime
+from restate_node.protocol.gossip.time import STEP_TICKS_MAX, PauseAwareClock
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, PlainNodeId
-from restate_node.types.messages.gossip import Beat, Gossip, Leadership, NodeLiveness, Phase
+from restate_node.types.messages.gossip import (
+    Gossip,
+    Heartbeat,
+    Leadership,
+    LifecyclePhase,
+    NodeLiveness,
+)
 from restate_node.types.options.gossip import GossipOptions
 from restate_node.wire import rpc_catalog
 
@@ -28,14 +40,19 @@ def life(node: int, generation: int = 1) -> GenerationalNodeId:
 
 
 def beat(
-    node: int, number: int, *, generation: int = 1, instance: int = 7, phase: Phase = Phase.READY
-) -> Beat:
-    return Beat(life(node, generation), instance, number, phase)
+    node: int,
+    number: int,
+    *,
+    generation: int = 1,
+    instance: int = 7,
+    phase: LifecyclePhase = LifecyclePhase.READY,
+) -> Heartbeat:
+    return Heartbeat(life(node, generation), instance, number, phase)
 
 
 def gossip(
-    sender: Beat,
-    *nodes: Beat,
+    sender: Heartbeat,
+    *nodes: Heartbeat,
     lonely: bool = False,
     sent_at_ms: int = UNIX_MS,
     leaderships: tuple[Leadership, ...] = (),
@@ -51,7 +68,7 @@ def detector(*members: GenerationalNodeId) -> FailureDetector:
     """Node 1 at time 0, ready, with those nodes."""
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
     made.nodes_changed([life(1), *members], 0.0, UNIX_MS)
-    made.enter(Phase.READY, 0.0, UNIX_MS)
+    made.enter(LifecyclePhase.READY, 0.0, UNIX_MS)
     return made
 
 
@@ -63,8 +80,8 @@ def state(of: FailureDetector, node: int) -> NodeLiveness:
     return of.states()[PlainNodeId(node)]
 
 
-def sends(effects: list[Effect]) -> list[Send]:
-    return [effect for effect in effects if isinstance(effect, Send)]
+def sends(effects: list[Effect]) -> list[SendGossip]:
+    return [effect for effect in effects if isinstance(effect, SendGossip)]
 
 
 @pytest.mark.parametrize(
@@ -88,21 +105,26 @@ def sends(effects: list[Effect]) -> list[Send]:
             id="a rumour that moves",
         ),
         pytest.param(
-            [gossip(beat(2, 5, phase=Phase.STARTING))], NodeLiveness.SUSPECT, id="not ready"
+            [gossip(beat(2, 5, phase=LifecyclePhase.STARTING))],
+            NodeLiveness.SUSPECT,
+            id="not ready",
         ),
         pytest.param(
-            [gossip(beat(2, 5)), gossip(beat(3, 1), beat(2, 5, phase=Phase.FAILING_OVER))],
+            [gossip(beat(2, 5)), gossip(beat(3, 1), beat(2, 5, phase=LifecyclePhase.FAILING_OVER))],
             NodeLiveness.FAILING_OVER,
             id="a rumour that it leaves",
         ),
         pytest.param(
-            [gossip(beat(2, 5, phase=Phase.FAILING_OVER)), gossip(beat(2, 4))],
+            [gossip(beat(2, 5, phase=LifecyclePhase.FAILING_OVER)), gossip(beat(2, 4))],
             NodeLiveness.FAILING_OVER,
             id="messages out of order",
         ),
         pytest.param([gossip(beat(2, 9, generation=1))], NodeLiveness.SUSPECT, id="a former life"),
         pytest.param(
-            [gossip(beat(2, 5, instance=9)), gossip(beat(2, 6, instance=8, phase=Phase(3)))],
+            [
+                gossip(beat(2, 5, instance=9)),
+                gossip(beat(2, 6, instance=8, phase=LifecyclePhase(3))),
+            ],
             NodeLiveness.ALIVE,
             id="an older process of one generation",
         ),
@@ -117,7 +139,7 @@ def sends(effects: list[Effect]) -> list[Send]:
         pytest.param(
             [
                 gossip(beat(2, 5)),
-                gossip(beat(3, 1), beat(2, 6, phase=Phase(3)), sent_at_ms=UNIX_MS + 5000),
+                gossip(beat(3, 1), beat(2, 6, phase=LifecyclePhase(3)), sent_at_ms=UNIX_MS + 5000),
             ],
             NodeLiveness.FAILING_OVER,
             id="rumour from one whose clock is ahead",
@@ -157,11 +179,11 @@ def test_single_node_is_alive_when_ready() -> None:
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
     made.nodes_changed([life(1)], 0.0, UNIX_MS)
     assert state(made, 1) is NodeLiveness.SUSPECT
-    ready = made.enter(Phase.READY, 0.0, UNIX_MS)
+    ready = made.enter(LifecyclePhase.READY, 0.0, UNIX_MS)
     assert ready == [StatesChanged({PlainNodeId(1): NodeLiveness.ALIVE}, frozenset({life(1)}))]
     assert [made.tick(tick / 10, UNIX_MS, is_connected) for tick in range(50)] == [[]] * 50
-    assert made.enter(Phase.STARTING, 5.0, UNIX_MS) == []
-    (left,) = made.enter(Phase.FAILING_OVER, 5.0, UNIX_MS)
+    assert made.enter(LifecyclePhase.STARTING, 5.0, UNIX_MS) == []
+    (left,) = made.enter(LifecyclePhase.FAILING_OVER, 5.0, UNIX_MS)
     assert left == StatesChanged({PlainNodeId(1): NodeLiveness.FAILING_OVER}, frozenset())
 
 
@@ -169,11 +191,11 @@ def test_new_members_are_asked_until_heard() -> None:
     """Goal: the first view does not depend on one message. How: stay silent, then answer."""
     made = FailureDetector(life(1), 7, GossipOptions(), random.Random(1), 0.0)
     effects = made.nodes_changed([life(1), life(2)], 0.0, UNIX_MS)
-    assert [e.peers for e in effects if isinstance(e, Ask)] == [[2]]
+    assert [e.peers for e in effects if isinstance(e, RequestGossip)] == [[2]]
 
     def asks(first: int, last: int) -> int:
         ticks = [made.tick(tick / 10, UNIX_MS, is_connected) for tick in range(first, last)]
-        return sum(isinstance(effect, Ask) for effects in ticks for effect in effects)
+        return sum(isinstance(effect, RequestGossip) for effects in ticks for effect in effects)
 
     assert asks(1, 11) == 2
     made.received(gossip(beat(2, 1)), 1.0)
@@ -239,7 +261,7 @@ def test_leader_table_is_bounded_per_message() -> None:
 )
 def test_patient_time(steps_s: list[float], elapsed_s: float, was_away: bool) -> None:
     """Goal: a gap counts for a few ticks only, and time never goes back. How: table of steps."""
-    time = PatientTime(0.1, 0.0)
+    time = PauseAwareClock(0.1, 0.0)
     cut = [time.step(now) for now in steps_s]
     assert cut[-1] is was_away
     assert time.at(max(steps_s)) == pytest.approx(elapsed_s)

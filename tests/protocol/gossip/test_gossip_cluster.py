@@ -6,7 +6,7 @@ import pytest
 
 from restate_node.protocol.gossip.leaders import LEADERSHIPS_PER_MESSAGE_MAX
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId
-from restate_node.types.messages.gossip import Leadership, NodeLiveness, Phase
+from restate_node.types.messages.gossip import Leadership, LifecyclePhase, NodeLiveness
 from tests.protocol.gossip.gossip_cluster import Cluster, life
 
 SEEDS = range(5)
@@ -304,7 +304,9 @@ def test_leaving_node_is_known_at_once_and_dead_later() -> None:
     """Goal: others need no threshold to move work off a leaving node. How: enter the phase."""
     cluster = settled(5, 3)
     process = cluster.processes[4]
-    effects = process.detector.enter(Phase.FAILING_OVER, cluster.now_s(), cluster.unix_ms())
+    effects = process.detector.enter(
+        LifecyclePhase.FAILING_OVER, cluster.now_s(), cluster.unix_ms()
+    )
     cluster.act(4, effects)
     cluster.run(10)
     assert cluster.all_think(4, NodeLiveness.FAILING_OVER)
@@ -328,7 +330,7 @@ def test_starting_node_waits_to_be_ready(seed: int) -> None:
         assert cluster.all_think(3, NodeLiveness.SUSPECT)
         if says_so:
             detector = cluster.processes[3].detector
-            cluster.act(3, detector.enter(Phase.READY, cluster.now_s(), cluster.unix_ms()))
+            cluster.act(3, detector.enter(LifecyclePhase.READY, cluster.now_s(), cluster.unix_ms()))
             cluster.run(10)
         else:
             cluster.run(cluster.options.suspect_interval_ms)

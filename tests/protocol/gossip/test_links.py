@@ -7,12 +7,12 @@ from random import Random
 
 import pytest
 
-from restate_node.protocol.gossip.links import LinkRules, Links
+from restate_node.protocol.gossip.links import LinkMonitor, LinkThresholds
 from restate_node.protocol.gossip.peer import PeerRecord
 from restate_node.types.messages.gossip import BrokenLink, NodeLiveness
 from tests.protocol.gossip.gossip_cluster import life
 
-RULES = LinkRules(probe_after_s=5, broken_after_beats=20, silent_after_s=30, probation_s=50)
+RULES = LinkThresholds(probe_after_s=5, broken_after_beats=20, silent_after_s=30, probation_s=50)
 
 
 class View:
@@ -22,7 +22,7 @@ class View:
         self.peers = {node: PeerRecord(life(node), 0.0) for node in peers}
         for peer in self.peers.values():
             peer.state = NodeLiveness.ALIVE
-        self.links = Links(1, RULES, Random(1))
+        self.links = LinkMonitor(1, RULES, Random(1))
         self.at = 0
 
     def run(self, ticks: int, answering: Collection[int], beat_every: int = 1) -> list[int]:

@@ -14,17 +14,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from restate_node.protocol.invocation.awaiting import Arrival, is_runnable
+from restate_node.protocol.invocation.await_points import NotificationState, is_runnable
 from restate_node.protocol.invocation.session import (
     AttemptEnded,
     AttemptFailed,
     AttemptSuspended,
-    Awaiting,
+    AwaitHint,
     EntriesProposed,
     Session,
     SessionEvent,
 )
-from restate_node.types.execution.attempts import AttemptFailure, SessionBegin
+from restate_node.types.execution.attempts import AttemptFailure, SessionStart
 from restate_node.types.execution.invocations import Failure, Outcome, raw_id
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, NotificationId
 from restate_node.types.execution.journal_commands import Meaning, Output
@@ -71,13 +71,13 @@ class Runtime:
         assert isinstance(meaning, Output)
         return meaning.outcome
 
-    def known(self, identity: NotificationId) -> Arrival:
+    def known(self, identity: NotificationId) -> NotificationState:
         """Whether the journal has this notification, and whether it is a failure."""
         for entry in self.journal:
             if entry.kind >= 0x8000 and journal_codec.notification_id(entry) == identity:
                 failed = isinstance(journal_codec.outcome(entry), Failure)
-                return Arrival.FAILURE if failed else Arrival.SUCCESS
-        return Arrival.PENDING
+                return NotificationState.FAILURE if failed else NotificationState.SUCCESS
+        return NotificationState.PENDING
 
     def store(self, entries: Sequence[Entry]) -> list[Entry]:
         """Append the SDK's entries and the answers to them. Return the notifications."""
@@ -103,7 +103,7 @@ class _Attempt:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        begin = SessionBegin(
+        begin = SessionStart(
             INVOCATION,
             runtime.version,
             list(runtime.journal),
@@ -149,7 +149,7 @@ class _Attempt:
             match event:
                 case EntriesProposed(entries, acknowledge):
                     self._stored(self._runtime.store(entries), acknowledge)
-                case Awaiting():
+                case AwaitHint():
                     pass
                 case _:
                     self._end = event

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restate_node.protocol.invocation.awaiting import (
-    Arrival,
+from restate_node.protocol.invocation.await_points import (
+    NotificationState,
     is_hopeless,
     is_runnable,
     notifications,
@@ -30,9 +30,9 @@ RACE = AwaitPoint((3, 4), combinator=FIRST)
 CANCEL = SignalIndex(1)
 
 
-def known(arrived: str) -> dict[int, Arrival]:
+def known(arrived: str) -> dict[int, NotificationState]:
     """`1+ 2-`: completion 1 is there, 2 is a failure."""
-    signs = {"+": Arrival.SUCCESS, "-": Arrival.FAILURE}
+    signs = {"+": NotificationState.SUCCESS, "-": NotificationState.FAILURE}
     return {int(word[:-1]): signs[word[-1]] for word in arrived.split()}
 
 
@@ -40,10 +40,10 @@ def runnable(point: AwaitPoint, arrived: str) -> bool:
     """Whether the await point is runnable once these completions have arrived."""
     there = known(arrived)
 
-    def look_up(identity: NotificationId) -> Arrival:
+    def look_up(identity: NotificationId) -> NotificationState:
         if not isinstance(identity, CompletionId):
-            return Arrival.PENDING
-        return there.get(identity.number, Arrival.PENDING)
+            return NotificationState.PENDING
+        return there.get(identity.number, NotificationState.PENDING)
 
     return is_runnable(point, look_up)
 
@@ -130,7 +130,7 @@ def has_empty_race(point: AwaitPoint) -> bool:
 def test_everything_there_wakes_unless_nothing_is_awaited(point: AwaitPoint) -> None:
     """Goal: no handler hangs. How: any tree that waits for something, after all of it arrived."""
     if any(notifications(point)) and not has_empty_race(point):
-        assert is_runnable(point, lambda _: Arrival.SUCCESS)
+        assert is_runnable(point, lambda _: NotificationState.SUCCESS)
         assert not is_hopeless(point)
 
 
@@ -158,8 +158,8 @@ def test_a_cancellation_wakes_when_it_arrives() -> None:
     it. How: a point that lists it and one that does not, with an old and a new cancellation.
     """
 
-    def look_up(identity: NotificationId) -> Arrival:
-        return Arrival.SUCCESS if identity == CANCEL else Arrival.PENDING
+    def look_up(identity: NotificationId) -> NotificationState:
+        return NotificationState.SUCCESS if identity == CANCEL else NotificationState.PENDING
 
     assert is_runnable(AwaitPoint((3,), (1,)), look_up)
     assert not is_runnable(AwaitPoint((3,)), look_up)

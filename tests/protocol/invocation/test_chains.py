@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.invocation.chains import ChainRow, callers, held_back, is_covered
+from restate_node.protocol.invocation.call_chains import ChainRow, callers, held_back, is_covered
 from restate_node.types.execution.batches import BatchAction
 
 STATES = {

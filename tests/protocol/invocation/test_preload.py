@@ -2,7 +2,7 @@
 
 import pytest
 
-from restate_node.protocol.invocation.preload import Preload, preload_for
+from restate_node.protocol.invocation.preload import PreloadMode, preload_for
 from restate_node.types.execution.journal import Entry, MessageType
 
 KINDS = {
@@ -17,10 +17,10 @@ KINDS = {
 @pytest.mark.parametrize(
     ("journal", "expected"),
     [
-        ("", Preload.BY_SIZE),
-        ("run", Preload.BY_SIZE),
-        ("eager:a run", Preload.ALL),
-        ("eager-keys", Preload.ALL),
+        ("", PreloadMode.BY_SIZE),
+        ("run", PreloadMode.BY_SIZE),
+        ("eager:a run", PreloadMode.ALL),
+        ("eager-keys", PreloadMode.ALL),
         ("lazy:a", ()),
         ("lazy-keys", ()),
         ("lazy:a eager:a", ()),

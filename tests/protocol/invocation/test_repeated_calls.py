@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.invocation.chains import ChainRow
-from restate_node.protocol.invocation.repeated_calls import JournalCalls, Repetition, Restarts
+from restate_node.protocol.invocation.call_chains import ChainRow
+from restate_node.protocol.invocation.repeated_calls import (
+    JournalCalls,
+    RestartEffect,
+    RestartGraph,
+)
 
 
-def restarts_of(text: str, planned: str, last_kept: int) -> Restarts:
+def restarts_of(text: str, planned: str, last_kept: int) -> RestartGraph:
     """`a1>a2:m1,m2` is an invocation of `a` that has called `m` twice, and was restarted as `a2`.
     An id with `k` has an idempotency key, and one with `r` still runs.
     """
     entries = dict(word.split(":") for word in text.split())
     rows: dict[str, ChainRow] = {}
-    restarts = Restarts(rows, planned.split(), "step" if last_kept else None, {"gone": None})
+    restarts = RestartGraph(rows, planned.split(), "step" if last_kept else None, {"gone": None})
     callers: dict[str, str] = {}
     for head, callees in entries.items():
         id, _, later = head.partition(">")
@@ -60,7 +64,7 @@ def test_repetition(text: str, planned: str, last_kept: int, expected: str) -> N
     """Goal: a callee is left to its caller only if that runs it again. How: ask for the last."""
     restarts = restarts_of(text, planned, last_kept)
     *_, callee = restarts.known.values()
-    assert restarts.repetition(callee) is Repetition[expected]
+    assert restarts.repetition(callee) is RestartEffect[expected]
 
 
 @pytest.mark.parametrize(("last_kept", "held"), [(0, ["a1"]), (1, [])])

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from restate_node.protocol.invocation.input_compatibility import INPUT_BYTES_MAX, input_misfit
 from restate_node.protocol.invocation.replay import Answer, Replay
 from restate_node.protocol.invocation.session import AttemptFailed, AttemptSuspended
-from restate_node.protocol.invocation.stored_input import INPUT_BYTES_MAX, input_misfit
 from restate_node.types.execution.attempts import AttemptFailure
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
-from restate_node.types.execution.replays import Fit, Journal
+from restate_node.types.execution.replays import Compatibility, Journal
 from restate_node.types.execution.schema import Body, ContentPattern, InputRules, NoBody
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.wire import replay_entries, service_commands
@@ -27,56 +27,75 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
 @pytest.mark.parametrize(
     ("schema", "value", "expected"),
     [
-        (ITEMS, b'[{"id": 1, "more": 2}]', Fit.FITS),
-        (ITEMS, b'[{"id": 1}, {}]', Fit.DOES_NOT_FIT),
-        (ITEMS, b'[{"id": "1"}]', Fit.NOT_PROVEN),
-        (ITEMS, b"\xff", Fit.NOT_PROVEN),
-        (ITEMS, b"", Fit.FITS),
-        (ITEM | {"additionalProperties": False}, b'{"id": 1, "more": 2}', Fit.NOT_PROVEN),
-        ({"anyOf": [ITEM, {"type": "null"}]}, b"null", Fit.FITS),
-        ({"type": "integer", "minimum": 2}, b"1", Fit.NOT_PROVEN),
-        ({"type": "string", "format": "date"}, b'"a"', Fit.NOT_PROVEN),
-        ({"$defs": {"A": {"$ref": "#/$defs/A"}}, "$ref": "#/$defs/A"}, b"1", Fit.NOT_PROVEN),
-        ({"type": 7}, b"1", Fit.NOT_PROVEN),
-        ({"type": "string", "format": "date"}, b'"2030-01-31"', Fit.FITS),
-        ({"oneOf": [ITEM, {"type": "null"}]}, b'{"id": 1}', Fit.FITS),
-        ({"anyOf": [ITEM, {"required": ["name"]}]}, b"{}", Fit.DOES_NOT_FIT),
-        ({"anyOf": [ITEM, {"type": "string"}]}, b"{}", Fit.NOT_PROVEN),
-        ({"properties": {"id": True}}, b'{"id": 1}', Fit.NOT_PROVEN),
-        (ITEM | {"additionalProperties": True}, b'{"id": 1, "more": 2}', Fit.FITS),
-        ({"$schema": DRAFT_7, "items": [ITEM]}, b"[{}]", Fit.DOES_NOT_FIT),
-        ({"$ref": "data:application/json,{}"}, b"1", Fit.NOT_PROVEN),
-        ({"pattern": "(a+)+b"}, b'"%b"' % (b"a" * 60), Fit.NOT_PROVEN),
-        ({"patternProperties": {"(a+)+b": {}}}, b'{"%b": 1}' % (b"a" * 60), Fit.NOT_PROVEN),
-        pytest.param(ITEMS, b"[%b]" % b",".join([b'{"id":1}'] * 5000), Fit.NOT_PROVEN, id="long"),
-        pytest.param(ITEMS, b"[%b]" % (b" " * INPUT_BYTES_MAX), Fit.NOT_PROVEN, id="large"),
-        (None, b"1", Fit.NOT_PROVEN),
+        (ITEMS, b'[{"id": 1, "more": 2}]', Compatibility.FITS),
+        (ITEMS, b'[{"id": 1}, {}]', Compatibility.DOES_NOT_FIT),
+        (ITEMS, b'[{"id": "1"}]', Compatibility.NOT_PROVEN),
+        (ITEMS, b"\xff", Compatibility.NOT_PROVEN),
+        (ITEMS, b"", Compatibility.FITS),
+        (ITEM | {"additionalProperties": False}, b'{"id": 1, "more": 2}', Compatibility.NOT_PROVEN),
+        ({"anyOf": [ITEM, {"type": "null"}]}, b"null", Compatibility.FITS),
+        ({"type": "integer", "minimum": 2}, b"1", Compatibility.NOT_PROVEN),
+        ({"type": "string", "format": "date"}, b'"a"', Compatibility.NOT_PROVEN),
+        (
+            {"$defs": {"A": {"$ref": "#/$defs/A"}}, "$ref": "#/$defs/A"},
+            b"1",
+            Compatibility.NOT_PROVEN,
+        ),
+        ({"type": 7}, b"1", Compatibility.NOT_PROVEN),
+        ({"type": "string", "format": "date"}, b'"2030-01-31"', Compatibility.FITS),
+        ({"oneOf": [ITEM, {"type": "null"}]}, b'{"id": 1}', Compatibility.FITS),
+        ({"anyOf": [ITEM, {"required": ["name"]}]}, b"{}", Compatibility.DOES_NOT_FIT),
+        ({"anyOf": [ITEM, {"type": "string"}]}, b"{}", Compatibility.NOT_PROVEN),
+        ({"properties": {"id": True}}, b'{"id": 1}', Compatibility.NOT_PROVEN),
+        (ITEM | {"additionalProperties": True}, b'{"id": 1, "more": 2}', Compatibility.FITS),
+        ({"$schema": DRAFT_7, "items": [ITEM]}, b"[{}]", Compatibility.DOES_NOT_FIT),
+        ({"$ref": "data:application/json,{}"}, b"1", Compatibility.NOT_PROVEN),
+        ({"pattern": "(a+)+b"}, b'"%b"' % (b"a" * 60), Compatibility.NOT_PROVEN),
+        (
+            {"patternProperties": {"(a+)+b": {}}},
+            b'{"%b": 1}' % (b"a" * 60),
+            Compatibility.NOT_PROVEN,
+        ),
+        pytest.param(
+            ITEMS, b"[%b]" % b",".join([b'{"id":1}'] * 5000), Compatibility.NOT_PROVEN, id="long"
+        ),
+        pytest.param(
+            ITEMS, b"[%b]" % (b" " * INPUT_BYTES_MAX), Compatibility.NOT_PROVEN, id="large"
+        ),
+        (None, b"1", Compatibility.NOT_PROVEN),
     ],
 )
-def test_inputs(schema: Any, value: bytes, expected: Fit) -> None:
+def test_inputs(schema: Any, value: bytes, expected: Compatibility) -> None:
     """Goal: only a tested rule proves, and only a missing field disproves. How: a table."""
     rules = InputRules((NoBody(), Body(ContentPattern(), schema)))
-    assert Fit.of(input_misfit(value, rules, None)) is expected
+    assert Compatibility.of(input_misfit(value, rules, None)) is expected
 
 
 @pytest.mark.parametrize(
     ("old", "new", "at_other_address", "at_same_address"),
     [
-        (None, None, Fit.FITS, Fit.FITS),
-        (TITLED, None, Fit.NOT_PROVEN, Fit.NOT_PROVEN),
-        (TITLED, TITLED | {"type": "object"}, Fit.FITS, Fit.FITS),
-        (TITLED, {"properties": {"title": {"pattern": "^b"}}}, Fit.NOT_PROVEN, Fit.NOT_PROVEN),
-        (TITLED, ITEM, Fit.DOES_NOT_FIT, Fit.DOES_NOT_FIT),
-        (ITEM, ITEM | {"description": "New."}, Fit.FITS, Fit.DOES_NOT_FIT),
-        ({"type": 7}, {"type": 7}, Fit.FITS, Fit.FITS),
+        (None, None, Compatibility.FITS, Compatibility.FITS),
+        (TITLED, None, Compatibility.NOT_PROVEN, Compatibility.NOT_PROVEN),
+        (TITLED, TITLED | {"type": "object"}, Compatibility.FITS, Compatibility.FITS),
+        (
+            TITLED,
+            {"properties": {"title": {"pattern": "^b"}}},
+            Compatibility.NOT_PROVEN,
+            Compatibility.NOT_PROVEN,
+        ),
+        (TITLED, ITEM, Compatibility.DOES_NOT_FIT, Compatibility.DOES_NOT_FIT),
+        (ITEM, ITEM | {"description": "New."}, Compatibility.FITS, Compatibility.DOES_NOT_FIT),
+        ({"type": 7}, {"type": 7}, Compatibility.FITS, Compatibility.FITS),
     ],
 )
-def test_changed_schemas(old: Any, new: Any, at_other_address: Fit, at_same_address: Fit) -> None:
+def test_changed_schemas(
+    old: Any, new: Any, at_other_address: Compatibility, at_same_address: Compatibility
+) -> None:
     """Goal: only a change of the rules can fail a release. How: a table for one input."""
     after, before = (InputRules((Body(ContentPattern(), schema),)) for schema in (new, old))
     for is_replaced, expected in ((False, at_other_address), (True, at_same_address)):
         found = input_misfit(b'{"title": "abc"}', after, before, is_replaced=is_replaced)
-        assert Fit.of(found) is expected
+        assert Compatibility.of(found) is expected
 
 
 def ending(commands: list[Entry], *answers: Answer) -> Any:

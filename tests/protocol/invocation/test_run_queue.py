@@ -5,7 +5,7 @@ from __future__ import annotations
 import tracemalloc
 
 from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
-from restate_node.protocol.memory_shares import QUEUED_RUN_BYTES
+from restate_node.protocol.memory_quotas import QUEUED_RUN_BYTES
 from restate_node.types.execution.invocations import raw_id
 
 

@@ -14,7 +14,7 @@ from restate_node.protocol.invocation.session import (
     AttemptEnded,
     AttemptFailed,
     AttemptSuspended,
-    Awaiting,
+    AwaitHint,
     EntriesProposed,
     Session,
     SessionEvent,
@@ -25,7 +25,7 @@ from restate_node.types.execution.attempts import (
     ErrorCode,
     FailureBehavior,
     ServiceFrame,
-    SessionBegin,
+    SessionStart,
 )
 from restate_node.types.execution.invocations import Success, raw_id
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, SignalIndex
@@ -35,7 +35,7 @@ from restate_node.wire.service_frames import REQUESTED_ACK, FrameDecoder, encode
 
 T = MessageType
 INPUT = journal_codec.input(b"x", ())
-BEGIN = SessionBegin(raw_id(1, 2), 7, [INPUT])
+BEGIN = SessionStart(raw_id(1, 2), 7, [INPUT])
 OPTIONS = SessionOptions(message_bytes_max=1000, chunk_bytes=100)
 
 RUN = pb.RunCommandMessage(result_completion_id=1)
@@ -120,7 +120,7 @@ EVENTS: list[tuple[str, bytes, list[SessionEvent]]] = [
     (
         "a hint",
         frame(T.SLEEP_COMMAND, SLEEP) + frame(T.AWAITING_ON, AWAITING),
-        [EntriesProposed([entry(T.SLEEP_COMMAND, SLEEP)], []), Awaiting(AwaitPoint((2,)))],
+        [EntriesProposed([entry(T.SLEEP_COMMAND, SLEEP)], []), AwaitHint(AwaitPoint((2,)))],
     ),
     (
         "a hint that is out of date",
@@ -222,7 +222,9 @@ def story(events: list[SessionEvent]) -> tuple[list[Entry], list[SessionEvent]]:
     entries = [
         entry for event in events if isinstance(event, EntriesProposed) for entry in event.entries
     ]
-    return entries, [event for event in events if not isinstance(event, EntriesProposed | Awaiting)]
+    return entries, [
+        event for event in events if not isinstance(event, EntriesProposed | AwaitHint)
+    ]
 
 
 @given(st.sampled_from(ENDINGS), st.lists(st.integers(1, 200)))
@@ -345,7 +347,7 @@ def test_who_waits_for_an_own_step_is_tried_again(
     sent = (b"" if is_replayed else new) + frame(T.SUSPENSION, suspension)
     begin = replace(BEGIN, protocol_version=version, journal=[INPUT, *STEPS * is_replayed])
 
-    def last(data: bytes, begin: SessionBegin) -> SessionEvent:
+    def last(data: bytes, begin: SessionStart) -> SessionEvent:
         opened = Session(begin, service_control, OPTIONS)
         opened.opening()
         return opened.receive(data)[-1]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.invocation.slot_shares import Holder, SlotShares
+from restate_node.protocol.invocation.fair_share import FairShareLimiter, SlotOwner
 
 
-def filled(shares: SlotShares, holder: Holder, *, is_only_service: bool = False) -> int:
+def filled(shares: FairShareLimiter, holder: SlotOwner, *, is_only_service: bool = False) -> int:
     while shares.may_take(holder, is_only_service=is_only_service):
         shares.take(holder)
     return shares.held_by(holder.service)
@@ -27,19 +27,19 @@ def test_each_service_leaves_slots(limit: int, holders: str, held: list[int]) ->
     """Goal: the shares are those of the manual. How: services (A) of deployments (a) take all
     that they may, one after the other.
     """
-    shares = SlotShares(limit)
-    assert [filled(shares, Holder(*name)) for name in holders.split()] == held
+    shares = FairShareLimiter(limit)
+    assert [filled(shares, SlotOwner(*name)) for name in holders.split()] == held
 
 
 @pytest.mark.parametrize(("limit", "held"), [(3, 3), (100, 100), (24_000, 21_000)])
 def test_the_only_service_gets_all_of_a_small_limit(limit: int, held: int) -> None:
     """Goal: a limit that protects a service is not lowered further. How: fill it."""
-    assert filled(SlotShares(limit), Holder("A", "a"), is_only_service=True) == held
+    assert filled(FairShareLimiter(limit), SlotOwner("A", "a"), is_only_service=True) == held
 
 
 def test_a_service_that_came_late_gets_the_same_share() -> None:
     """Goal: the first service does not keep its lead. How: runs of both end in turns."""
-    shares, first, second = SlotShares(150), Holder("A", "a"), Holder("B", "b")
+    shares, first, second = FairShareLimiter(150), SlotOwner("A", "a"), SlotOwner("B", "b")
     for _ in range(150):
         held = filled(shares, first), filled(shares, second)
         shares.release(first)

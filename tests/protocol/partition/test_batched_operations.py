@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.partition.effects import Operated
-from restate_node.protocol.partition.invocations.kept_journal import preview
-from restate_node.protocol.partition.invocations.stops import stop_of
+from restate_node.protocol.partition.effects import OperationApplied
+from restate_node.protocol.partition.invocations.journal_prefix import preview
+from restate_node.protocol.partition.invocations.termination import stop_of
 from restate_node.protocol.partition.rows import tables
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import (
     RawInvocationId,
     Retention,
-    Stop,
+    TerminationKind,
     partition_key_of_id,
     raw_id,
 )
 from restate_node.types.execution.journal import Entry, MessageType, SignalIndex
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.invocations import Control, ControlStatus, PreviewRestart
+from restate_node.types.messages.invocations import ControlAction, ControlStatus, PreviewRestart
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.wal import encode_record, format_of_record
@@ -38,12 +38,12 @@ def ledger(written: Format = Format.FIFTH) -> Ledger:
 
 
 def act(
-    book: Ledger, call: RawInvocationId, control: Control, batch: int, last: int = 0
-) -> Operated:
+    book: Ledger, call: RawInvocationId, control: ControlAction, batch: int, last: int = 0
+) -> OperationApplied:
     new = raw_id(partition_key_of_id(call), 900 + batch)
-    kind = wal.Restart if control is Control.RESTART_AS_NEW else wal.OperateAs
+    kind = wal.Restart if control is ControlAction.RESTART_AS_NEW else wal.OperateAs
     book.write(7, wal.OperateInBatch(kind(b"t", call, control, "dp", new, last), batch))
-    return book.of(Operated)[-1]
+    return book.of(OperationApplied)[-1]
 
 
 def fail(book: Ledger, call: RawInvocationId, code: int = 500, text: str = "no") -> None:
@@ -55,24 +55,26 @@ def fail(book: Ledger, call: RawInvocationId, code: int = 500, text: str = "no")
 @pytest.mark.parametrize(
     ("control", "answers"),
     [
-        (Control.CANCEL, [ACCEPTED, DONE, ALREADY]),
-        (Control.KILL, [DONE, DONE, ControlStatus.NOT_RUNNING]),
-        (Control.PAUSE, [DONE, DONE, ALREADY]),
-        (Control.RESTART_AS_NEW, [DONE, DONE, ALREADY]),
+        (ControlAction.CANCEL, [ACCEPTED, DONE, ALREADY]),
+        (ControlAction.KILL, [DONE, DONE, ControlStatus.NOT_RUNNING]),
+        (ControlAction.PAUSE, [DONE, DONE, ALREADY]),
+        (ControlAction.RESTART_AS_NEW, [DONE, DONE, ALREADY]),
     ],
 )
 def test_only_one_batch_counts_an_invocation(
-    control: Control, answers: list[ControlStatus]
+    control: ControlAction, answers: list[ControlStatus]
 ) -> None:
     """Goal: true counts after a lost answer. How: the same batch twice, then another one."""
     book = ledger()
     call = book.call(sdk.service())
-    if control is Control.RESTART_AS_NEW:
+    if control is ControlAction.RESTART_AS_NEW:
         fail(book, call)
     results = [act(book, call, control, batch) for batch in (1, 1, 2)]
     assert [result.status for result in results] == answers
     assert len({result.new_invocation for result in results}) == 1
-    assert book.kinds(call).count(MessageType.SIGNAL_NOTIFICATION) == (control is Control.CANCEL)
+    assert book.kinds(call).count(MessageType.SIGNAL_NOTIFICATION) == (
+        control is ControlAction.CANCEL
+    )
 
 
 @pytest.mark.parametrize("is_batch_first", [True, False])
@@ -81,9 +83,9 @@ def test_a_batch_and_a_caller_cancel_once(is_batch_first: bool) -> None:
     book = ledger()
     book.report(book.call(sdk.service()), sdk.call(sdk.service(), CALLEE, 1, 2))
     if is_batch_first:
-        act(book, CALLEE, Control.CANCEL, 1)
+        act(book, CALLEE, ControlAction.CANCEL, 1)
     book.write(7, wal.Notify(CALLEE, CANCELLATION))
-    act(book, CALLEE, Control.CANCEL, 2)
+    act(book, CALLEE, ControlAction.CANCEL, 2)
     assert book.kinds(CALLEE).count(MessageType.SIGNAL_NOTIFICATION) == 1
 
 
@@ -93,9 +95,9 @@ def test_a_batch_and_a_caller_cancel_once(is_batch_first: bool) -> None:
 @pytest.mark.parametrize(
     ("control", "error", "expected"),
     [
-        (Control.CANCEL, (409, "Error 409"), Stop.CANCELLED),
-        (Control.CANCEL, (500, "the undo failed"), Stop.CANCELLED),
-        (Control.KILL, None, Stop.KILLED),
+        (ControlAction.CANCEL, (409, "Error 409"), TerminationKind.CANCELLED),
+        (ControlAction.CANCEL, (500, "the undo failed"), TerminationKind.CANCELLED),
+        (ControlAction.KILL, None, TerminationKind.KILLED),
         (None, (409, "cancelled"), None),
         (None, (409, "killed"), None),
     ],
@@ -103,9 +105,9 @@ def test_a_batch_and_a_caller_cancel_once(is_batch_first: bool) -> None:
 def test_a_stop_is_a_fact(
     written: Format,
     journal_ms: int,
-    control: Control | None,
+    control: ControlAction | None,
     error: tuple[int, str] | None,
-    expected: Stop | None,
+    expected: TerminationKind | None,
 ) -> None:
     """Goal: words do not decide. How: with and without a journal, and in an older row."""
     book = ledger(written)
@@ -120,7 +122,7 @@ def test_a_stop_is_a_fact(
 @pytest.mark.parametrize(("known", "expected"), [(Format.FOURTH, 1), (Format.FIFTH, 5)])
 def test_a_stop_raises_the_format_once_all_know_it(known: Format, expected: int) -> None:
     """Goal: no node of 0.4.0 applies a record differently from its peers."""
-    cancel = wal.Operate(b"t", CALLEE, Control.CANCEL)
+    cancel = wal.Operate(b"t", CALLEE, ControlAction.CANCEL)
     for command in (cancel, wal.Terminate(CALLEE), wal.Notify(CALLEE, CANCELLATION)):
         assert format_of_record(encode_record(wal.Envelope(None, 1, command), known)) == expected
 
@@ -134,7 +136,7 @@ def test_open_commands_are_answered_after_a_restart(ends_before: bool) -> None:
     fail(book, call)
     if ends_before:
         book.finish(CALLEE)
-    new = act(book, call, Control.RESTART_AS_NEW, 1, last=3).new_invocation
+    new = act(book, call, ControlAction.RESTART_AS_NEW, 1, last=3).new_invocation
     assert new is not None
     if not ends_before:
         book.finish(CALLEE)
@@ -185,4 +187,8 @@ def test_old_state_is_never_written_over_newer(
     if written is not None:
         book.report(later, sdk.set_state(written, b"2"), sdk.output(b""), end=wal.Completed())
     foreseen = preview(book.rows, journal_codec, PreviewRestart(PartitionId(0), call, 1))
-    assert foreseen.status is act(book, call, Control.RESTART_AS_NEW, 1, last=1).status is expected
+    assert (
+        foreseen.status
+        is act(book, call, ControlAction.RESTART_AS_NEW, 1, last=1).status
+        is expected
+    )

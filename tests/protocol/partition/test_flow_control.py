@@ -10,14 +10,14 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.effects import RunInvocation
-from restate_node.protocol.partition.flow.reasons import waits_for
 from restate_node.protocol.partition.flow.scheduler import STEPS_MAX, queue_of
+from restate_node.protocol.partition.flow.wait_reasons import waits_for
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.types import wal
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text, raw_id
 from restate_node.types.execution.rules import Limits, Rate
 from restate_node.types.execution.targets import Target
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.partition_keys import partition_key_of_scope
 from tests.protocol.partition.ledger import DAY_MS, KEPT, Ledger, Rows, exclusive, service
 
@@ -39,7 +39,7 @@ class Scope(Ledger):
         self.write(KEY, wal.Invoke(replace(call, limit_key=limit_key)))
         return identity
 
-    def order(self, control: Control, invocation: RawInvocationId) -> None:
+    def order(self, control: ControlAction, invocation: RawInvocationId) -> None:
         self.write(KEY, wal.Operate(b"", invocation, control))
 
     def wait(self, ms: int = 0) -> None:
@@ -82,15 +82,15 @@ def test_calls_that_have_begun_continue_first() -> None:
     scope.rule("s", 1)
     a, b, killed, c, failed, running, new = (scope.add() for _ in range(7))
     for call in (a, b, killed, c):
-        scope.order(Control.PAUSE, call)
+        scope.order(ControlAction.PAUSE, call)
     scope.report(failed, end=wal.BackingOff(scope.now_ms + 5000, 1, 1))
     for call in (a, b, killed):
-        scope.order(Control.RESUME, call)
+        scope.order(ControlAction.RESUME, call)
     scope.wait(5000)
     for place, call in enumerate((a, b, killed, new, failed)):
         assert scope.why(call) == f"limit `s`: 1 of 1 run, {place} before it"
-    scope.order(Control.KILL, killed)
-    scope.order(Control.RESUME, c)
+    scope.order(ControlAction.KILL, killed)
+    scope.order(ControlAction.RESUME, c)
     for call in (running, a, b, c, new, failed):
         assert scope.started[-1] == call
         scope.finish(call)
@@ -105,7 +105,7 @@ def test_reasons() -> None:
     assert scope.why(holder) is None
     assert scope.why(locked_out) == f"object `Counter/k`: {id_text(holder)} holds it"
     assert scope.why(calls[2]) == "limit `s/a`: 1 of 1 run, 2 before it"
-    scope.order(Control.KILL, calls[1])
+    scope.order(ControlAction.KILL, calls[1])
     assert scope.why(calls[2]) == "limit `s/a`: 1 of 1 run, at most 2 before it"
     assert scope.why(calls[4]) == "limit `s/a`: 1 of 1 run, 3 before it"
 
@@ -213,7 +213,7 @@ def test_random_histories(seed: int) -> None:
             assert room >= 0 or call not in scope.started[before:]
             assert room <= 0 or not why.startswith(("limit", "its turn"))
     for call in calls:
-        scope.order(Control.KILL, call)
+        scope.order(ControlAction.KILL, call)
     scope.wait(2 * DAY_MS)
     assert scope.flow_rows == {b"qr", b"qt"}
     assert not scope.timers()
@@ -229,5 +229,10 @@ def act(scope: Scope, rng: Random, calls: list[RawInvocationId]) -> None:
         ends = [wal.Completed(), wal.Completed(), wal.Paused(), wal.BackingOff(later_ms, 1, 1)]
         scope.report(rng.choice(running), end=rng.choice(ends))
     else:
-        controls = [Control.KILL, Control.CANCEL, Control.PAUSE, Control.RESUME]
+        controls = [
+            ControlAction.KILL,
+            ControlAction.CANCEL,
+            ControlAction.PAUSE,
+            ControlAction.RESUME,
+        ]
         scope.order(rng.choice(controls), rng.choice(calls))

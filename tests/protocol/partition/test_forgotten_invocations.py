@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.partition.effects import Accepted, Ended, Operated, Stored
+from restate_node.protocol.partition.effects import (
+    EntriesStored,
+    InvocationAccepted,
+    InvocationEnded,
+    OperationApplied,
+)
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import find_invocation
 from restate_node.protocol.partition.rows.tables import write_format
@@ -24,7 +29,7 @@ from restate_node.types.execution.invocations import (
 )
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.targets import Target
-from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import AttachTo, Operate
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
@@ -37,7 +42,7 @@ SHORT = Retention(4_000, 4_000)
 HOUR_MS = 60 * 60 * 1000
 
 
-def operate(book: Ledger, invocation: RawInvocationId, control: Control) -> None:
+def operate(book: Ledger, invocation: RawInvocationId, control: ControlAction) -> None:
     command = Operate(b"t", invocation, control)
     book.write(partition_key_of_id(invocation), command)
 
@@ -46,7 +51,7 @@ def outcome_of(book: Ledger, invocation: RawInvocationId) -> Outcome | None:
     """The answer that another invocation gets when it attaches to this one."""
     waiter = book.call(sdk.service("waits"))
     book.write(partition_key_of_id(invocation), AttachTo(invocation, waiter, 1, True))
-    stored = book.of(Stored)[-1]
+    stored = book.of(EntriesStored)[-1]
     assert stored.invocation == waiter
     return journal_codec.outcome(stored.notifications[0])
 
@@ -61,11 +66,11 @@ def test_without_retention_the_id_is_free_at_once() -> None:
     assert find_invocation(book.rows, call) is None
     assert outcome_of(book, call) == NOT_FOUND
     book.call(sdk.service(), b"1", seed=1, invocation=call, retention=NOTHING)
-    assert [ended.outcome for ended in book.of(Ended)] == [Success(b"first")] * 2
+    assert [ended.outcome for ended in book.of(InvocationEnded)] == [Success(b"first")] * 2
     book.call(sdk.service(), b"2", seed=2, invocation=call, retention=NOTHING)
-    assert book.of(Accepted)[-1].is_new and book.stage(call) is Stage.INVOKED
+    assert book.of(InvocationAccepted)[-1].is_new and book.stage(call) is Stage.INVOKED
     book.finish(call, b"second")
-    assert book.of(Ended)[-1].outcome == Success(b"second")
+    assert book.of(InvocationEnded)[-1].outcome == Success(b"second")
     book.now_ms += 2 * ANSWER_KEPT_MS
     book.fire_due()
     assert book.find(call) is None
@@ -88,7 +93,7 @@ def test_a_short_retention_frees_the_id(written: Format, seed: int, target: Targ
     """Goal: a new call runs, and format 4 applies as 0.4.0 does. How: the same id again."""
     book, call = after_a_short_retention(written, target)
     book.call(target, seed=seed, invocation=call, retention=SHORT)
-    assert book.of(Accepted)[-1].is_new and book.stage(call) is Stage.INVOKED
+    assert book.of(InvocationAccepted)[-1].is_new and book.stage(call) is Stage.INVOKED
 
 
 @pytest.mark.parametrize("target", [sdk.service(), sdk.workflow()])
@@ -96,7 +101,7 @@ def test_a_repeated_submission_outlasts_a_short_retention(target: Target) -> Non
     """Goal: a lost answer runs no handler twice. How: as in seed 27 of the streams."""
     book, call = after_a_short_retention(Format.FIFTH, target)
     book.call(target, seed=1, invocation=call, retention=SHORT)
-    assert [ended.outcome for ended in book.of(Ended)] == [Success(b"first")] * 2
+    assert [ended.outcome for ended in book.of(InvocationEnded)] == [Success(b"first")] * 2
     book.now_ms += ANSWER_KEPT_MS - SHORT.outcome_ms
     book.fire_due()
     assert book.find(call) is None
@@ -116,11 +121,11 @@ def test_a_short_retention_raises_the_format(
 
 
 @pytest.mark.parametrize(
-    ("control", "outcome"), [(Control.CANCEL, CANCELLED), (Control.KILL, KILLED)]
+    ("control", "outcome"), [(ControlAction.CANCEL, CANCELLED), (ControlAction.KILL, KILLED)]
 )
 @pytest.mark.parametrize("target", [sdk.service(), sdk.workflow()])
 def test_what_is_stopped_before_it_begins_never_was(
-    control: Control, outcome: Outcome, target: Target
+    control: ControlAction, outcome: Outcome, target: Target
 ) -> None:
     """Goal: its key begins anew, with the promises that others left, and not at the time of the
     first. How: a scheduled call is stopped, and scheduled again for later.
@@ -128,12 +133,12 @@ def test_what_is_stopped_before_it_begins_never_was(
     book = Ledger()
     call = book.call(target, seed=1, start_at_ms=book.now_ms + HOUR_MS)
     operate(book, call, control)
-    assert book.of(Ended)[-1].outcome == outcome
+    assert book.of(InvocationEnded)[-1].outcome == outcome
     assert find_invocation(book.rows, call) is None
     say = book.call(sdk.workflow_shared())
     book.report(say, sdk.complete_promise("word", b"yes", 1))
     book.call(target, seed=2, invocation=call, start_at_ms=book.now_ms + 2 * HOUR_MS)
-    assert book.of(Accepted)[-1].is_new
+    assert book.of(InvocationAccepted)[-1].is_new
     book.now_ms += HOUR_MS
     book.fire_due()
     assert book.stage(call) is Stage.SCHEDULED
@@ -150,11 +155,11 @@ def test_who_is_stopped_in_the_queue_never_was() -> None:
     book = Ledger()
     book.call(sdk.exclusive())
     waiting = book.call(sdk.exclusive())
-    operate(book, waiting, Control.CANCEL)
-    assert book.of(Ended)[-1].outcome == CANCELLED
+    operate(book, waiting, ControlAction.CANCEL)
+    assert book.of(InvocationEnded)[-1].outcome == CANCELLED
     assert find_invocation(book.rows, waiting) is None
-    operate(book, waiting, Control.PURGE)
-    assert book.of(Operated)[-1].status is ControlStatus.NOT_FOUND
+    operate(book, waiting, ControlAction.PURGE)
+    assert book.of(OperationApplied)[-1].status is ControlStatus.NOT_FOUND
     book.call(sdk.exclusive(), seed=9, invocation=waiting)
     assert book.stage(waiting) is Stage.INBOXED
 
@@ -182,8 +187,8 @@ def test_a_later_life_hears_nothing_of_what_a_former_one_waited_for(is_same_life
         sdk.get_promise("word", 5),
     )
     if not is_same_life:
-        operate(book, call, Control.KILL)
-        operate(book, call, Control.PURGE)
+        operate(book, call, ControlAction.KILL)
+        operate(book, call, ControlAction.PURGE)
         book.call(sdk.workflow(), seed=2, invocation=call)
     before = len(book.kinds(call))
     book.now_ms += 100

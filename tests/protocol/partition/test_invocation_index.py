@@ -8,7 +8,7 @@ from itertools import islice
 import pytest
 
 from restate_node.protocol.partition import invocation_index
-from restate_node.protocol.partition.invocation_groups import Order, in_order
+from restate_node.protocol.partition.invocation_groups import SortOrder, in_order
 from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import (
@@ -54,7 +54,7 @@ def test_the_newest_are_found_without_looking_into_all_groups() -> None:
         index.written(change)
     for newest_first in (True, False):
         tables.polls = 0
-        found = in_order(tables, index.groups.values(), Order(newest_first))
+        found = in_order(tables, index.groups.values(), SortOrder(newest_first))
         times = [member.at_ms for member in islice(found, 3)]
         last = 2 * GROUPS - 1
         assert times == ([last, last - 1, last - 2] if newest_first else [0, 1, 2])
@@ -103,7 +103,7 @@ def test_running_invocations_are_read_in_steps(in_memory_max: int, monkeypatch) 
     assert steps > 1
     sizes, in_memory = Counter(), 0
     for traits, group in index.groups.items():
-        assert len(list(in_order(tables, [group], Order(newest_first=False)))) == group.size
+        assert len(list(in_order(tables, [group], SortOrder(newest_first=False)))) == group.size
         sizes[traits.stage] += group.size
         in_memory += group.size * traits.is_in_memory
     assert sizes == {Stage.INVOKED: 10, Stage.PAUSED: steps}

@@ -7,13 +7,13 @@ import pytest
 from restate_node.protocol.partition.apply import apply
 from restate_node.protocol.partition.commands.promises import ALREADY_COMPLETED
 from restate_node.protocol.partition.effects import (
-    Accepted,
-    Ended,
+    EntriesStored,
+    InvocationAccepted,
+    InvocationEnded,
     MessageSent,
-    Operated,
+    OperationApplied,
     RunInvocation,
     StopRun,
-    Stored,
 )
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import running
@@ -40,7 +40,7 @@ from restate_node.types.execution.journal import (
     SignalName,
 )
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
 from restate_node.wire import journal_codec
@@ -51,12 +51,12 @@ CANCEL = SignalIndex(1)
 
 
 def operate(
-    book: Ledger, invocation: RawInvocationId, control: Control, ticket: bytes = b"t"
+    book: Ledger, invocation: RawInvocationId, control: ControlAction, ticket: bytes = b"t"
 ) -> ControlStatus:
     """Apply an operator's action to the invocation and return the resulting status."""
     command = wal.Operate(ticket, invocation, control, None, raw_id(7, 999))
     book.write(partition_key_of_id(invocation), command)
-    return book.of(Operated)[-1].status
+    return book.of(OperationApplied)[-1].status
 
 
 # ---------------------------------------------------------------- begin and end
@@ -66,14 +66,16 @@ def test_a_call_runs_and_ends() -> None:
     """Goal: the simplest invocation ends. How: submit, report Output and End in one record."""
     book = Ledger()
     call = book.call(sdk.service(), b"hello")
-    assert book.of(Accepted) == [Accepted(call, 1, True, None)]
+    assert book.of(InvocationAccepted) == [InvocationAccepted(call, 1, True, None)]
     assert book.of(RunInvocation) == [RunInvocation(call, 1, book.record(call).target.service)]
     assert list(running(book.rows)) == [call]
 
     book.finish(call, b"hi")
 
-    ended = Ended(call, sdk.service(), Success(b"hi"), book.now_ms + DAY_MS, book.record(call))
-    assert book.of(Ended) == [ended]
+    ended = InvocationEnded(
+        call, sdk.service(), Success(b"hi"), book.now_ms + DAY_MS, book.record(call)
+    )
+    assert book.of(InvocationEnded) == [ended]
     assert book.stage(call) is Stage.COMPLETED
     assert list(running(book.rows)) == []
     assert book.kinds(call) == [MessageType.INPUT_COMMAND, MessageType.OUTPUT_COMMAND]
@@ -89,9 +91,9 @@ def test_the_same_submission_twice_is_one() -> None:
     book.call(sdk.service(), seed=5, invocation=call)
     book.finish(call)
     book.call(sdk.service(), seed=5, invocation=call)
-    assert [effect.is_new for effect in book.of(Accepted)] == [True, True, True]
+    assert [effect.is_new for effect in book.of(InvocationAccepted)] == [True, True, True]
     assert len(book.of(RunInvocation)) == 1
-    assert len(book.of(Ended)) == 2
+    assert len(book.of(InvocationEnded)) == 2
 
 
 def test_another_submission_of_the_same_id_joins() -> None:
@@ -99,7 +101,7 @@ def test_another_submission_of_the_same_id_joins() -> None:
     book = Ledger()
     call = book.call(sdk.service(), seed=5)
     book.call(sdk.service(), seed=6, invocation=call)
-    assert [effect.is_new for effect in book.of(Accepted)] == [True, False]
+    assert [effect.is_new for effect in book.of(InvocationAccepted)] == [True, False]
     assert len(book.of(RunInvocation)) == 1
 
 
@@ -109,9 +111,9 @@ def test_reports_of_a_former_run_are_dropped() -> None:
     """
     book = Ledger()
     call = book.call(sdk.exclusive())
-    operate(book, call, Control.PAUSE)
+    operate(book, call, ControlAction.PAUSE)
     assert book.report(call, sdk.set_state("x", b"1"), run=1) == []
-    operate(book, call, Control.RESUME)
+    operate(book, call, ControlAction.RESUME)
     assert book.report(call, sdk.set_state("x", b"1"), run=1) == []
     assert book.state("Counter", "k") == {}
     book.report(call, sdk.set_state("x", b"2"))
@@ -123,7 +125,7 @@ def test_a_terminal_failure_is_an_outcome() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     book.report(call, sdk.failure(422, "no"), end=wal.Completed())
-    assert book.of(Ended)[0].outcome == Failure(422, "no")
+    assert book.of(InvocationEnded)[0].outcome == Failure(422, "no")
 
 
 def test_scheduled_calls_begin_when_their_timer_fires() -> None:
@@ -166,7 +168,7 @@ def test_who_leaves_the_queue_frees_its_place() -> None:
     """Goal: a cancelled call that waits never runs. How: cancel the middle one of three."""
     book = Ledger()
     first, second, third = (book.call(sdk.exclusive("a")) for _ in range(3))
-    assert operate(book, second, Control.CANCEL) is ControlStatus.DONE
+    assert operate(book, second, ControlAction.CANCEL) is ControlStatus.DONE
     assert book.outcome(second) == CANCELLED
     book.finish(first)
     assert [effect.invocation for effect in book.of(RunInvocation)] == [first, third]
@@ -181,7 +183,7 @@ def test_state_is_written_and_read() -> None:
     [stored] = book.report(
         call, sdk.set_state("x", b"1"), sdk.get_state("x", 1), sdk.get_state("y", 2)
     )
-    assert isinstance(stored, Stored)
+    assert isinstance(stored, EntriesStored)
     found = [journal_codec.outcome(entry) for entry in stored.notifications]
     assert found == [Success(b"1"), None]
     assert book.state("Counter", "a") == {"x": b"1"}
@@ -274,8 +276,11 @@ def test_a_signal_that_crosses_a_suspension_is_taken() -> None:
     call = book.call(sdk.service())
     for value in (b"1", b"2"):
         book.write(7, wal.Notify(call, named(value)))
-    assert [stored.notifications for stored in book.of(Stored)] == [(named(b"1"),), (named(b"2"),)]
-    assert [stored.entries for stored in book.of(Stored)] == [2, 3]
+    assert [stored.notifications for stored in book.of(EntriesStored)] == [
+        (named(b"1"),),
+        (named(b"2"),),
+    ]
+    assert [stored.entries for stored in book.of(EntriesStored)] == [2, 3]
     book.report(call, end=wal.Suspended(AwaitPoint(named_signals=("go",)), entries_read=2))
     assert book.stage(call) is Stage.INVOKED
 
@@ -295,9 +300,9 @@ def test_a_running_handler_is_notified() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     [stored] = book.report(call, sdk.run(1), sdk.ran(1, b"x"))
-    assert stored == Stored(call, 1, 3, 2, (sdk.ran(1, b"x"),), True)
+    assert stored == EntriesStored(call, 1, 3, 2, (sdk.ran(1, b"x"),), True)
     [again] = book.report(call, sdk.ran(1, b"y"))
-    assert again == Stored(call, 1, 3, 2, (), True)
+    assert again == EntriesStored(call, 1, 3, 2, (), True)
 
 
 # ---------------------------------------------------------------- calls
@@ -313,7 +318,7 @@ def test_a_call_comes_back_to_its_caller() -> None:
     assert book.of(RunInvocation)[-1].invocation == callee
     assert book.record(callee).caller is not None
     book.finish(callee, b"answer")
-    stored = book.of(Stored)[-1]
+    stored = book.of(EntriesStored)[-1]
     assert stored.invocation == caller
     [entry] = stored.notifications
     assert journal_codec.notification_id(entry) == CompletionId(2)
@@ -343,7 +348,7 @@ def test_killing_kills_those_it_waits_for(completion: int | None) -> None:
     book = Ledger()
     caller, callee = book.call(sdk.service()), raw_id(9, 77)
     book.report(caller, sdk.call(sdk.exclusive("c"), callee, 1, completion))
-    assert operate(book, caller, Control.KILL) is ControlStatus.DONE
+    assert operate(book, caller, ControlAction.KILL) is ControlStatus.DONE
     assert book.outcome(caller) == KILLED
     expected = Stage.COMPLETED if completion else Stage.INVOKED
     assert book.stage(callee) is expected
@@ -358,9 +363,9 @@ def test_cancel_reaches_a_running_handler_and_wakes_a_waiting_one() -> None:
     runs, waits = book.call(sdk.service()), book.call(sdk.service())
     point = AwaitPoint((1,), (1,))
     book.report(waits, sdk.sleep(book.now_ms + DAY_MS, 1), end=wal.Suspended(point))
-    assert operate(book, runs, Control.CANCEL) is ControlStatus.ACCEPTED
-    assert operate(book, waits, Control.CANCEL) is ControlStatus.ACCEPTED
-    [entry] = book.of(Stored)[-1].notifications
+    assert operate(book, runs, ControlAction.CANCEL) is ControlStatus.ACCEPTED
+    assert operate(book, waits, ControlAction.CANCEL) is ControlStatus.ACCEPTED
+    [entry] = book.of(EntriesStored)[-1].notifications
     assert journal_codec.notification_id(entry) == CANCEL
     assert book.stage(waits) is Stage.INVOKED
 
@@ -374,11 +379,11 @@ def test_cancelling_again_interrupts_the_clean_up() -> None:
     call = book.call(sdk.service())
     point = AwaitPoint((1,), (1,))
     book.report(call, sdk.sleep(book.now_ms + DAY_MS, 1), end=wal.Suspended(point, entries_read=2))
-    operate(book, call, Control.CANCEL)
+    operate(book, call, ControlAction.CANCEL)
     assert book.stage(call) is Stage.INVOKED
     book.report(call, end=wal.Suspended(point, entries_read=3))
     assert book.stage(call) is Stage.SUSPENDED
-    assert operate(book, call, Control.CANCEL) is ControlStatus.ACCEPTED
+    assert operate(book, call, ControlAction.CANCEL) is ControlStatus.ACCEPTED
     assert book.stage(call) is Stage.INVOKED
     assert book.kinds(call).count(MessageType.SIGNAL_NOTIFICATION) == 2
 
@@ -390,9 +395,9 @@ def test_cancel_lets_a_paused_one_run(is_command: bool) -> None:
     """
     book = Ledger()
     call = book.call(sdk.service())
-    operate(book, call, Control.PAUSE)
+    operate(book, call, ControlAction.PAUSE)
     if is_command:
-        assert operate(book, call, Control.CANCEL) is ControlStatus.ACCEPTED
+        assert operate(book, call, ControlAction.CANCEL) is ControlStatus.ACCEPTED
     else:
         book.write(7, wal.Notify(call, journal_codec.signal(CANCEL, None)))
     assert book.stage(call) is Stage.INVOKED
@@ -408,20 +413,20 @@ def test_going_on_elsewhere() -> None:
     """
     book = Ledger()
     call = book.call(sdk.service())
-    elsewhere = wal.Operate(b"t", call, Control.RESUME, "dp_2")
+    elsewhere = wal.Operate(b"t", call, ControlAction.RESUME, "dp_2")
 
     def resume() -> ControlStatus:
         book.write(7, elsewhere)
-        return book.of(Operated)[-1].status
+        return book.of(OperationApplied)[-1].status
 
-    operate(book, call, Control.PAUSE)
+    operate(book, call, ControlAction.PAUSE)
     assert resume() is ControlStatus.PIN_FIXED
     assert book.stage(call) is Stage.PAUSED
-    operate(book, call, Control.RESUME)
+    operate(book, call, ControlAction.RESUME)
     book.write(7, wal.AttemptProgress(call, book.record(call).run, (), wal.Pinned("dp_1", 6)))
     assert resume() is ControlStatus.PIN_FIXED
     assert book.record(call).pinned == wal.Pinned("dp_1", 6)
-    operate(book, call, Control.PAUSE)
+    operate(book, call, ControlAction.PAUSE)
     assert resume() is ControlStatus.DONE
     assert book.record(call).pinned == wal.Pinned("dp_2", 6)
 
@@ -441,7 +446,7 @@ def test_promises_complete_once() -> None:
     book.report(second, sdk.complete_promise("p", b"no", 1))
     outcomes = {
         stored.invocation: journal_codec.outcome(entry)
-        for stored in book.of(Stored)
+        for stored in book.of(EntriesStored)
         for entry in stored.notifications
     }
     assert outcomes == {flow: Success(b"yes"), first: None, second: ALREADY_COMPLETED}
@@ -455,7 +460,7 @@ def test_a_forgotten_workflow_takes_its_state_along() -> None:
     book.finish(flow)
     assert book.state("Flow", "w") == {"x": b"1"}
     rows_before = len(book.rows.rows)
-    assert operate(book, flow, Control.PURGE) is ControlStatus.DONE
+    assert operate(book, flow, ControlAction.PURGE) is ControlStatus.DONE
     assert book.state("Flow", "w") == {}
     assert book.find(flow) is None
     kinds = {key[:2] for key in book.rows.rows}
@@ -500,7 +505,7 @@ def test_a_timer_of_a_former_life_forgets_nobody() -> None:
     book = Ledger()
     call = book.call(sdk.service(), retention=Retention(1000, 1000))
     book.finish(call)
-    operate(book, call, Control.PURGE)
+    operate(book, call, ControlAction.PURGE)
     book.now_ms += 900
     book.call(sdk.service(), invocation=call, retention=Retention(1000, 1000))
     book.finish(call)
@@ -521,12 +526,22 @@ def test_what_operators_may_do_when() -> None:
     over, early = ControlStatus.NOT_RUNNING, ControlStatus.NOT_COMPLETED
     unborn, accepted = ControlStatus.NOT_BEGUN, ControlStatus.ACCEPTED
     table = {
-        Control.PAUSE: {"running": done, "paused": already, "ended": over, "scheduled": over},
-        Control.RESUME: {"running": already, "paused": done, "ended": over, "scheduled": unborn},
-        Control.CANCEL: {"running": accepted, "paused": accepted, "ended": over, "scheduled": done},
-        Control.KILL: {"running": done, "paused": done, "ended": over, "scheduled": done},
-        Control.PURGE: {"running": early, "paused": early, "ended": done, "scheduled": early},
-        Control.RESTART_AS_NEW: {"running": early, "ended": done, "scheduled": unborn},
+        ControlAction.PAUSE: {"running": done, "paused": already, "ended": over, "scheduled": over},
+        ControlAction.RESUME: {
+            "running": already,
+            "paused": done,
+            "ended": over,
+            "scheduled": unborn,
+        },
+        ControlAction.CANCEL: {
+            "running": accepted,
+            "paused": accepted,
+            "ended": over,
+            "scheduled": done,
+        },
+        ControlAction.KILL: {"running": done, "paused": done, "ended": over, "scheduled": done},
+        ControlAction.PURGE: {"running": early, "paused": early, "ended": done, "scheduled": early},
+        ControlAction.RESTART_AS_NEW: {"running": early, "ended": done, "scheduled": unborn},
     }
     for control, row in table.items():
         for stage, expected in row.items():
@@ -536,9 +551,9 @@ def test_what_operators_may_do_when() -> None:
             if stage == "ended":
                 book.finish(call)
             elif stage == "paused":
-                operate(book, call, Control.PAUSE)
+                operate(book, call, ControlAction.PAUSE)
             assert operate(book, call, control) is expected, (control, stage)
-    assert operate(Ledger(), raw_id(1, 2), Control.KILL) is ControlStatus.NOT_FOUND
+    assert operate(Ledger(), raw_id(1, 2), ControlAction.KILL) is ControlStatus.NOT_FOUND
 
 
 def test_restart_as_new_runs_the_same_input_again() -> None:
@@ -546,8 +561,8 @@ def test_restart_as_new_runs_the_same_input_again() -> None:
     book = Ledger()
     call = book.call(sdk.service(), b"argument")
     book.finish(call)
-    operate(book, call, Control.RESTART_AS_NEW)
-    new = book.of(Operated)[-1].new_invocation
+    operate(book, call, ControlAction.RESTART_AS_NEW)
+    new = book.of(OperationApplied)[-1].new_invocation
     assert new is not None and new == raw_id(7, 999)
     assert book.record(new).restarted_from == call
     assert book.of(RunInvocation)[-1].invocation == new
@@ -566,7 +581,7 @@ def test_replicas_agree_however_they_batch() -> None:
     book.fire_due()
     book.finish(raw_id(9, 1))
     book.finish(a)
-    operate(book, b, Control.KILL)
+    operate(book, b, ControlAction.KILL)
     book.now_ms += 2 * DAY_MS
     book.fire_due()
 

@@ -10,7 +10,7 @@ from restate_node.protocol.partition.invocations.journal_events import failure_o
 from restate_node.protocol.partition.rows.journal_table import events_of
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -28,7 +28,7 @@ def failed(book: Ledger, call: RawInvocationId, end: wal.RunEnd | None = None) -
 
 
 def pause(book: Ledger, call: RawInvocationId) -> None:
-    book.write(7, wal.Operate(b"t", call, Control.PAUSE))
+    book.write(7, wal.Operate(b"t", call, ControlAction.PAUSE))
 
 
 def last_failure(book: Ledger, call: RawInvocationId) -> object:
@@ -58,7 +58,7 @@ def test_what_was_overcome_is_not_reported() -> None:
     failed(book, overcome)
     book.report(overcome, sdk.run(1))
     failed(book, resumed, wal.Paused())
-    book.write(7, wal.Operate(b"t", resumed, Control.RESUME))
+    book.write(7, wal.Operate(b"t", resumed, ControlAction.RESUME))
     for call in (fine, overcome, resumed):
         pause(book, call)
         assert last_failure(book, call) is None

@@ -6,17 +6,17 @@ from collections.abc import Callable
 
 import pytest
 
-from restate_node.protocol.partition import machine
+from restate_node.protocol.partition import apply_context
 from restate_node.protocol.partition.apply import apply
+from restate_node.protocol.partition.apply_context import SINGLE_DELETIONS_MAX
 from restate_node.protocol.partition.invocations import lifecycle
-from restate_node.protocol.partition.machine import SINGLE_DELETIONS_MAX
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK, Piece, Reference
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger, Rows
@@ -32,12 +32,12 @@ def clear_state(book: Ledger, invocation: RawInvocationId) -> wal.Command:
 
 def purge_journal(book: Ledger, invocation: RawInvocationId) -> wal.Command:
     book.finish(invocation)
-    return wal.Operate(b"t", invocation, Control.PURGE_JOURNAL)
+    return wal.Operate(b"t", invocation, ControlAction.PURGE_JOURNAL)
 
 
 def purge(book: Ledger, invocation: RawInvocationId) -> wal.Command:
     book.finish(invocation)
-    return wal.Operate(b"t", invocation, Control.PURGE)
+    return wal.Operate(b"t", invocation, ControlAction.PURGE)
 
 
 def steps() -> list[Entry]:
@@ -58,7 +58,7 @@ def test_a_deletion_writes_few_rows(
     book = Ledger(rows=Rows(scan_max=1024))
     invocation, other = book.call(sdk.workflow("k")), book.call(sdk.workflow("k1"))
     key = partition_key_of_id(invocation)
-    book.write(key, wal.KeepPiece(Piece(LARGE, 0, b"large"), wal.SendingRun(invocation, 1)))
+    book.write(key, wal.KeepPiece(Piece(LARGE, 0, b"large"), wal.ValueSender(invocation, 1)))
     book.report(invocation, *steps(), sdk.set_state("z", LARGE))
     book.report(other, sdk.set_state("k1", b"x"))
     envelope = wal.Envelope(None, key, deletion(book, invocation), book.now_ms)
@@ -69,7 +69,7 @@ def test_a_deletion_writes_few_rows(
         return transaction
 
     by_range = applied()
-    for module in (machine, lifecycle):
+    for module in (apply_context, lifecycle):
         monkeypatch.setattr(module, "SINGLE_DELETIONS_MAX", 10 * COUNT)
     by_row = applied()
     assert by_range.mutations() == by_row.mutations()

@@ -15,7 +15,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
     write_invocation,
 )
 from restate_node.protocol.partition.rows.tables import CorruptTable
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.execution.invocations import RawInvocationId, Retention
 from restate_node.types.execution.targets import Target, TargetKind
 
@@ -28,8 +28,8 @@ RECORD = InvocationRecord(
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
-        (lambda row: [*row, "a later field"], NewerFormat),
-        (lambda row: [99, *row[1:]], NewerFormat),
+        (lambda row: [*row, "a later field"], UnsupportedFormat),
+        (lambda row: [99, *row[1:]], UnsupportedFormat),
         (lambda row: row[:2], CorruptTable),
         (lambda row: ["x", *row[1:]], CorruptTable),
     ],

@@ -7,7 +7,7 @@ import msgspec
 from restate_node.protocol.partition.invocations.operations import OPERATIONS_MAX, operations_of
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, InvocationRecord
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.wal import Operate, OperateAs
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
@@ -15,7 +15,7 @@ from tests.protocol.partition.ledger import Ledger
 NEW = raw_id(7, 999)
 
 
-def act(book: Ledger, invocation: RawInvocationId, control: Control, by: str) -> None:
+def act(book: Ledger, invocation: RawInvocationId, control: ControlAction, by: str) -> None:
     book.write(7, OperateAs(b"t", invocation, control, new_invocation=NEW, by=by))
 
 
@@ -31,13 +31,18 @@ def test_only_changes_are_noted() -> None:
     """
     book = Ledger()
     call = book.call(sdk.service())
-    for control in (Control.PAUSE, Control.RESUME, Control.KILL, Control.RESTART_AS_NEW):
+    for control in (
+        ControlAction.PAUSE,
+        ControlAction.RESUME,
+        ControlAction.KILL,
+        ControlAction.RESTART_AS_NEW,
+    ):
         act(book, call, control, "ada")
         act(book, call, control, "eve")
-    act(book, call, Control.PURGE_JOURNAL, "eve")
+    act(book, call, ControlAction.PURGE_JOURNAL, "eve")
     assert noted(book, call) == ["ada PAUSE", "ada RESUME", "ada KILL", "ada RESTART_AS_NEW"]
     assert noted(book, NEW) == ["ada RESTART_AS_NEW"]
-    act(book, call, Control.PURGE, "ada")
+    act(book, call, ControlAction.PURGE, "ada")
     assert book.find(call) is None
 
 
@@ -46,7 +51,7 @@ def test_the_newest_stay_until_the_end() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     for number in range(20):
-        act(book, call, Control.CANCEL, str(number))
+        act(book, call, ControlAction.CANCEL, str(number))
     book.finish(call, b"x" * 10_000)
     assert noted(book, call) == [f"{number} CANCEL" for number in range(20)[-OPERATIONS_MAX:]]
 
@@ -55,6 +60,6 @@ def test_other_rows_keep_their_form() -> None:
     """Goal: release 0.2.0 reads what a command without a name writes. How: count the fields."""
     book = Ledger()
     call = book.call(sdk.service())
-    book.write(7, Operate(b"t", call, Control.PAUSE))
+    book.write(7, Operate(b"t", call, ControlAction.PAUSE))
     row = msgspec.msgpack.decode(book.rows.get(INVOCATION + call) or b"")
     assert len(row) == len(InvocationRecord.__struct_fields__) == 27

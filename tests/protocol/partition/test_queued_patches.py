@@ -12,7 +12,7 @@ from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.targets import Target
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.partition_keys import partition_key_of_key
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
@@ -33,7 +33,7 @@ def patch(
     book.write(partition_key_of_key(target.key), command)
 
 
-def operate(book: Ledger, invocation: RawInvocationId, control: Control) -> None:
+def operate(book: Ledger, invocation: RawInvocationId, control: ControlAction) -> None:
     command = wal.Operate(b"t", invocation, control, None, raw_id(7, 999))
     book.write(partition_key_of_id(invocation), command)
 
@@ -87,8 +87,8 @@ def test_versions_are_compared_in_turn() -> None:
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("stop", [Control.PAUSE, None])
-def test_patches_wait_for_invocations_that_rest(stop: Control | None) -> None:
+@pytest.mark.parametrize("stop", [ControlAction.PAUSE, None])
+def test_patches_wait_for_invocations_that_rest(stop: ControlAction | None) -> None:
     """Goal: a paused or suspended invocation resumes with unchanged state. How: stop one, patch,
     kill it: the patch takes effect then.
     """
@@ -102,7 +102,7 @@ def test_patches_wait_for_invocations_that_rest(stop: Control | None) -> None:
         operate(book, call, stop)
     patch(book, b"new")
     assert book.state("Counter", "k") == {"x": b"known"}
-    operate(book, call, Control.KILL)
+    operate(book, call, ControlAction.KILL)
     assert book.state("Counter", "k") == {"x": b"new"}
 
 
@@ -113,10 +113,10 @@ def test_a_patch_survives_those_before_it() -> None:
     book = Ledger()
     running, waiting = book.call(sdk.exclusive()), book.call(sdk.exclusive())
     patch(book, b"1")
-    operate(book, waiting, Control.KILL)
+    operate(book, waiting, ControlAction.KILL)
     assert book.state("Counter", "k") == {}
     book.finish(running)
-    operate(book, running, Control.PURGE)
+    operate(book, running, ControlAction.PURGE)
     assert book.state("Counter", "k") == {"x": b"1"}
     last = book.call(sdk.exclusive())
     assert book.stage(last) is Stage.INVOKED

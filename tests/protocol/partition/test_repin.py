@@ -7,12 +7,12 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.effects import Operated, RunInvocation
+from restate_node.protocol.partition.effects import OperationApplied, RunInvocation
 from restate_node.protocol.partition.invocations.operations import paused_by
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.types import wal
 from restate_node.types.data_format import Format
-from restate_node.types.execution.incidents import RECONCILER, Incident, Stranding
+from restate_node.types.execution.incidents import RECONCILER, Incident, StrandedReason
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.messages.invocations import ControlStatus
@@ -36,7 +36,7 @@ def begun(book: Ledger, end: wal.RunEnd | None) -> wal.Repinning:
 
 def repin(book: Ledger, change: wal.Repinning) -> ControlStatus:
     book.write(7, wal.Repin(b"t", change))
-    return book.of(Operated)[-1].status
+    return book.of(OperationApplied)[-1].status
 
 
 @pytest.mark.parametrize("end", [WAITING, wal.Paused()], ids=["suspended", "paused"])
@@ -86,11 +86,13 @@ def test_the_record_has_format_4() -> None:
 
 
 def strand(book: Ledger, invocation: RawInvocationId, pinned: wal.Pinned = OLD) -> ControlStatus:
-    command = wal.Strand(b"t", Stranding(invocation, pinned.deployment, "it differs"), None, None)
+    command = wal.Strand(
+        b"t", StrandedReason(invocation, pinned.deployment, "it differs"), None, None
+    )
     envelope = wal.Envelope(None, 7, command)
     assert format_of_record(encode_record(envelope)) == Format.FIFTH
     book.write(7, command)
-    return book.of(Operated)[-1].status
+    return book.of(OperationApplied)[-1].status
 
 
 @pytest.mark.parametrize("end", [None, WAITING], ids=["invoked", "suspended"])

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from restate_node.protocol.partition.effects import Operated, RunInvocation
+from restate_node.protocol.partition.effects import OperationApplied, RunInvocation
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.journal_table import journal_of, read_notification
 from restate_node.types import wal
@@ -18,7 +18,7 @@ from restate_node.types.execution.journal import (
     MessageType,
     SignalIndex,
 )
-from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import DAY_MS, Ledger
@@ -61,10 +61,10 @@ class Past:
         new: RawInvocationId = NEW,
     ) -> ControlStatus:
         command = wal.Operate(
-            b"t", self.call, Control.RESTART_AS_NEW, deployment, new, length, version
+            b"t", self.call, ControlAction.RESTART_AS_NEW, deployment, new, length, version
         )
         self.book.write(7, command)
-        return self.book.of(Operated)[-1].status
+        return self.book.of(OperationApplied)[-1].status
 
     def entries(self, invocation: RawInvocationId) -> list[Entry]:
         return [row.entry for row in journal_of(self.book.rows, invocation)]
@@ -211,7 +211,7 @@ def test_asked_twice_it_is_one_restart(past: Past) -> None:
     length = past.book.record(NEW).entries
     assert past.restart(3) is ControlStatus.DONE
     assert past.book.record(NEW).entries == length
-    assert past.book.of(Operated)[-1].new_invocation == NEW
+    assert past.book.of(OperationApplied)[-1].new_invocation == NEW
 
 
 def test_what_cannot_be_restarted(past: Past) -> None:
@@ -223,11 +223,11 @@ def test_what_cannot_be_restarted(past: Past) -> None:
 
     book = past.book
     unpinned = Past(book, book.call(sdk.service()))
-    book.write(7, wal.Operate(b"k", unpinned.call, Control.KILL))
+    book.write(7, wal.Operate(b"k", unpinned.call, ControlAction.KILL))
     assert unpinned.restart(1) is ControlStatus.UNSUPPORTED
     assert unpinned.restart(0, None) is ControlStatus.DONE
 
-    book.write(7, wal.Operate(b"p", past.call, Control.PURGE_JOURNAL))
+    book.write(7, wal.Operate(b"p", past.call, ControlAction.PURGE_JOURNAL))
     assert past.restart(3, new=raw_id(7, 5)) is ControlStatus.JOURNAL_MISSING
 
     flow = book.call(sdk.workflow())

@@ -17,7 +17,7 @@ from restate_node.types.execution.schedules import (
     Change,
     Create,
     Delete,
-    Moment,
+    FireTime,
     Pause,
     Resume,
     Run,
@@ -33,7 +33,7 @@ from restate_node.wire.wal import decode_record, encode_record
 from tests.protocol.partition.ledger import Ledger
 
 TIMING = Timing("no replica reads this", "Nor/This")
-FIRST = Moment(1000, 1000)
+FIRST = FireTime(1000, 1000)
 SCHEDULE = Schedule("a", TIMING, Target(TargetKind.SERVICE, "Jobs", "work"), overlap="queue")
 CREATE = Create(SCHEDULE, Retention(), FIRST)
 OTHER_BODY = replace(SCHEDULE, argument=b"1")
@@ -41,7 +41,7 @@ OTHER_TIMES = replace(SCHEDULE, timing=Timing("other times"))
 
 
 def update(schedule: Schedule, at_ms: int, first_ms: int) -> Update:
-    return Update(schedule, Retention(), at_ms, Moment(first_ms, first_ms))
+    return Update(schedule, Retention(), at_ms, FireTime(first_ms, first_ms))
 
 
 class Replica(Ledger):
@@ -64,7 +64,7 @@ class Replica(Ledger):
     def step(self) -> wal.AdvanceSchedule:
         """The command that a leader would propose to advance the schedule."""
         (timer,) = self.own_timers()
-        following = Moment(timer.at_ms + 1000, timer.at_ms + 1000)
+        following = FireTime(timer.at_ms + 1000, timer.at_ms + 1000)
         kind = TargetKind.SERVICE
         return wal.AdvanceSchedule(timer.key, timer.at_ms, following, kind, Retention())
 

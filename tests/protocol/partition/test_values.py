@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Operated
+from restate_node.protocol.partition.effects import (
+    ArgumentMissing,
+    InvocationAccepted,
+    OperationApplied,
+)
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.rows.tables import (
     StateEntry,
@@ -25,7 +29,7 @@ from restate_node.types.execution.invocations import (
 from restate_node.types.execution.journal import SignalIndex
 from restate_node.types.execution.large_values import MARK, Piece, Reference
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
 from restate_node.types.producers import PartitionProducer
@@ -41,14 +45,14 @@ MESSAGE = PartitionProducer(PartitionId(3), 5)
 
 
 def send(
-    book: Ledger, *numbers: int, sender: wal.SendingRun | PartitionProducer | None = None
+    book: Ledger, *numbers: int, sender: wal.ValueSender | PartitionProducer | None = None
 ) -> None:
     for number in numbers:
         book.write(7, wal.KeepPiece(Piece(LARGE, number, PIECES[number]), sender))
 
 
 def send_from(book: Ledger, invocation: RawInvocationId) -> None:
-    send(book, 0, 1, 2, sender=wal.SendingRun(invocation, book.record(invocation).run))
+    send(book, 0, 1, 2, sender=wal.ValueSender(invocation, book.record(invocation).run))
 
 
 def submit(book: Ledger) -> None:
@@ -81,11 +85,11 @@ def test_journals_hold_an_argument(numbers: tuple[int, ...]) -> None:
     submit(book)
     send(book, 0)
     book.finish(CALL)
-    book.write(7, wal.Operate(b"t", CALL, Control.RESTART_AS_NEW, None, new))
-    book.write(7, wal.Operate(b"t", CALL, Control.PURGE))
+    book.write(7, wal.Operate(b"t", CALL, ControlAction.RESTART_AS_NEW, None, new))
+    book.write(7, wal.Operate(b"t", CALL, ControlAction.PURGE))
     assert outlasts_timers(book)
     book.finish(new)
-    book.write(7, wal.Operate(b"t", new, Control.PURGE))
+    book.write(7, wal.Operate(b"t", new, ControlAction.PURGE))
     assert not outlasts_timers(book)
 
 
@@ -103,7 +107,7 @@ def test_a_call_without_its_argument_has_no_effect(sent: tuple[int, ...]) -> Non
     send(book, *sent)
     submit(book)
     assert book.find(CALL) is None
-    assert book.of(Accepted) == []
+    assert book.of(InvocationAccepted) == []
     assert book.of(ArgumentMissing) == [ArgumentMissing(CALL, 0)]
 
 
@@ -117,7 +121,7 @@ def test_a_signal_needs_all_its_pieces(sent: int, status: ControlStatus) -> None
     send(book, *range(sent))
     notify = wal.Notify(call, journal_codec.signal(SignalIndex(17), Success(LARGE)))
     book.write(7, wal.NotifyInPieces(notify, 3, b"t"))
-    assert book.of(Operated) == [Operated(b"t", status)]
+    assert book.of(OperationApplied) == [OperationApplied(b"t", status)]
     assert book.record(call).entries == 1 + (status is ControlStatus.DONE)
 
 
@@ -145,7 +149,7 @@ def test_a_workflow_holds_a_value_without_its_journal(holder: str) -> None:
     book.report(call, sdk.complete_promise("p", LARGE if holder == "promise" else b"", 1))
     book.finish(call, LARGE if holder == "outcome" else b"")
     assert outlasts_timers(book)
-    book.write(7, wal.Operate(b"t", call, Control.PURGE))
+    book.write(7, wal.Operate(b"t", call, ControlAction.PURGE))
     assert not outlasts_timers(book)
 
 
@@ -155,9 +159,9 @@ def test_a_run_holds_what_it_sends() -> None:
     call = book.call(sdk.service())
     send_from(book, call)
     assert outlasts_timers(book)
-    book.write(7, wal.Operate(b"t", call, Control.KILL))
+    book.write(7, wal.Operate(b"t", call, ControlAction.KILL))
     assert not outlasts_timers(book)
-    send(book, 0, sender=wal.SendingRun(call, 1))
+    send(book, 0, sender=wal.ValueSender(call, 1))
     assert_no_value(book)
 
 

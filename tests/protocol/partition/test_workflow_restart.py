@@ -8,20 +8,20 @@ from itertools import count
 import pytest
 
 from restate_node.protocol.partition.commands.calls import resolve
-from restate_node.protocol.partition.effects import Operated
+from restate_node.protocol.partition.effects import OperationApplied
 from restate_node.protocol.partition.invocations.operations import operations_of, restarted_as
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows import tables
-from restate_node.protocol.partition.rows.carried_table import CARRIED
 from restate_node.protocol.partition.rows.journal_table import journal_of
 from restate_node.protocol.partition.rows.promise_table import promises_of
+from restate_node.protocol.partition.rows.workflow_transfer_table import CARRIED
 from restate_node.types import wal
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId, Success, raw_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import WorkflowTarget
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import KeyRange
 from restate_node.types.producers import PartitionProducer
@@ -72,7 +72,7 @@ class Two:
         self.old.report(shared, sdk.complete_promise(name, name.encode(), 1))
 
     def ask(self, last: int, request: RawInvocationId = REQUEST, key: str | None = "new") -> None:
-        fields = b"t", OLD, Control.RESTART_AS_NEW, "dp_1new", request, last, 7, "ada", key
+        fields = b"t", OLD, ControlAction.RESTART_AS_NEW, "dp_1new", request, last, 7, "ada", key
         self.old.write(partition_key_of_key("k"), wal.Restart(*fields))
 
     def deliver(self) -> list[ControlStatus]:
@@ -81,7 +81,7 @@ class Two:
             for sequence, message in sender.outbox():
                 producer = PartitionProducer(PartitionId(number), sequence)
                 receiver.write(message.partition_key, message.command, producer)
-        return [effect.status for effect in self.old.of(Operated)]
+        return [effect.status for effect in self.old.of(OperationApplied)]
 
     def promises(self) -> set[str]:
         owner = tables.StateOwner(partition_key_of_key("new"), "Flow", "new")
@@ -138,7 +138,7 @@ def test_both_show_the_link_and_the_operator() -> None:
     former, new = two.old.record(OLD), two.new.record(NEW)
     assert (restarted_as(former), new.restarted_from) == (NEW, OLD)
     assert [one.by for record in (former, new) for one in operations_of(record)] == ["ada"] * 2
-    assert two.old.of(Operated)[-1].new_invocation == NEW
+    assert two.old.of(OperationApplied)[-1].new_invocation == NEW
 
 
 def test_a_repeated_request_succeeds_and_another_finds_the_key_taken() -> None:
@@ -189,8 +189,8 @@ def test_other_calls_take_no_key_and_get_the_link() -> None:
     book.finish(call)
     for key in ("new", None, None):
         new = raw_id(7, next(numbers))
-        book.write(7, wal.Restart(b"t", call, Control.RESTART_AS_NEW, None, new, key=key))
-    statuses = [effect.status for effect in book.of(Operated)]
+        book.write(7, wal.Restart(b"t", call, ControlAction.RESTART_AS_NEW, None, new, key=key))
+    statuses = [effect.status for effect in book.of(OperationApplied)]
     assert statuses == [ControlStatus.UNSUPPORTED, ControlStatus.DONE, ControlStatus.DONE]
     assert restarted_as(book.record(call)) == raw_id(7, 102)
     assert len(operations_of(book.record(call))) == 2

@@ -11,7 +11,7 @@ import pytest
 from restate_node.protocol.raft.core import IllegalState, RaftCore
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import Busy, ProposalId, ProposalRefused, RestoredState
-from restate_node.protocol.raft.voters import Tally, majority_value, tally
+from restate_node.protocol.raft.voters import VoteResult, majority_value, tally
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.raft import (
     AppendEntries,
@@ -234,15 +234,15 @@ def test_options_are_validated(field: str, value: int) -> None:
 @pytest.mark.parametrize(
     ("votes", "expected"),
     [
-        ({}, Tally.UNDECIDED),
-        ({1: True}, Tally.UNDECIDED),
-        ({1: True, 2: True}, Tally.WON),
-        ({1: True, 9: True}, Tally.UNDECIDED),
-        ({1: True, 2: False}, Tally.UNDECIDED),
-        ({2: False, 3: False}, Tally.LOST),
+        ({}, VoteResult.UNDECIDED),
+        ({1: True}, VoteResult.UNDECIDED),
+        ({1: True, 2: True}, VoteResult.WON),
+        ({1: True, 9: True}, VoteResult.UNDECIDED),
+        ({1: True, 2: False}, VoteResult.UNDECIDED),
+        ({2: False, 3: False}, VoteResult.LOST),
     ],
 )
-def test_tally(votes: dict[int, bool], expected: Tally) -> None:
+def test_tally(votes: dict[int, bool], expected: VoteResult) -> None:
     """Goal: a majority of the voters decides, strangers do not count. How: a table of votes."""
     assert tally(THREE, {PlainNodeId(node): vote for node, vote in votes.items()}) is expected
 

@@ -7,8 +7,8 @@ from datetime import datetime
 import pytest
 from cronsim import CronSim
 
-from restate_node.protocol.schedules.spellings import read_spelling, step_objection
-from restate_node.protocol.schedules.timetable import NICKNAMES, InvalidSchedule
+from restate_node.protocol.schedules.cron_dialects import read_spelling, step_objection
+from restate_node.protocol.schedules.recurrence import NICKNAMES, InvalidSchedule
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from restate_node.protocol.schedules.timetable import Timetable
-from restate_node.types.execution.schedules import CatchUp, Moment, Timing, unix_ms_of, utc_of
+from restate_node.protocol.schedules.recurrence import Recurrence
+from restate_node.types.execution.schedules import CatchUp, FireTime, Timing, unix_ms_of, utc_of
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 BERLIN, SPRING, AUTUMN = "Europe/Berlin", "2027-03-28T01:00+01", "2027-10-31T01:45+02"
@@ -17,8 +17,8 @@ SANTIAGO = "America/Santiago"
 NEW_YEAR = "2027-01-01T00:00Z"
 
 
-def moments(timing: Timing, after_ms: int, count: int, name: str = "a") -> list[Moment]:
-    timetable, found = Timetable(name, timing, ZoneInfo), list[Moment]()
+def moments(timing: Timing, after_ms: int, count: int, name: str = "a") -> list[FireTime]:
+    timetable, found = Recurrence(name, timing, ZoneInfo), list[FireTime]()
     while len(found) < count and (moment := timetable.after(after_ms)):
         found.append(moment)
         after_ms = moment.at_ms
@@ -101,7 +101,7 @@ def test_steps(
     at 60 s is due.
     """
     timing = Timing(rule, end_ms=end_s and end_s * 1000, catch_up=catch_up)
-    step = Timetable("a", timing, ZoneInfo).step(Moment(MINUTE_MS, MINUTE_MS), now_s * 1000)
+    step = Recurrence("a", timing, ZoneInfo).step(FireTime(MINUTE_MS, MINUTE_MS), now_s * 1000)
     assert (step.run_ms and step.run_ms / 1000) == run_s
     assert (step.next and step.next.at_ms / 1000) == next_s
 
@@ -115,5 +115,5 @@ def test_jitter(jitter_ms: int, delay_ms_max: int) -> None:
     assert 0 <= min(delays) < 0.1 < 0.9 < max(delays) <= 1
     assert found != moments(timing, 0, 100, name="b")
     for moment, following in pairwise(found):
-        step = Timetable("a", timing, ZoneInfo).step(found[0], moment.due_ms)
+        step = Recurrence("a", timing, ZoneInfo).step(found[0], moment.due_ms)
         assert step == (moment.at_ms, following)

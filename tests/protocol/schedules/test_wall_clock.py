@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from restate_node.protocol.schedules.timetable import Timetable
+from restate_node.protocol.schedules.recurrence import Recurrence
 from restate_node.types.execution.schedules import Timing, unix_ms_of
 
 MINUTE = timedelta(minutes=1)
@@ -73,7 +73,7 @@ def test_moments_are_those_of_a_count_by_minutes(name: str, day: str) -> None:
         minute, hour, weekday = (rng.choice(list(field)) for field in (MINUTES, HOURS, WEEKDAYS))
         second = rng.choice([None, 0, 20])
         rule = f"{'' if second is None else second} {minute} {hour} * * {weekday}".strip()
-        timetable = Timetable("a", Timing(rule, name), ZoneInfo)
+        timetable = Recurrence("a", Timing(rule, name), ZoneInfo)
         expected = counted(clock, minute, hour, weekday, second or 0)
         near = sorted(expected, key=lambda at_ms: abs(at_ms - change_ms))[:10]
         around = [change_ms + rng.randrange(-7_500_000, 7_500_000) for _ in range(10)]

@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from restate_node.protocol.schema_registration import RefusalKind, Registered, without
+from restate_node.protocol.schema_registration import RegistrationResult, RejectionKind, without
 from restate_node.protocol.workers.releases import (
     Applicant,
     admit,
@@ -73,7 +73,7 @@ def test_one_version_has_one_set_of_handlers() -> None:
     """
     schema, changed = after(EMPTY, "v1"), service("S", "h", "new")
     assert "a version of its own" in refused(
-        offered(schema, "v1", changed, busy=True), RefusalKind.BUSY
+        offered(schema, "v1", changed, busy=True), RejectionKind.BUSY
     )
     alone = offered(schema, "v1", changed, service("Added", "h"))
     assert set(alone.schema.service("S").handlers) == {"h", "new"}
@@ -99,10 +99,10 @@ def test_no_worker_takes_over_a_service() -> None:
     """Goal: only with consent, and never from an application. How: both kinds of owner."""
     granted = frozenset({"S"})
     of_http = registered(EMPTY, deployment(1)).schema
-    assert "serve:shop/S" in refused(offered(of_http, "v1"), RefusalKind.CONFLICT)
+    assert "serve:shop/S" in refused(offered(of_http, "v1"), RejectionKind.CONFLICT)
     assert latest(offered(of_http, "v1", granted=granted).schema) == "connect://shop/v1"
     other = offered(after(EMPTY, "v1"), "v1", application="other", granted=granted)
-    assert "belongs to the application shop" in refused(other, RefusalKind.CONFLICT)
+    assert "belongs to the application shop" in refused(other, RejectionKind.CONFLICT)
 
 
 def test_a_registered_version_takes_no_service_back() -> None:
@@ -120,7 +120,7 @@ def test_one_version_has_one_address() -> None:
     """Goal: a tunnel does not move the deployment of links. How: both choose one version."""
     found = deployment(1, uri="connect://v1")
     outcome = admit(after(EMPTY, "v1"), found, Applicant("shop", "v1"), served=set())
-    assert "choose another name" in refused(outcome, RefusalKind.CONFLICT)
+    assert "choose another name" in refused(outcome, RejectionKind.CONFLICT)
 
 
 def test_registering_by_hand_changes_nothing() -> None:
@@ -132,7 +132,7 @@ def test_registering_by_hand_changes_nothing() -> None:
 def test_the_first_worker_continues_an_embedded_application() -> None:
     """Goal: its open invocations go on. How: the deployment keeps its id."""
     grown = offered(registered(EMPTY, deployment(1, uri=APPLICATION_URI)).schema, "v1")
-    assert isinstance(grown, Registered) and list(grown.schema.deployments) == ["dp_11"]
+    assert isinstance(grown, RegistrationResult) and list(grown.schema.deployments) == ["dp_11"]
     assert latest(grown.schema) == "connect://shop/v1"
 
 
@@ -142,8 +142,8 @@ def test_a_pin_outlasts_releases() -> None:
     assert pin(pinned, "shop", "v1").schema is pinned
     schema = after(pinned, "v3")
     assert latest(schema) == "connect://shop/v1"
-    assert "is pinned" in refused(use(schema, "shop", "v3", {}), RefusalKind.CONFLICT)
-    assert "not registered" in refused(pin(schema, "shop", "v9"), RefusalKind.NOT_FOUND)
+    assert "is pinned" in refused(use(schema, "shop", "v3", {}), RejectionKind.CONFLICT)
+    assert "not registered" in refused(pin(schema, "shop", "v9"), RejectionKind.NOT_FOUND)
     history = application_named(pin(schema, "shop", None).schema, "shop").history
     assert (history.order, history.is_pinned) == (("v1", "v2", "v3"), False)
 

@@ -13,9 +13,9 @@ from restate_node.protocol.workers.rollout import Rollout
 from restate_node.protocol.workers.versions import ANY, Availability
 from restate_node.types.execution.replays import (
     EXPLICIT_RECOVERY,
-    Doubt,
-    Misfit,
-    MisfitCause,
+    InconclusiveReason,
+    Mismatch,
+    MismatchCause,
     Verdict,
     not_proven,
 )
@@ -133,12 +133,12 @@ def test_overflow(case: str, report: str, expected: str | None) -> None:
     ("verdict", "is_final", "replays"),
     [
         (None, False, 1),
-        (Misfit(MisfitCause.DIFFERS, ""), True, 1),
-        (Misfit(MisfitCause.TOO_LARGE, ""), True, 1),
-        (not_proven(Doubt.WAIT, ""), True, 1),
+        (Mismatch(MismatchCause.DIFFERS, ""), True, 1),
+        (Mismatch(MismatchCause.TOO_LARGE, ""), True, 1),
+        (not_proven(InconclusiveReason.WAIT, ""), True, 1),
         (EXPLICIT_RECOVERY, True, 2),
-        (Misfit(MisfitCause.UNANSWERED, ""), False, 5),
-        (Misfit(MisfitCause.BUSY, ""), False, 5),
+        (Mismatch(MismatchCause.UNANSWERED, ""), False, 5),
+        (Mismatch(MismatchCause.BUSY, ""), False, 5),
     ],
 )
 def test_passes(verdict: Verdict, is_final: bool, replays: int, pauses: bool) -> None:

@@ -23,7 +23,7 @@ from restate_node.types.ids import (
     Version,
 )
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.messages.gossip import BrokenLink, DiskVerdicts, Leadership
+from restate_node.types.messages.gossip import BrokenLink, Leadership, NodesByDiskHealth
 from restate_node.types.messages.gossip import NodeLiveness as Believed
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState, WorkerState
 from restate_node.types.partitions import PartitionTable
@@ -61,7 +61,7 @@ class HandLiveness:
             {node.id: Believed.ALIVE for node in alive}
         )
         self.leaders: Watch[Mapping[PartitionId, Leadership]] = Watch({})
-        self.disks = Watch(DiskVerdicts())
+        self.disks = Watch(NodesByDiskHealth())
         self.clocks: dict[PlainNodeId, int] = {}
         self.seen_ms: dict[PlainNodeId, int] = {}
         self.full: dict[PlainNodeId, float] = {}

@@ -43,13 +43,13 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import Peer, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.invocations import (
-    Attached,
     AttachInvocation,
+    AttachReply,
     AttachStatus,
     NotifyInvocation,
     SubmitInvocation,
     SubmitPiece,
-    Submitted,
+    SubmitReply,
 )
 from restate_node.types.messages.processors import Proposed
 from tests.roles.admin.admin_world import HandLiveness, World, life
@@ -211,7 +211,7 @@ class Bench:
     def _serve(self, node: int) -> None:
         router = self.world.hosts[node].fabric.router
 
-        async def submit(_: Peer, request: SubmitInvocation) -> Submitted:
+        async def submit(_: Peer, request: SubmitInvocation) -> SubmitReply:
             self.submitted.append((node, request))
             if self.failures:
                 raise self.failures.pop(0)
@@ -222,27 +222,27 @@ class Bench:
             if known is None and self.outcome is not None:
                 self.outcomes[invocation.id] = self.outcome
             if not request.wait:
-                return Submitted(is_new, invocation.start_at_ms)
+                return SubmitReply(is_new, invocation.start_at_ms)
             while invocation.id not in self.outcomes:
                 await self.ended.wait()
             expires_at_ms = 1_000_000
-            return Submitted(is_new, None, self.outcomes[invocation.id], expires_at_ms)
+            return SubmitReply(is_new, None, self.outcomes[invocation.id], expires_at_ms)
 
-        async def attach(_: Peer, request: AttachInvocation) -> Attached:
+        async def attach(_: Peer, request: AttachInvocation) -> AttachReply:
             self.attached.append(request)
             if request.invocation not in self.known:
-                return Attached(AttachStatus.NOT_FOUND)
+                return AttachReply(AttachStatus.NOT_FOUND)
             while request.wait and request.invocation not in self.outcomes:
                 await self.ended.wait()
             outcome = self.outcomes.get(request.invocation)
             if outcome is None:
-                return Attached(AttachStatus.NOT_READY)
+                return AttachReply(AttachStatus.NOT_READY)
             target = self.known[request.invocation].target
             size = len(outcome.value) if isinstance(outcome, Success) else 0
             if 0 < request.stored_bytes_max < size:
                 ended = AttachStatus.ENDED
-                return Attached(ended, None, 1_000_000, target, large_outcome_bytes=size)
-            return Attached(AttachStatus.ENDED, outcome, 1_000_000, target)
+                return AttachReply(ended, None, 1_000_000, target, large_outcome_bytes=size)
+            return AttachReply(AttachStatus.ENDED, outcome, 1_000_000, target)
 
         async def keep(_: Peer, request: SubmitPiece) -> Proposed:
             self.pieces.append(request)

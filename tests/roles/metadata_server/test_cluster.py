@@ -15,9 +15,9 @@ from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import Version
 from restate_node.types.messages.metadata import (
-    ChangeVerdict,
     MetadataServerPhase,
     RemoveFromMetadataCluster,
+    VoterChangeStatus,
 )
 from restate_node.types.nodes import MetadataServerState
 from restate_node.types.options.metadata_server import MetadataServerOptions
@@ -158,19 +158,19 @@ async def test_remove_and_add_again(loop: SimLoop) -> None:
     assert other.server is not None and other.cache.me is not None
     order = RemoveFromMetadataCluster(other.cache.me.id)
     reply = await world.run(leader, leader.server.remove(order))
-    assert reply.verdict is ChangeVerdict.DONE
+    assert reply.verdict is VoterChangeStatus.DONE
     await until(lambda: other.phase is MetadataServerPhase.STANDBY)
     await asyncio.sleep(5)
     assert other.phase is MetadataServerPhase.STANDBY
     assert _state(leader, host) is MetadataServerState.STANDBY
     again = await world.run(leader, leader.server.remove(order))
-    assert again.verdict is ChangeVerdict.NOT_A_VOTER
+    assert again.verdict is VoterChangeStatus.NOT_A_VOTER
     assert again.reason == f"node 'N{other.cache.me.id}' is not a member"
     joined = await world.run(other, other.server.join_now())
-    assert joined.verdict is ChangeVerdict.DONE
+    assert joined.verdict is VoterChangeStatus.DONE
     await until(lambda: world.is_settled_member(host))
     twice = await world.run(other, other.server.join_now())
-    assert twice.verdict is ChangeVerdict.ALREADY_VOTER
+    assert twice.verdict is VoterChangeStatus.ALREADY_VOTER
 
 
 @simulated(5)
@@ -189,7 +189,7 @@ async def test_the_leader_removes_itself_and_the_last_member_stays(loop: SimLoop
     assert other.server is not None and other.cache.me is not None
     last = RemoveFromMetadataCluster(other.cache.me.id)
     reply = await world.run(other, other.server.remove(last))
-    assert reply.verdict is ChangeVerdict.REFUSED
+    assert reply.verdict is VoterChangeStatus.REFUSED
     assert reply.reason == "cannot remove the only member"
     await until(lambda: _state(other, leader.host) is MetadataServerState.STANDBY)
     assert await world.run(leader, leader.client.get("nodes_config")) is not None
@@ -240,14 +240,14 @@ async def test_a_lost_disk_is_not_taken_for_the_member(loop: SimLoop) -> None:
     await until(lambda: back.server is not None and back.server.replica is not None)
     assert back.server is not None
     refused = await world.run(back, VoteKeeper(back.server).join(automatic=True))
-    assert refused.verdict is ChangeVerdict.FORBIDDEN
+    assert refused.verdict is VoterChangeStatus.FORBIDDEN
     assert "has registered before with a different storage id" in refused.reason
     await asyncio.sleep(3)
     assert back.phase is MetadataServerPhase.STANDBY
     await world.run(leader, leader.server.remove(RemoveFromMetadataCluster(gone.id)))
     await until(lambda: _state(leader, host) is MetadataServerState.STANDBY)
     joined = await world.run(back, back.server.join_now())
-    assert joined.verdict is ChangeVerdict.DONE
+    assert joined.verdict is VoterChangeStatus.DONE
     await until(lambda: world.is_settled_member(host))
 
 

@@ -22,7 +22,7 @@ from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion,
 from restate_node.types.ids import LeaderEpoch, PartitionId, PlainNodeId, Version
 from restate_node.types.log.chains import Logs
 from restate_node.types.messages.grpc_status import GrpcError
-from restate_node.types.messages.metadata import ChangeVerdict, MetadataServerPhase
+from restate_node.types.messages.metadata import MetadataServerPhase, VoterChangeStatus
 from restate_node.types.nodes import MetadataServerState
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.logs import decode_logs, encode_logs
@@ -176,7 +176,7 @@ async def test_former_members_that_come_back_are_refused(loop: SimLoop, seed: in
         assert machine.phase is MetadataServerPhase.STANDBY
         assert machine.server is not None
         reply = await world.run(machine, machine.server.join_now())
-        assert reply.verdict is ChangeVerdict.FORBIDDEN
+        assert reply.verdict is VoterChangeStatus.FORBIDDEN
         assert "replicated-metadata-server" in reply.reason
     assert n2.server is not None and set(n2.server.status().voters) == {N2}
     for host in [machine.host for machine in (n1, n3) if fenced(machine)]:
@@ -190,7 +190,7 @@ async def test_former_members_that_come_back_are_refused(loop: SimLoop, seed: in
     await until(lambda: n1.server is not None and n1.server.replica is not None)
     assert n1.server is not None
     reply = await world.run(n1, n1.server.join_now())
-    assert reply.verdict is ChangeVerdict.DONE, reply
+    assert reply.verdict is VoterChangeStatus.DONE, reply
     await until(lambda: n1.phase is MetadataServerPhase.MEMBER)
     await world.run(n1, n1.client.put("key", value(3), MatchesVersion(Version(2))))
 

@@ -20,12 +20,12 @@ from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import Version
 from restate_node.types.introspection import SYS_INVOCATION
 from restate_node.types.messages.invocations import (
-    Attached,
     AttachInvocation,
+    AttachReply,
     ReadRows,
     Rows,
     SubmitInvocation,
-    Submitted,
+    SubmitReply,
 )
 from restate_node.types.options.retry import InvocationRetryOptions
 from restate_node.types.partition_keys import partition_key_of_key
@@ -102,13 +102,13 @@ def now_ms(world: World) -> int:
     return SimClock(world.loop).unix_ms()
 
 
-async def submit(worker: Worker, call: Invocation, wait: bool = True) -> Submitted:
+async def submit(worker: Worker, call: Invocation, wait: bool = True) -> SubmitReply:
     return await worker.ask(SubmitInvocation(P0, call, wait))
 
 
 async def ended(
     worker: Worker, invocation: RawInvocationId, random_seed: int | None = None
-) -> Attached:
+) -> AttachReply:
     return await worker.ask(AttachInvocation(P0, invocation, True, random_seed))
 
 

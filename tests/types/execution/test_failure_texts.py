@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.types.execution.failure_texts import failure_text, headline
+from restate_node.types.execution.failure_messages import failure_text, headline
 
 
 @pytest.mark.parametrize(

@@ -27,10 +27,10 @@ from restate_node.types.execution.batches import (
     BatchPart,
     BatchPlan,
     BatchRequest,
+    ItemRejection,
     PartResults,
-    Refusal,
 )
-from restate_node.types.execution.selections import Selection
+from restate_node.types.execution.invocation_filters import Selection
 from restate_node.types.nodes import Role
 from restate_node.types.texts.plurals import counted
 from restate_node.wire.pb.invocations_pb2 import ActRequest, Subject
@@ -54,7 +54,7 @@ class _Tally:
 
     action: BatchAction
     plan: BatchPlan
-    refusals: list[Refusal]
+    refusals: list[ItemRejection]
     done: int = 0
     changed: int = 0
     unconfirmed: int = 0
@@ -145,7 +145,7 @@ async def _act_without_plan(session: Session, request: BatchRequest) -> Report:
     )
     timeout_ms = session.settings.long_request_timeout_ms
     answer = await session.cluster.try_each(InvocationsSvc.Act, wanted, Role.ADMIN, timeout_ms)
-    refusals = [Refusal(id, one.error) for one in answer.results if one.HasField("error")]
+    refusals = [ItemRejection(id, one.error) for one in answer.results if one.HasField("error")]
     plan = BatchPlan(0, [], [], matched=1, left_alone=0, has_workflows=False, notes=[])
     tally = _Tally(request.action, plan, refusals, done=1 - len(refusals))
     return tally.report(tally.summary)

@@ -17,8 +17,7 @@ from restate_node.ctl.commands.invocations.selection import Filter, Row, filtere
 from restate_node.ctl.output.columns import Column, Columns, Moment
 from restate_node.ctl.output.render import Report, notes
 from restate_node.types.data_format import format_of
-from restate_node.types.execution.schedules import unix_ms_of
-from restate_node.types.execution.selections import (
+from restate_node.types.execution.invocation_filters import (
     FAILURE_CHARACTERS_MAX,
     FAILURE_SQL,
     LIST_PATH,
@@ -28,6 +27,7 @@ from restate_node.types.execution.selections import (
     Selection,
     stopped_sql,
 )
+from restate_node.types.execution.schedules import unix_ms_of
 from restate_node.types.texts.timestamps import moment_text
 
 SHOWN_CHARACTERS_MAX: Final = 80

@@ -14,10 +14,10 @@ from typer import Argument, Option
 from restate_node.ctl.command import Session
 from restate_node.ctl.errors import CallFailed, CtlError, parsing
 from restate_node.ctl.output.render import Report
+from restate_node.types.execution.invocation_filters import TIME_MS_MAX, Selection, Status
 from restate_node.types.execution.invocations import parse_id_text
-from restate_node.types.execution.selections import TIME_MS_MAX, Selection, Status
 from restate_node.types.nodes import Role
-from restate_node.types.texts.moments import parse_moment_ms
+from restate_node.types.texts.time_parsing import parse_moment_ms
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
 from restate_node.wire.pb.methods import InvocationsSvc
 

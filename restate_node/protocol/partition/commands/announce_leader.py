@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.effects import LeaderAnnounced
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows import tables
 from restate_node.types.wal import AnnounceLeader
 
 
-def announce_leader(machine: Machine, command: AnnounceLeader) -> None:
+def announce_leader(machine: ApplyContext, command: AnnounceLeader) -> None:
     """Store the leader."""
     leader = tables.LeaderRecord(
         command.epoch, command.node, command.metadata_version, command.current, command.next

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import assert_never
 
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.types.execution.invocations import (
     Caller,
@@ -35,7 +35,7 @@ from restate_node.types.wal import AttachTo, Callee, Invoke, Notify
 
 
 def call(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: Call,
@@ -68,7 +68,7 @@ def seed_of(callee: RawInvocationId, caller: RawInvocationId, number: int) -> in
     return digest & 0xFFFF_FFFF_FFFF_FFFF
 
 
-def send_signal(machine: Machine, meaning: SendSignal) -> None:
+def send_signal(machine: ApplyContext, meaning: SendSignal) -> None:
     """Send a signal. The sender gets no answer."""
     signal = machine.codec.signal(meaning.signal, meaning.outcome)
     key = partition_key_of_id(meaning.invocation)
@@ -76,7 +76,7 @@ def send_signal(machine: Machine, meaning: SendSignal) -> None:
 
 
 def attach(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, meaning: Attach
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, meaning: Attach
 ) -> None:
     """Request the outcome of another invocation, now or when it ends."""
     other, waiter_seed = resolve(meaning.other), record.random_seed

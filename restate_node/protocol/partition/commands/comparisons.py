@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.effects import ComparisonReached
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.tables import LastComparison, write_comparison
 from restate_node.types.wal import CompareRows, NoteComparison
 
 
-def compare_rows(machine: Machine, _: CompareRows) -> None:
+def compare_rows(machine: ApplyContext, _: CompareRows) -> None:
     """Change nothing. The replica keeps a copy of its rows before it applies the next record."""
     machine.effects.append(ComparisonReached())
 
 
-def note_comparison(machine: Machine, command: NoteComparison) -> None:
+def note_comparison(machine: ApplyContext, command: NoteComparison) -> None:
     """Store the result. Records of former leaders are dropped, so it is the newest one."""
     result = LastComparison(command.lsn, machine.now_ms, command.is_equal)
     machine.put(write_comparison(machine.partition.id, result))

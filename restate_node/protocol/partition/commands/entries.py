@@ -10,6 +10,7 @@ from typing import TypeAlias, assert_never
 
 from msgspec.structs import replace
 
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands.calls import attach, call, send_signal
 from restate_node.protocol.partition.commands.promises import (
     complete_promise,
@@ -17,7 +18,6 @@ from restate_node.protocol.partition.commands.promises import (
     peek_promise,
 )
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.timer_table import Timer
@@ -31,7 +31,7 @@ Performed: TypeAlias = tuple[InvocationRecord, list[Entry]]
 
 
 def perform(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     entry: Entry,
@@ -40,7 +40,7 @@ def perform(
     """Execute the entry. Returns the new record, and the completions that are available."""
     meaning = machine.codec.meaning(entry)
     match meaning:
-        case does.Nothing():
+        case does.NoOp():
             return record, []
         case does.Output():
             return replace(record, outcome=meaning.outcome), []
@@ -74,7 +74,7 @@ def perform(
             assert_never(meaning)
 
 
-def change_state(machine: Machine, owner: tables.StateOwner, meaning: does.Meaning) -> None:
+def change_state(machine: ApplyContext, owner: tables.StateOwner, meaning: does.Meaning) -> None:
     """Execute a command that writes state. Other commands change nothing."""
     match meaning:
         case does.SetState(name, value):
@@ -88,7 +88,7 @@ def change_state(machine: Machine, owner: tables.StateOwner, meaning: does.Meani
 
 
 def _read_state(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: does.GetState | does.GetStateKeys,

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.flow.rule_table import write_rule
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocations.stages import Phase
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.wal import ChangeRules, PauseQueue
 
 
-def change_rules(machine: Machine, command: ChangeRules) -> None:
+def change_rules(machine: ApplyContext, command: ChangeRules) -> None:
     """Store the rules. A lower limit holds from this record on, and interrupts no invocation."""
     machine.put(*(write_rule(pattern, limits) for pattern, limits in command.changes))
     machine.flow.rules_changed(command.version, has_changes=bool(command.changes))
 
 
-def pause_queue(machine: Machine, command: PauseQueue) -> None:
+def pause_queue(machine: ApplyContext, command: PauseQueue) -> None:
     """Pause or resume a queue, if it exists."""
     machine.flow.pause(command.queue, command.is_paused)
 
 
-def retry(machine: Machine, timer: Timer) -> None:
+def retry(machine: ApplyContext, timer: Timer) -> None:
     """Put the invocation in line again, unless an operator has ended its pause before."""
     ticket = read_ticket(machine.rows, timer.invocation)
     if ticket is not None and (ticket.phase, ticket.due_ms) == (Phase.BACKING_OFF, timer.at_ms):

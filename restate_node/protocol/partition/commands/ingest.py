@@ -12,8 +12,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from restate_node.protocol.dedup import is_new
-from restate_node.protocol.partition.effects import BacklogDrained, BacklogGrew, DuplicatesDropped
-from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
+from restate_node.protocol.partition.effects import (
+    BacklogAppended,
+    BacklogDrained,
+    DuplicatesDropped,
+)
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.backlog_table import pop, push, read_backlog
 from restate_node.protocol.partition.rows.bookmark_table import write_bookmark
@@ -25,7 +29,7 @@ DRAIN_BYTES: Final = 256 * 1024
 """All replicas must write the same rows, so a change of these two numbers needs a new format."""
 
 
-def ingest(machine: Machine, command: Ingest) -> None:
+def ingest(machine: ApplyContext, command: Ingest) -> None:
     """Start the new calls, or queue them behind the producer's backlog."""
     partition, producer = machine.partition.id, command.producer
     highest = tables.read_highest(machine.rows, partition, producer)
@@ -43,10 +47,10 @@ def ingest(machine: Machine, command: Ingest) -> None:
         return
     for first in range(0, len(calls), CHUNK_CALLS_MAX):
         machine.put(*push(machine.rows, producer, calls[first : first + CHUNK_CALLS_MAX]))
-    machine.effects.append(BacklogGrew())
+    machine.effects.append(BacklogAppended())
 
 
-def drain_backlog(machine: Machine, command: DrainBacklog) -> None:
+def drain_backlog(machine: ApplyContext, command: DrainBacklog) -> None:
     """Start the oldest calls of a producer. Small chunks go together, or a backlog could not catch
     up with a producer that sends single records.
     """
@@ -62,7 +66,7 @@ def drain_backlog(machine: Machine, command: DrainBacklog) -> None:
     machine.effects.append(BacklogDrained())
 
 
-def _start(machine: Machine, calls: Iterable[Invocation]) -> None:
+def _start(machine: ApplyContext, calls: Iterable[Invocation]) -> None:
     for call in calls:
         machine.send(partition_key_of_id(call.id), Invoke(call))
 

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.values import has_pieces
-from restate_node.protocol.partition.effects import Accepted, ArgumentMissing, Ended
+from restate_node.protocol.partition.effects import (
+    ArgumentMissing,
+    InvocationAccepted,
+    InvocationEnded,
+)
 from restate_node.protocol.partition.flow.scheduler import queue_of
 from restate_node.protocol.partition.invocations.lifecycle import enqueue, forget, tell, update
 from restate_node.protocol.partition.invocations.stages import Phase, Stage
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     Waiter,
@@ -31,7 +35,7 @@ from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Invoke, Pinned
 
 
-def invoke(machine: Machine, command: Invoke) -> None:
+def invoke(machine: ApplyContext, command: Invoke) -> None:
     """Begin or schedule the invocation, or join the existing one."""
     call = command.invocation
     record = read_invocation(machine.rows, call.id)
@@ -48,7 +52,7 @@ def invoke(machine: Machine, command: Invoke) -> None:
 
 
 def begin(
-    machine: Machine, call: Invocation, journal: list[JournalRow], pinned: Pinned | None = None
+    machine: ApplyContext, call: Invocation, journal: list[JournalRow], pinned: Pinned | None = None
 ) -> None:
     """Create an invocation with the beginning of its journal: only the input, or more."""
     commands, outcome = _write_journal(machine, call, journal)
@@ -72,7 +76,7 @@ def begin(
         limit_key=call.limit_key,
         trace=call.trace,
     )
-    machine.effects.append(Accepted(call.id, call.random_seed, True, call.start_at_ms))
+    machine.effects.append(InvocationAccepted(call.id, call.random_seed, True, call.start_at_ms))
     if scoped_key := write_scoped_key(call.id, call.target, exists=True):
         machine.put(*scoped_key)
     if call.target.scope:
@@ -88,7 +92,7 @@ def begin(
 
 
 def _write_journal(
-    machine: Machine, call: Invocation, journal: list[JournalRow]
+    machine: ApplyContext, call: Invocation, journal: list[JournalRow]
 ) -> tuple[int, Outcome | None]:
     """Returns the number of commands, and the outcome if the journal already has one."""
     commands, outcome = 0, None
@@ -106,14 +110,16 @@ def _write_journal(
     return commands, outcome
 
 
-def _join(machine: Machine, call: Invocation, record: InvocationRecord) -> None:
+def _join(machine: ApplyContext, call: Invocation, record: InvocationRecord) -> None:
     """Answer a repeated submission, or another one with the same key."""
     is_new = call.random_seed == record.random_seed
-    machine.effects.append(Accepted(call.id, call.random_seed, is_new, record.start_at_ms))
+    machine.effects.append(
+        InvocationAccepted(call.id, call.random_seed, is_new, record.start_at_ms)
+    )
     if record.stage is Stage.COMPLETED:
         assert record.outcome is not None, "a completed invocation has an outcome"
         assert record.expires_at_ms is not None, "a completed invocation has an end"
-        ended = Ended(call.id, record.target, record.outcome, record.expires_at_ms)
+        ended = InvocationEnded(call.id, record.target, record.outcome, record.expires_at_ms)
         machine.effects.append(ended)
     caller = call.caller
     if is_new or caller is None or caller.completion is None:

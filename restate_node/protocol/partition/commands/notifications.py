@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final, assert_never
 
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.flow import retry
-from restate_node.protocol.partition.commands.operate import cancel
+from restate_node.protocol.partition.commands.invocation_control import cancel
 from restate_node.protocol.partition.commands.schedules import end_run
 from restate_node.protocol.partition.commands.values import forget_value, has_pieces
-from restate_node.protocol.partition.effects import Operated
+from restate_node.protocol.partition.effects import OperationApplied
 from restate_node.protocol.partition.invocations.lifecycle import (
     delete_journal,
     enqueue,
@@ -18,9 +19,8 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     update,
 )
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.invocation_table import (
-    MarkedRecord,
+    ExtendedRecord,
     Waiter,
     find_invocation,
     read_invocation,
@@ -45,29 +45,29 @@ from restate_node.types.wal import (
 CANCEL = SignalIndex(CANCEL_SIGNAL)
 
 
-def take_signal(machine: Machine, command: Notify) -> None:
+def take_signal(machine: ApplyContext, command: Notify) -> None:
     """Deliver a signal. See `cancel` for a cancellation."""
     record = read_invocation(machine.rows, command.invocation)
     if record is None or record.stage is Stage.COMPLETED:
         return
     if machine.codec.notification_id(command.signal) != CANCEL:
         notify(machine, command.invocation, record, command.signal)
-    elif isinstance(record, MarkedRecord) and record.ignores_cancellation:
+    elif isinstance(record, ExtendedRecord) and record.ignores_cancellation:
         update(machine, command.invocation, record, ignores_cancellation=False)
     else:
         cancel(machine, command.invocation, record, command.signal)
 
 
-def take_signal_in_pieces(machine: Machine, command: NotifyInPieces) -> None:
+def take_signal_in_pieces(machine: ApplyContext, command: NotifyInPieces) -> None:
     """Deliver a signal if its value is complete."""
     status = ControlStatus.NOT_FOUND
     if has_pieces(machine, command.notify.signal.payload, command.pieces):
         status = ControlStatus.DONE
         take_signal(machine, command.notify)
-    machine.effects.append(Operated(command.ticket, status))
+    machine.effects.append(OperationApplied(command.ticket, status))
 
 
-def take_response(machine: Machine, command: Respond) -> None:
+def take_response(machine: ApplyContext, command: Respond) -> None:
     """Deliver the outcome of another invocation. No effect if the receiver has ended."""
     record = read_invocation(machine.rows, command.invocation)
     if record is None:
@@ -80,7 +80,7 @@ def take_response(machine: Machine, command: Respond) -> None:
     notify(machine, command.invocation, record, entry)
 
 
-def attach_to(machine: Machine, command: AttachTo) -> None:
+def attach_to(machine: ApplyContext, command: AttachTo) -> None:
     """Send the outcome now, or when the invocation ends."""
     record = find_invocation(machine.rows, command.invocation)
     if command.wait and record is not None and record.stage is not Stage.COMPLETED:
@@ -96,7 +96,7 @@ def attach_to(machine: Machine, command: AttachTo) -> None:
     respond(machine, command.waiter, command.completion, kind, outcome, command.waiter_seed)
 
 
-def join_call(machine: Machine, command: JoinCall) -> None:
+def join_call(machine: ApplyContext, command: JoinCall) -> None:
     """Complete the Call of a restarted invocation now, or when the former callee ends."""
     callee, waiter, seed = command.invocation, command.waiter, command.waiter_seed
     if partition_key_of_id(callee) not in machine.partition.key_range:
@@ -111,7 +111,7 @@ def join_call(machine: Machine, command: JoinCall) -> None:
     respond(machine, waiter, command.completion, MessageType.CALL_COMPLETION, outcome, seed)
 
 
-def fire_timer(machine: Machine, command: FireTimer) -> None:
+def fire_timer(machine: ApplyContext, command: FireTimer) -> None:
     """Execute the action of a timer, once."""
     timer = read_timer(machine.rows, command.timer)
     if timer is None:
@@ -138,13 +138,13 @@ def fire_timer(machine: Machine, command: FireTimer) -> None:
             assert_never(timer.kind)
 
 
-def truncate_outbox(machine: Machine, command: TruncateOutbox) -> None:
+def truncate_outbox(machine: ApplyContext, command: TruncateOutbox) -> None:
     """Delete delivered messages."""
     last = min(command.up_to, read_outbox_number(machine.rows, machine.partition.id) - 1)
     machine.put(*(write_message(number, None) for number in numbers_to(machine.rows, last)))
 
 
-def _start(machine: Machine, timer: Timer) -> None:
+def _start(machine: ApplyContext, timer: Timer) -> None:
     """Ignore the timer of a former invocation with the same id: it may fire too early."""
     record = read_invocation(machine.rows, timer.invocation)
     if record is None or record.stage is not Stage.SCHEDULED:
@@ -153,7 +153,7 @@ def _start(machine: Machine, timer: Timer) -> None:
         enqueue(machine, timer.invocation, record)
 
 
-def _forget(machine: Machine, timer: Timer) -> None:
+def _forget(machine: ApplyContext, timer: Timer) -> None:
     """Ignore the timer of a former invocation with the same id."""
     record = read_invocation(machine.rows, timer.invocation)
     if record is None or record.stage is not Stage.COMPLETED or record.completed_at_ms is None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.object_state import replace_state
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.queue_table import StatePatch, read_lock, write_patch
@@ -20,13 +20,13 @@ from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.types.wal import PatchState, PatchStateInTurn
 
 
-def patch_state(machine: Machine, command: PatchState) -> None:
+def patch_state(machine: ApplyContext, command: PatchState) -> None:
     """Replace the state now."""
     owner = StateOwner(machine.partition_key, command.service, command.key)
     replace_state(machine, owner, command.new_state, command.expected_version)
 
 
-def patch_state_in_turn(machine: Machine, command: PatchStateInTurn) -> None:
+def patch_state_in_turn(machine: ApplyContext, command: PatchStateInTurn) -> None:
     """Replace the state now if the key is free. Otherwise queue the patch."""
     owner = StateOwner(machine.partition_key, command.service, command.key, command.scope)
     if read_lock(machine.rows, owner) is None:

@@ -14,9 +14,10 @@ from typing import Final, assert_never
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.protocol.invocation.awaiting import is_runnable
+from restate_node.protocol.invocation.await_points import is_runnable
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.entries import perform
-from restate_node.protocol.partition.effects import Stored
+from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.invocations.incidents import (
     announce,
     announce_timeout,
@@ -32,15 +33,14 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     stop,
     update,
 )
-from restate_node.protocol.partition.invocations.passages import (
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.invocations.stream_commits import (
     keep_uncommitted_drafts,
     keep_whole_drafts,
 )
-from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.invocation_table import (
+    ExtendedRecord,
     InvocationRecord,
-    MarkedRecord,
     read_invocation,
     write_invocation,
 )
@@ -65,7 +65,7 @@ from restate_node.types.wal import (
 )
 
 
-def progress(machine: Machine, command: AttemptProgress) -> None:
+def progress(machine: ApplyContext, command: AttemptProgress) -> None:
     """Apply a report, unless it is of a former run."""
     invocation = command.invocation
     record = read_invocation(machine.rows, invocation)
@@ -85,14 +85,14 @@ def progress(machine: Machine, command: AttemptProgress) -> None:
         if command.entries or not command.events or command.events[0].kind != COUNTS:
             update(machine, invocation, record)
         new = tuple(notifications)
-        stored = Stored(invocation, record.run, record.entries, record.commands, new, True)
+        stored = EntriesStored(invocation, record.run, record.entries, record.commands, new, True)
         machine.effects.append(stored)
     else:
         _end(machine, command, record, command.end)
 
 
 def _add(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     proposed: ProposedEntry,
@@ -100,11 +100,11 @@ def _add(
 ) -> InvocationRecord:
     entry = Entry(proposed.kind, proposed.payload)
     if is_notification(entry.kind):
-        if type(record) is MarkedRecord and entry.kind == MessageType.RUN_COMPLETION:
+        if type(record) is ExtendedRecord and entry.kind == MessageType.RUN_COMPLETION:
             keep_whole_drafts(machine, invocation, entry, record.entries)
         return _add_completion(machine, invocation, record, entry, notifications)
     index = record.entries
-    if type(record) is MarkedRecord and entry.kind == MessageType.SET_STATE_COMMAND:
+    if type(record) is ExtendedRecord and entry.kind == MessageType.SET_STATE_COMMAND:
         keep_uncommitted_drafts(machine, invocation, index)
     machine.put(write_entry(invocation, index, entry, machine.now_ms))
     record = replace(record, entries=index + 1, commands=record.commands + 1)
@@ -115,7 +115,7 @@ def _add(
 
 
 def _add_completion(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     entry: Entry,
@@ -128,7 +128,7 @@ def _add_completion(
 
 
 def _keep_events(
-    machine: Machine, record: InvocationRecord, command: AttemptProgress
+    machine: ApplyContext, record: InvocationRecord, command: AttemptProgress
 ) -> InvocationRecord:
     invocation = command.invocation
     for event in command.events:
@@ -142,7 +142,9 @@ def _keep_events(
     return record
 
 
-def _end(machine: Machine, report: AttemptProgress, record: InvocationRecord, end: RunEnd) -> None:
+def _end(
+    machine: ApplyContext, report: AttemptProgress, record: InvocationRecord, end: RunEnd
+) -> None:
     """End the run. `record` is still current: messages to the same partition are applied later."""
     invocation = report.invocation
     match end:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.invocations.lifecycle import owner_of, respond
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
 from restate_node.protocol.partition.rows.promise_table import (
-    DatedPromise,
     PromiseRecord,
     PromiseWaiter,
+    TimestampedPromise,
     read_promise,
     write_promise,
 )
@@ -28,7 +28,10 @@ ALREADY_COMPLETED = Failure(409, "promise was already completed")
 
 
 def get_promise(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, meaning: GetPromise
+    machine: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    meaning: GetPromise,
 ) -> list[Entry]:
     """Return the outcome. If there is none, add the invocation to the waiting ones."""
     owner = owner_of(invocation, record)
@@ -43,7 +46,10 @@ def get_promise(
 
 
 def peek_promise(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, meaning: PeekPromise
+    machine: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    meaning: PeekPromise,
 ) -> list[Entry]:
     """Return the outcome, or an empty result, at once."""
     promise = read_promise(machine.rows, owner_of(invocation, record), meaning.name)
@@ -52,7 +58,7 @@ def peek_promise(
 
 
 def complete_promise(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: CompletePromise,
@@ -61,13 +67,15 @@ def complete_promise(
     owner = owner_of(invocation, record)
     completed = PromiseRecord(meaning.outcome)
     if read_format(machine.rows, machine.partition.id) >= Feature.RESTARTS.since:
-        completed = DatedPromise(meaning.outcome, entries=_entries_of_run(machine, owner, record))
+        completed = TimestampedPromise(
+            meaning.outcome, entries=_entries_of_run(machine, owner, record)
+        )
     refusal = None if settle(machine, owner, meaning.name, completed) else ALREADY_COMPLETED
     kind = MessageType.COMPLETE_PROMISE_COMPLETION
     return [machine.codec.completion(kind, meaning.completion, refusal)]
 
 
-def settle(machine: Machine, owner: StateOwner, name: str, completed: PromiseRecord) -> bool:
+def settle(machine: ApplyContext, owner: StateOwner, name: str, completed: PromiseRecord) -> bool:
     """Complete a promise, and answer those that wait. False if it was completed before."""
     promise = read_promise(machine.rows, owner, name)
     if promise.outcome is not None:
@@ -79,7 +87,7 @@ def settle(machine: Machine, owner: StateOwner, name: str, completed: PromiseRec
     return True
 
 
-def _entries_of_run(machine: Machine, owner: StateOwner, completing: InvocationRecord) -> int:
+def _entries_of_run(machine: ApplyContext, owner: StateOwner, completing: InvocationRecord) -> int:
     """The present length of the journal of the workflow's run."""
     if completing.target.kind.is_workflow_run:
         return completing.entries

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.partition.effects import Operated
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
+from restate_node.protocol.partition.effects import OperationApplied
 from restate_node.protocol.partition.invocations.incidents import announce
 from restate_node.protocol.partition.invocations.journal_events import paused_as_stranded
 from restate_node.protocol.partition.invocations.lifecycle import run, stop
 from restate_node.protocol.partition.invocations.operations import note_operation
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     find_invocation,
@@ -24,7 +24,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
 from restate_node.protocol.partition.rows.journal_table import write_event
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.incidents import RECONCILER
-from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import (
     AttemptProgressWithHook,
     Paused,
@@ -36,9 +36,9 @@ from restate_node.types.wal import (
 )
 
 
-def repin(machine: Machine, command: Repin) -> None:
+def repin(machine: ApplyContext, command: Repin) -> None:
     """Change the pin or refuse, and send the result to the caller."""
-    machine.effects.append(Operated(command.ticket, _repin(machine, command.change), None))
+    machine.effects.append(OperationApplied(command.ticket, _repin(machine, command.change), None))
 
 
 def is_as_checked(record: InvocationRecord, change: Repinning) -> bool:
@@ -46,7 +46,7 @@ def is_as_checked(record: InvocationRecord, change: Repinning) -> bool:
     return (record.random_seed, record.entries) == (change.random_seed, change.entries)
 
 
-def _repin(machine: Machine, change: Repinning) -> ControlStatus:
+def _repin(machine: ApplyContext, change: Repinning) -> ControlStatus:
     record = find_invocation(machine.rows, change.invocation)
     if record is None:
         return ControlStatus.NOT_FOUND
@@ -64,12 +64,12 @@ def _repin(machine: Machine, change: Repinning) -> ControlStatus:
     return ControlStatus.DONE
 
 
-def strand(machine: Machine, command: Strand) -> None:
+def strand(machine: ApplyContext, command: Strand) -> None:
     """Pause and announce the invocation or refuse, and send the result to the caller."""
-    machine.effects.append(Operated(command.ticket, _strand(machine, command), None))
+    machine.effects.append(OperationApplied(command.ticket, _strand(machine, command), None))
 
 
-def _strand(machine: Machine, command: Strand) -> ControlStatus:
+def _strand(machine: ApplyContext, command: Strand) -> ControlStatus:
     change, invocation = command.change, command.change.invocation
     record = find_invocation(machine.rows, invocation)
     if record is None:
@@ -90,7 +90,7 @@ def _strand(machine: Machine, command: Strand) -> ControlStatus:
     report = AttemptProgressWithHook(invocation, record.run, (), None, Paused(), hook=command.hook)
     announce(machine, report, record)
     stop(machine, invocation, record, Stage.PAUSED)
-    note_operation(machine, invocation, Control.PAUSE, by)
+    note_operation(machine, invocation, ControlAction.PAUSE, by)
     return ControlStatus.DONE
 
 

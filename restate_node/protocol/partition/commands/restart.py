@@ -10,9 +10,10 @@ A workflow runs once for each key, so it needs a new key: see `workflow_restart`
 
 from __future__ import annotations
 
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands.entries import perform
 from restate_node.protocol.partition.commands.invoke import begin
-from restate_node.protocol.partition.invocations.kept_journal import (
+from restate_node.protocol.partition.invocations.journal_prefix import (
     completions_in,
     kept_entries,
     open_commands,
@@ -20,8 +21,7 @@ from restate_node.protocol.partition.invocations.kept_journal import (
     state_objection,
 )
 from restate_node.protocol.partition.invocations.lifecycle import notify, owner_of
-from restate_node.protocol.partition.invocations.passages import kept_text, restore_text
-from restate_node.protocol.partition.machine import Machine
+from restate_node.protocol.partition.invocations.stream_commits import kept_text, restore_text
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.rows.journal_table import JournalRow
 from restate_node.types.data_format import Feature
@@ -37,7 +37,7 @@ from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import JoinCall, Operate, Pinned
 
 
-def restart(machine: Machine, command: Operate, record: InvocationRecord) -> ControlStatus:
+def restart(machine: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
     """Make the same call again, with a new id in the same partition. `record` has ended."""
     new = command.new_invocation
     if new is None or not _may_restart(command.invocation, record, new):
@@ -53,7 +53,7 @@ def restart(machine: Machine, command: Operate, record: InvocationRecord) -> Con
 
 
 def kept_journal(
-    machine: Machine, command: Operate, record: InvocationRecord
+    machine: ApplyContext, command: Operate, record: InvocationRecord
 ) -> list[JournalRow] | ControlStatus:
     """The entries with which the new invocation begins, or why the restart is refused."""
     rows, codec, invocation = machine.rows, machine.codec, command.invocation
@@ -69,7 +69,7 @@ def kept_journal(
 
 
 def begin_again(
-    machine: Machine, call: Invocation, kept: list[JournalRow], pinned: Pinned | None
+    machine: ApplyContext, call: Invocation, kept: list[JournalRow], pinned: Pinned | None
 ) -> None:
     """Create the new invocation, which waits for the timers, promises and calls that were open."""
     begin(machine, call, kept, pinned)
@@ -98,7 +98,7 @@ def _may_restart(
 
 
 def call_again(
-    machine: Machine, command: Operate, record: InvocationRecord, new: RawInvocationId
+    machine: ApplyContext, command: Operate, record: InvocationRecord, new: RawInvocationId
 ) -> Invocation:
     """The call of the new invocation. Its argument and headers are in the kept journal."""
     seed = record.random_seed if command.copy_entries else int.from_bytes(new[-8:], "big")

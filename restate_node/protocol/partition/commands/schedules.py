@@ -7,7 +7,7 @@
 Each moment gets at most one run (T1). One transaction replaces the timer and sends the invocation,
 and the outbox delivers it once. So this does not depend on the retention of idempotency keys.
 
-Nothing here computes a moment: the records contain them (`protocol.schedules.timetable`).
+Nothing here computes a moment: the records contain them (`protocol.schedules.recurrence`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final, TypeAlias, assert_never
 
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.machine import Commands, Machine
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.rows.schedule_table import (
     address_of,
     read_schedule,
@@ -34,8 +34,8 @@ from restate_node.types.execution.schedules import (
     Create,
     Delete,
     Detach,
-    FormerRun,
     Pause,
+    PreviousRun,
     Resume,
     Run,
     RunNow,
@@ -53,7 +53,7 @@ _TIMER_NUMBERS: Final = 1 << 32
 _Changed: TypeAlias = tuple[ChangeStatus, ScheduleRecord | None]
 
 
-def change_schedule(machine: Machine, command: wal.ChangeSchedule) -> None:
+def change_schedule(machine: ApplyContext, command: wal.ChangeSchedule) -> None:
     """Execute or refuse an operator's change, and send the result to the caller."""
     before = read_schedule(machine.rows, command.name)
     status, record = _change(machine, command, before)
@@ -61,7 +61,7 @@ def change_schedule(machine: Machine, command: wal.ChangeSchedule) -> None:
     machine.effects.append(ScheduleChanged(command.ticket, status, record))
 
 
-def advance_schedule(machine: Machine, command: wal.AdvanceSchedule) -> None:
+def advance_schedule(machine: ApplyContext, command: wal.AdvanceSchedule) -> None:
     """Take the step that the leader has decided, unless its timer is gone."""
     timer = read_timer(machine.rows, command.timer)
     if timer is None:
@@ -77,7 +77,7 @@ def advance_schedule(machine: Machine, command: wal.AdvanceSchedule) -> None:
     _store(machine, schedule.name, before, record)
 
 
-def end_run(machine: Machine, response: wal.Respond) -> None:
+def end_run(machine: ApplyContext, response: wal.Respond) -> None:
     """If the response says that the last run of a schedule has ended, start the next queued one."""
     before = schedule_at(machine.rows, response.invocation)
     if before is None or before.running is None or seed_of(before.running) != response.waiter_seed:
@@ -85,7 +85,7 @@ def end_run(machine: Machine, response: wal.Respond) -> None:
     _store(machine, before.schedule.name, before, _after_run(machine, before))
 
 
-def _after_run(machine: Machine, before: ScheduleRecord) -> ScheduleRecord:
+def _after_run(machine: ApplyContext, before: ScheduleRecord) -> ScheduleRecord:
     record = before.with_(running=None, queue=before.queue[1:])
     return _start(machine, record, before.queue[0]) if before.queue else record
 
@@ -94,7 +94,7 @@ def _after_run(machine: Machine, before: ScheduleRecord) -> ScheduleRecord:
 
 
 def _change(
-    machine: Machine, command: wal.ChangeSchedule, record: ScheduleRecord | None
+    machine: ApplyContext, command: wal.ChangeSchedule, record: ScheduleRecord | None
 ) -> _Changed:
     change = command.change
     if record is None:
@@ -145,7 +145,7 @@ def _resume(record: ScheduleRecord, change: Resume) -> _Changed:
     return ChangeStatus.DONE, record.with_(is_paused=False, problem=None, next=later)
 
 
-def _run_now(machine: Machine, record: ScheduleRecord, run: Run) -> _Changed:
+def _run_now(machine: ApplyContext, record: ScheduleRecord, run: Run) -> _Changed:
     if any(earlier.ticket == run.ticket for earlier in record.requested):
         return ChangeStatus.ALREADY, record
     may_wait = record.schedule.overlap != "skip" and len(record.queue) < QUEUED_MAX
@@ -155,7 +155,7 @@ def _run_now(machine: Machine, record: ScheduleRecord, run: Run) -> _Changed:
     return ChangeStatus.DONE, _offer(machine, record.with_(requested=requested), run)
 
 
-def _update(machine: Machine, before: ScheduleRecord, change: Update) -> _Changed:
+def _update(machine: ApplyContext, before: ScheduleRecord, change: Update) -> _Changed:
     """The new timer number voids a step that the leader has computed for the old definition."""
     schedule, pending, first = change.schedule, before.next, change.first
     keeps_moments = schedule.timing.has_moments_of(before.schedule.timing)
@@ -178,8 +178,10 @@ def _update(machine: Machine, before: ScheduleRecord, change: Update) -> _Change
 def _with_known_ids(record: ScheduleRecord) -> ScheduleRecord:
     """Note the invocations of the runs that have started."""
 
-    def known(run: Run | FormerRun) -> Run | FormerRun:
-        return run if run in record.queue else FormerRun(run.at_ms, run.ticket, id_of(record, run))
+    def known(run: Run | PreviousRun) -> Run | PreviousRun:
+        return (
+            run if run in record.queue else PreviousRun(run.at_ms, run.ticket, id_of(record, run))
+        )
 
     last = None if record.last is None else known(record.last)
     return record.with_(last=last, requested=tuple(map(known, record.requested)))
@@ -188,7 +190,7 @@ def _with_known_ids(record: ScheduleRecord) -> ScheduleRecord:
 # ---------------------------------------------------------------- runs
 
 
-def _offer(machine: Machine, record: ScheduleRecord, run: Run) -> ScheduleRecord:
+def _offer(machine: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleRecord:
     """Start, queue or skip a run."""
     overlap, running = record.schedule.overlap, record.running
     if running is None or overlap == "allow":
@@ -211,7 +213,7 @@ def _skip_queued(record: ScheduleRecord) -> ScheduleRecord:
     return record.with_(queue=(), skipped_count=record.skipped_count + len(record.queue))
 
 
-def _start(machine: Machine, record: ScheduleRecord, run: Run) -> ScheduleRecord:
+def _start(machine: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleRecord:
     call = invocation_of(record, run)
     key, address = partition_key_of_id(call.id), address_of(record.schedule.name)
     machine.send(key, wal.Invoke(call))
@@ -223,7 +225,7 @@ def _start(machine: Machine, record: ScheduleRecord, run: Run) -> ScheduleRecord
 
 
 def _store(
-    machine: Machine, name: str, before: ScheduleRecord | None, record: ScheduleRecord | None
+    machine: ApplyContext, name: str, before: ScheduleRecord | None, record: ScheduleRecord | None
 ) -> None:
     """Write the schedule, and the timer that follows from it."""
     old, new = _timer_of(before), _timer_of(record)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.effects import DurabilityAdvanced
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.tables import (
     DurablePoint,
     read_durable_point,
@@ -14,7 +14,7 @@ from restate_node.protocol.partition.rows.tables import (
 from restate_node.types.wal import UpdateDurability
 
 
-def update_durability(machine: Machine, command: UpdateDurability) -> None:
+def update_durability(machine: ApplyContext, command: UpdateDurability) -> None:
     """Store the point. A lower one, from a leader that was late, changes nothing."""
     partition = machine.partition.id
     known = read_durable_point(machine.rows, partition)

@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.protocol.dedup import is_new, number_of, producer_of
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.machine import Commands, Machine
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.protocol.partition.rows.tables import read_highest
 from restate_node.protocol.partition.rows.timer_table import Timer
@@ -26,18 +26,18 @@ from restate_node.protocol.partition.rows.value_table import (
     with_piece,
     without_value,
 )
-from restate_node.types.execution.large_values import Piece, Reference, SendingRun
+from restate_node.types.execution.large_values import Piece, Reference, ValueSender
 from restate_node.types.producers import PartitionProducer
 from restate_node.types.wal import Dedup, KeepPiece
 
 
-def keep_piece(machine: Machine, command: KeepPiece) -> None:
+def keep_piece(machine: ApplyContext, command: KeepPiece) -> None:
     """Keep a piece, unless the record that refers to it will be dropped."""
     piece = command.piece
     match command.sender:
         case None:
             _add(machine, piece)
-        case SendingRun(invocation, run):
+        case ValueSender(invocation, run):
             record = read_invocation(machine.rows, invocation)
             is_current = record is not None and (record.stage, record.run) == (Stage.INVOKED, run)
             if is_current and _add(machine, piece):
@@ -48,19 +48,19 @@ def keep_piece(machine: Machine, command: KeepPiece) -> None:
                 machine.put(held_by_sender(message.partition, piece.reference))
 
 
-def release_sent(machine: Machine, applied: Dedup | None) -> None:
+def release_sent(machine: ApplyContext, applied: Dedup | None) -> None:
     """After its message, another partition no longer holds the value that it has sent."""
     if isinstance(applied, PartitionProducer):
         machine.put(held_by_sender(applied.partition, None))
 
 
-def has_pieces(machine: Machine, data: bytes, pieces: int) -> bool:
+def has_pieces(machine: ApplyContext, data: bytes, pieces: int) -> bool:
     """Whether all pieces of a client's argument or entry are stored."""
     value = large_value_in(machine.rows, data)
     return value is not None and value.pieces == pieces
 
 
-def forget_value(machine: Machine, timer: Timer) -> None:
+def forget_value(machine: ApplyContext, timer: Timer) -> None:
     """Delete a value that has had no holder for long enough."""
     reference = Reference(timer.invocation)
     record = read_value(machine.rows, reference)
@@ -69,7 +69,7 @@ def forget_value(machine: Machine, timer: Timer) -> None:
     machine.count_large_values(-1)
 
 
-def _add(machine: Machine, piece: Piece) -> bool:
+def _add(machine: ApplyContext, piece: Piece) -> bool:
     """Add the piece if it is the next one. Returns whether its value exists."""
     record = read_value(machine.rows, piece.reference)
     if record is None and piece.number == 0:

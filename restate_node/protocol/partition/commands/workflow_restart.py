@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.protocol.partition.commands.entries import change_state
 from restate_node.protocol.partition.commands.promises import settle
@@ -25,20 +26,23 @@ from restate_node.protocol.partition.commands.restart import (
     kept_journal,
     pin_of,
 )
-from restate_node.protocol.partition.effects import Operated
+from restate_node.protocol.partition.effects import OperationApplied
 from restate_node.protocol.partition.invocations.lifecycle import forget, owner_of
 from restate_node.protocol.partition.invocations.operations import (
     note_operation,
     note_restart,
     result_of,
 )
-from restate_node.protocol.partition.invocations.passages import kept_text, restore_text
-from restate_node.protocol.partition.machine import Commands, Machine
-from restate_node.protocol.partition.rows.carried_table import parts_prefix, read_parts, write_part
+from restate_node.protocol.partition.invocations.stream_commits import kept_text, restore_text
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.rows.journal_table import JournalRow
-from restate_node.protocol.partition.rows.promise_table import DatedPromise, promises_of
+from restate_node.protocol.partition.rows.promise_table import TimestampedPromise, promises_of
 from restate_node.protocol.partition.rows.tables import StateOwner
+from restate_node.protocol.partition.rows.workflow_transfer_table import (
+    parts_prefix,
+    read_parts,
+    write_part,
+)
 from restate_node.types.execution.invocations import Invocation, partition_key_of_id
 from restate_node.types.execution.journal import is_command
 from restate_node.types.execution.journal_commands import (
@@ -46,7 +50,12 @@ from restate_node.types.execution.journal_commands import (
     GetPromise,
     WorkflowTarget,
 )
-from restate_node.types.execution.kept_parts import KeptEntry, KeptPart, KeptPromise, KeptText
+from restate_node.types.execution.workflow_transfer import (
+    KeptEntry,
+    KeptPart,
+    KeptPromise,
+    KeptText,
+)
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import (
     CarryOver,
@@ -57,7 +66,7 @@ from restate_node.types.wal import (
 
 
 def send_workflow(
-    machine: Machine, request: Restart, key: str, record: InvocationRecord
+    machine: ApplyContext, request: Restart, key: str, record: InvocationRecord
 ) -> ControlStatus:
     """Send what the workflow keeps to its new key. After ACCEPTED, the answer follows later."""
     if not record.target.kind.is_workflow_run or request.new_invocation is None:
@@ -80,7 +89,7 @@ def send_workflow(
 
 
 def _kept_promises(
-    machine: Machine, request: Restart, record: InvocationRecord, kept: list[JournalRow]
+    machine: ApplyContext, request: Restart, record: InvocationRecord, kept: list[JournalRow]
 ) -> Iterator[KeptPromise]:
     """Those that were completed at the entry of the restart, or whose outcome a kept entry has."""
     meanings = (machine.codec.meaning(row.entry) for row in kept if is_command(row.entry.kind))
@@ -92,12 +101,12 @@ def _kept_promises(
             yield KeptPromise(name, promise.outcome, entries)
 
 
-def keep_part(machine: Machine, message: CarryOver) -> None:
+def keep_part(machine: ApplyContext, message: CarryOver) -> None:
     """Keep a part until the last message of its restart."""
     machine.put(write_part(message))
 
 
-def continue_workflow(machine: Machine, message: ContinueWorkflow) -> None:
+def continue_workflow(machine: ApplyContext, message: ContinueWorkflow) -> None:
     """Begin the workflow unless its key is taken, and answer the partition of the former key."""
     request, call = message.request, message.invocation
     prefix = parts_prefix(request.invocation, call.id)
@@ -115,14 +124,16 @@ def continue_workflow(machine: Machine, message: ContinueWorkflow) -> None:
     machine.send(partition_key_of_id(request.invocation), answer)
 
 
-def _restore(machine: Machine, call: Invocation, parts: list[KeptPart]) -> list[JournalRow]:
+def _restore(machine: ApplyContext, call: Invocation, parts: list[KeptPart]) -> list[JournalRow]:
     """Write state and promises under the new key. Returns the journal."""
     target = call.target
     owner = StateOwner(partition_key_of_id(call.id), target.service, target.key, target.scope)
     journal: list[JournalRow] = []
     for part in parts:
         if isinstance(part, KeptPromise):
-            settle(machine, owner, part.name, DatedPromise(part.outcome, entries=part.entries))
+            settle(
+                machine, owner, part.name, TimestampedPromise(part.outcome, entries=part.entries)
+            )
         elif isinstance(part, KeptEntry):
             journal.append(JournalRow(len(journal), part.entry, part.at_ms))
             if is_command(part.entry.kind):
@@ -130,7 +141,7 @@ def _restore(machine: Machine, call: Invocation, parts: list[KeptPart]) -> list[
     return journal
 
 
-def workflow_continued(machine: Machine, answer: WorkflowContinued) -> None:
+def workflow_continued(machine: ApplyContext, answer: WorkflowContinued) -> None:
     """Answer the operator. A request that was sent twice finds the key taken by its first copy."""
     request, new = answer.request, answer.new_invocation
     if new is not None:
@@ -138,7 +149,7 @@ def workflow_continued(machine: Machine, answer: WorkflowContinued) -> None:
         note_restart(machine, request, new)
     new = new or result_of(machine, request)
     status = ControlStatus.KEY_TAKEN if new is None else ControlStatus.DONE
-    machine.effects.append(Operated(request.ticket, status, new))
+    machine.effects.append(OperationApplied(request.ticket, status, new))
 
 
 COMMANDS: Final[Commands] = {

@@ -29,19 +29,19 @@ RULE: Final = b"qr"
 _decoder = msgspec.msgpack.Decoder(Limits)
 
 
-class Match(NamedTuple):
+class RuleMatch(NamedTuple):
     """The rule that applies to a counter. Without one, the counter is unlimited."""
 
     pattern: str | None = None
     limits: Limits = Limits()
 
 
-def find_rule(tables: TableReader, path: Sequence[str]) -> Match:
+def find_rule(tables: TableReader, path: Sequence[str]) -> RuleMatch:
     """The most specific rule for a scope and levels of a limit key; at most eight reads."""
     for pattern in patterns_for(path):
         if (raw := tables.get(RULE + pattern.encode())) is not None:
-            return Match(pattern, _decode(raw))
-    return Match()
+            return RuleMatch(pattern, _decode(raw))
+    return RuleMatch()
 
 
 def all_rules(tables: TableReader) -> Iterator[tuple[str, Limits]]:

@@ -30,12 +30,12 @@ from restate_node.protocol.partition.flow.tree import (
     ROOT,
     TICKET,
     Counter,
+    PhaseStatistics,
     Queue,
+    QueueEntry,
+    QueueTree,
     Root,
-    Row,
-    Tally,
-    Ticket,
-    Tree,
+    TreeNode,
     due_key,
     row_id,
 )
@@ -79,7 +79,7 @@ class Scheduler:
         self._rows = rows
         self._now_ms = now_ms
         self._effects = effects
-        self._tree = Tree(rows)
+        self._tree = QueueTree(rows)
         self._root = self._tree.ensure(Root(ROOT))
         self._rules: dict[bytes, Limits] = {}
         self._is_timer = False
@@ -90,11 +90,11 @@ class Scheduler:
         """Give a new invocation a ticket. The caller MUST `move` it next."""
         empty.created_at_ms = self._now_ms
         self._tree.ensure(empty).enqueued_at_ms = self._now_ms
-        self._tree.ensure(Ticket(TICKET + invocation)).queue = empty.key
+        self._tree.ensure(QueueEntry(TICKET + invocation)).queue = empty.key
 
-    def ticket(self, invocation: RawInvocationId) -> Ticket:
+    def ticket(self, invocation: RawInvocationId) -> QueueEntry:
         """The ticket of an invocation that was added."""
-        return self._tree.get(Ticket, TICKET + invocation)
+        return self._tree.get(QueueEntry, TICKET + invocation)
 
     def move(
         self, invocation: RawInvocationId, phase: Phase | None, due_ms: int | None = None
@@ -163,7 +163,7 @@ class Scheduler:
 
     # ------------------------------------------------------------ lines
 
-    def _join(self, queue: Queue, ticket: Ticket, *, has_returned: bool) -> None:
+    def _join(self, queue: Queue, ticket: QueueEntry, *, has_returned: bool) -> None:
         """A ticket that returns is older than those that have not begun, so it goes before them.
         Otherwise all calls of a long queue would begin before the first one ends.
         """
@@ -175,14 +175,14 @@ class Scheduler:
         else:
             ticket.number = queue.tallies[Phase.IN_LINE].entered - queue.returned.entered
 
-    def _leave(self, queue: Queue, ticket: Ticket) -> None:
+    def _leave(self, queue: Queue, ticket: QueueEntry) -> None:
         if queue.last_returned == ticket.key:
             queue.last_returned = ticket.before
         queue.returned.left += ticket.has_returned
         ticket.has_returned = False
         self._tree.set_in_line(queue, ticket, False)
 
-    def _first_in_line(self) -> tuple[list[Counter], Queue, Ticket]:
+    def _first_in_line(self) -> tuple[list[Counter], Queue, QueueEntry]:
         counters: list[Counter] = []
         row = self._first_of(self._root)
         while isinstance(row, Counter):
@@ -190,14 +190,14 @@ class Scheduler:
             row = self._first_of(row)
         ticket = self._first_of(row)
         assert isinstance(row, Queue), "below the counters is a queue"
-        assert isinstance(ticket, Ticket), "below a queue are tickets"
+        assert isinstance(ticket, QueueEntry), "below a queue are tickets"
         return counters, row, ticket
 
-    def _first_of(self, parent: Row) -> Row:
+    def _first_of(self, parent: TreeNode) -> TreeNode:
         assert parent.first is not None, "the line of a row in line is not empty"
-        return self._tree.get(Row, parent.first)
+        return self._tree.get(TreeNode, parent.first)
 
-    def _start(self, counters: list[Counter], queue: Queue, ticket: Ticket) -> None:
+    def _start(self, counters: list[Counter], queue: Queue, ticket: QueueEntry) -> None:
         for counter in counters:
             if (rate := self._limits(counter).rate) is not None:
                 counter.bucket = (counter.bucket or TokenBucket(rate)).take(self._now_ms)
@@ -274,7 +274,7 @@ class Scheduler:
         self._rows.put([write_timer(timer)])
         self._effects.append(TimerSet(timer.at_ms, timer.kind))
 
-    def _set_due(self, ticket: Ticket, due_ms: int | None) -> None:
+    def _set_due(self, ticket: QueueEntry, due_ms: int | None) -> None:
         if ticket.due_ms is not None:
             self._rows.put([Mutation(due_key(ticket, ticket.due_ms), None)])
         if due_ms is not None:
@@ -282,7 +282,7 @@ class Scheduler:
         ticket.due_ms = due_ms
 
 
-def _tally(queue: Queue, ticket: Ticket, phase: Phase | None, now_ms: int) -> None:
+def _tally(queue: Queue, ticket: QueueEntry, phase: Phase | None, now_ms: int) -> None:
     """Count that a ticket leaves its phase for another."""
     if ticket.phase is not None:
         spent_ms = max(0, now_ms - ticket.tallies[ticket.phase].entered_at_ms)
@@ -300,6 +300,6 @@ def _tally(queue: Queue, ticket: Ticket, phase: Phase | None, now_ms: int) -> No
     elif phase is Phase.FINISHED:
         queue.end_to_end_ms += age_ms
     for tallies in (queue.tallies, ticket.tallies):
-        tally = tallies.setdefault(phase, Tally())
+        tally = tallies.setdefault(phase, PhaseStatistics())
         tally.entered += 1
         tally.entered_at_ms = now_ms

@@ -3,7 +3,7 @@
     qt                    Root       the partition
     qc | id               Counter    └─ stripe ─ stripe/tenant-7 ─ …    up to three levels
     qq | id               Queue                  └─ Payments
-    qe | invocation       Ticket                    └─ inv A ⇄ inv B ⇄ inv C
+    qe | invocation       QueueEntry                    └─ inv A ⇄ inv B ⇄ inv C
 
     qd | queue id | unix ms u64 | invocation         a ticket that waits for a time
 
@@ -42,7 +42,7 @@ DUE: Final = b"qd"
 _TIME_MAX: Final = (1 << 63) - 1
 
 
-class Tally(msgspec.Struct, array_like=True, gc=False):
+class PhaseStatistics(msgspec.Struct, array_like=True, gc=False):
     """Statistics of one phase, for SQL."""
 
     entered: int = 0
@@ -60,7 +60,7 @@ class Tally(msgspec.Struct, array_like=True, gc=False):
         return self.spent_ms // max(1, self.left)
 
 
-class Row(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+class TreeNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """The links of a row: to its neighbours in the line of its parent, and to its own line."""
 
     key: bytes
@@ -80,7 +80,7 @@ class Row(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
         return True
 
 
-class Root(Row):
+class Root(TreeNode):
     """Its line has the scopes in which an invocation can start."""
 
     rules_version: int = 0
@@ -91,7 +91,7 @@ class Root(Row):
     """Makes each timer unique, because a leader does not propose the same one twice in a row."""
 
 
-class Counter(Row):
+class Counter(TreeNode):
     """The use of a scope, or of one level of a limit key."""
 
     path: tuple[str, ...] = ()
@@ -112,7 +112,7 @@ class Counter(Row):
         return limits.concurrency is not None and self.running >= limits.concurrency
 
 
-class Queue(Row):
+class Queue(TreeNode):
     """The invocations of one scope, limit key and service; for exclusive handlers, of one key."""
 
     path: tuple[str, ...] = ()
@@ -120,7 +120,7 @@ class Queue(Row):
     object_key: str | None = None
     created_at_ms: int = 0
     is_paused: bool = False
-    tallies: dict[Phase, Tally] = {}
+    tallies: dict[Phase, PhaseStatistics] = {}
     enqueued_at_ms: int = 0
     started: int = 0
     """How many invocations have had their first run."""
@@ -129,7 +129,7 @@ class Queue(Row):
     """The total time that these invocations waited for their first run."""
     end_to_end_ms: int = 0
     """The total duration of the invocations that have finished."""
-    returned: Tally = msgspec.field(default_factory=Tally)
+    returned: PhaseStatistics = msgspec.field(default_factory=PhaseStatistics)
     """The front of its line: tickets that have returned from a suspension or a pause."""
     last_returned: bytes | None = None
 
@@ -138,7 +138,7 @@ class Queue(Row):
         return self.is_paused or any(tally.size for tally in self.tallies.values())
 
 
-class Ticket(Row):
+class QueueEntry(TreeNode):
     """An invocation in its queue, until it is hidden or deleted."""
 
     queue: bytes = b""
@@ -147,7 +147,7 @@ class Ticket(Row):
     """Rises along the front of the line, and again along the rest."""
     due_ms: int | None = None
     """Until when it is delayed or backs off."""
-    tallies: dict[Phase, Tally] = {}
+    tallies: dict[Phase, PhaseStatistics] = {}
     backoff: BackingOff | None = None
     """Set if the last run ended with a back-off. The next run continues its counts."""
     commands: int = 0
@@ -160,23 +160,23 @@ class Ticket(Row):
         return self.phase is not None
 
 
-R = TypeVar("R", bound=Row)
+R = TypeVar("R", bound=TreeNode)
 
 _encode = msgspec.msgpack.Encoder().encode
 _DECODERS: Final = {
     ROOT: msgspec.msgpack.Decoder(Root),
     COUNTER: msgspec.msgpack.Decoder(Counter),
     QUEUE: msgspec.msgpack.Decoder(Queue),
-    TICKET: msgspec.msgpack.Decoder(Ticket),
+    TICKET: msgspec.msgpack.Decoder(QueueEntry),
 }
 
 
-class Tree:
+class QueueTree:
     """A unit of work: reads each row once, lets the caller change it, and lists what changed."""
 
     def __init__(self, tables: TableReader) -> None:
         self._tables = tables
-        self._rows: dict[bytes, Row] = {}
+        self._rows: dict[bytes, TreeNode] = {}
         self._stored: dict[bytes, bytes] = {}
 
     def find(self, kind: type[R], key: bytes) -> R | None:
@@ -212,7 +212,7 @@ class Tree:
         paths = [below.path[: depth + 1] for depth in range(len(below.path))]
         return [self.ensure(Counter(COUNTER + row_id(partition_key, *p), path=p)) for p in paths]
 
-    def set_in_line(self, parent: Row, row: Row, is_in_line: bool) -> None:
+    def set_in_line(self, parent: TreeNode, row: TreeNode, is_in_line: bool) -> None:
         """Join the line of the parent at its end, or leave it. A row in line keeps its place."""
         if is_in_line and not row.is_in_line:
             self.insert(parent, row, after=parent.last)
@@ -220,27 +220,27 @@ class Tree:
             self._link(parent, row.before, row.behind)
             row.is_in_line, row.before, row.behind = False, None, None
 
-    def insert(self, parent: Row, row: Row, after: bytes | None) -> None:
+    def insert(self, parent: TreeNode, row: TreeNode, after: bytes | None) -> None:
         """Join the line of the parent behind a row, or as the first."""
         behind = self.following(parent, after)
         self._link(parent, after, row.key)
         self._link(parent, row.key, behind)
         row.is_in_line = True
 
-    def following(self, parent: Row, key: bytes | None) -> bytes | None:
+    def following(self, parent: TreeNode, key: bytes | None) -> bytes | None:
         """The row behind this one in the line of the parent. The first row follows None."""
-        return parent.first if key is None else self.get(Row, key).behind
+        return parent.first if key is None else self.get(TreeNode, key).behind
 
-    def _link(self, parent: Row, before: bytes | None, behind: bytes | None) -> None:
+    def _link(self, parent: TreeNode, before: bytes | None, behind: bytes | None) -> None:
         """Make two rows neighbours. None stands for an end of the line."""
         if before is None:
             parent.first = behind
         else:
-            self.get(Row, before).behind = behind
+            self.get(TreeNode, before).behind = behind
         if behind is None:
             parent.last = before
         else:
-            self.get(Row, behind).before = before
+            self.get(TreeNode, behind).before = before
 
     def mutations(self) -> list[Mutation]:
         """The mutations for all changed rows."""
@@ -253,17 +253,17 @@ def row_id(partition_key: int, *names: str) -> bytes:
     return raw_id(partition_key, digest_of(*[name.encode() for name in names]))
 
 
-def read_ticket(tables: TableReader, invocation: RawInvocationId) -> Ticket | None:
+def read_ticket(tables: TableReader, invocation: RawInvocationId) -> QueueEntry | None:
     """None for an invocation without a scope."""
-    return Tree(tables).find(Ticket, TICKET + invocation)
+    return QueueTree(tables).find(QueueEntry, TICKET + invocation)
 
 
 def read_rules_version(tables: TableReader) -> int:
     """The version of the rule book that the partition applies."""
-    return Tree(tables).ensure(Root(ROOT)).rules_version
+    return QueueTree(tables).ensure(Root(ROOT)).rules_version
 
 
-def due_key(ticket: Ticket, due_ms: int) -> bytes:
+def due_key(ticket: QueueEntry, due_ms: int) -> bytes:
     """The row that lists a ticket by its time."""
     time = min(max(due_ms, 0), _TIME_MAX).to_bytes(8, "big")
     return DUE + ticket.queue[KIND_BYTES:] + time + ticket.id

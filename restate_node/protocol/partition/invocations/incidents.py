@@ -21,12 +21,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.invocations.journal_events import (
     failure_counts,
     last_transient_error,
 )
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     Waiter,
@@ -84,7 +84,7 @@ class _Cause(NamedTuple):
     attempts: int
 
 
-def announce(machine: Machine, report: AttemptProgress, record: InvocationRecord) -> None:
+def announce(machine: ApplyContext, report: AttemptProgress, record: InvocationRecord) -> None:
     """The report pauses or fails the invocation. `record` has its entries and events."""
     invocation, is_paused = report.invocation, isinstance(report.end, Paused)
     if isinstance(report.end, Paused | Failed):
@@ -102,7 +102,7 @@ def announce(machine: Machine, report: AttemptProgress, record: InvocationRecord
         machine.send(partition_key_of_id(caller.invocation), passed)
 
 
-def announce_timeout(machine: Machine, command: AnnounceTimeout) -> None:
+def announce_timeout(machine: ApplyContext, command: AnnounceTimeout) -> None:
     """Call the hook for the last failed attempt. The invocation goes on."""
     invocation = command.invocation
     record = read_invocation(machine.rows, invocation)
@@ -112,7 +112,7 @@ def announce_timeout(machine: Machine, command: AnnounceTimeout) -> None:
         _send(machine, _call_of(machine, command.hook, invocation, record, incident))
 
 
-def take_passed_event(machine: Machine, command: PassEvent) -> None:
+def take_passed_event(machine: ApplyContext, command: PassEvent) -> None:
     """Keep the event until the caller ends. If it has ended already, send the event now."""
     record = read_invocation(machine.rows, command.caller)
     if (
@@ -148,7 +148,7 @@ def _incident(
 
 
 def _event_for(
-    machine: Machine, report: AttemptProgress, record: InvocationRecord, incident: Incident
+    machine: ApplyContext, report: AttemptProgress, record: InvocationRecord, incident: Incident
 ) -> Invocation | None:
     """The event for the invocation's own hook. Without one, a failure takes that of a callee."""
     hook = report.hook if isinstance(report, AttemptProgressWithHook) else None
@@ -159,7 +159,7 @@ def _event_for(
 
 
 def _call_of(
-    machine: Machine,
+    machine: ApplyContext,
     hook: Hook,
     invocation: RawInvocationId,
     record: InvocationRecord,
@@ -185,12 +185,12 @@ def _receiver_of_failure(record: InvocationRecord) -> Caller | Waiter | None:
     return next((waiter for waiter in record.waiters if waiter.is_call), None)
 
 
-def _send(machine: Machine, event: Invocation) -> None:
+def _send(machine: ApplyContext, event: Invocation) -> None:
     machine.send(partition_key_of_id(event.id), Invoke(event))
 
 
 def _of_attempts(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     end: Paused | Failed | None,
@@ -209,7 +209,7 @@ def _of_attempts(
 
 
 def _of_handler(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> _Cause | None:
     """The handler's terminal error. None if that is its answer to a cancellation."""
     failure = record.outcome
@@ -225,7 +225,7 @@ def _of_handler(
 
 
 def _failed_step(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> str | None:
     """The name of the command with the last failed completion."""
     codec, failed = machine.codec, None
@@ -241,7 +241,7 @@ def _failed_step(
     return None
 
 
-def _name_of(machine: Machine, command: Entry) -> str | None:
+def _name_of(machine: ApplyContext, command: Entry) -> str | None:
     if name := machine.codec.command_name(command):
         return name
     meaning = machine.codec.meaning(command)

@@ -8,22 +8,26 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from restate_node.protocol.invocation.awaiting import Arrival, Known, wakes
+from restate_node.protocol.invocation.await_points import Known, NotificationState, wakes
+from restate_node.protocol.partition.apply_context import (
+    SINGLE_DELETIONS_MAX,
+    ApplyContext,
+    JournalCodec,
+)
 from restate_node.protocol.partition.effects import (
-    Ended,
+    EntriesStored,
+    InvocationEnded,
     RunInvocation,
     StopRun,
-    Stored,
 )
-from restate_node.protocol.partition.invocations.passages import end_stream
 from restate_node.protocol.partition.invocations.stages import STAGES, Phase, Stage
-from restate_node.protocol.partition.invocations.stops import with_final_stop
-from restate_node.protocol.partition.machine import SINGLE_DELETIONS_MAX, JournalCodec, Machine
+from restate_node.protocol.partition.invocations.stream_commits import end_stream
+from restate_node.protocol.partition.invocations.termination import with_final_stop
 from restate_node.protocol.partition.object_state import replace_state
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import (
+    ExtendedRecord,
     InvocationRecord,
-    MarkedRecord,
     read_invocation,
     write_invocation,
     write_running,
@@ -81,7 +85,7 @@ def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwne
 
 
 def update(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, **changes: object
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, **changes: object
 ) -> InvocationRecord:
     """Write the record with changes, as modified now."""
     changed = replace(record, modified_at_ms=machine.now_ms, **changes)
@@ -90,7 +94,7 @@ def update(
 
 
 def move(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     stage: Stage,
@@ -111,7 +115,7 @@ def move(
 # ---------------------------------------------------------------- begin
 
 
-def enqueue(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def enqueue(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
     """Begin the invocation, or put it into the inbox until the key of its object is free."""
     if not record.target.kind.is_exclusive:
         run(machine, invocation, record)
@@ -138,7 +142,7 @@ def enqueue(machine: Machine, invocation: RawInvocationId, record: InvocationRec
 
 
 def run(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
     """Run the invocation, for the first time or again. In a scope, it first waits for slots."""
     if not record.target.scope or record.stage is Stage.INVOKED:
@@ -150,7 +154,7 @@ def run(
     return move(machine, invocation, record, Stage.INBOXED, Phase.IN_LINE, inboxed_at_ms=since_ms)
 
 
-def start_admitted(machine: Machine) -> None:
+def start_admitted(machine: ApplyContext) -> None:
     """Start the invocations that get slots. This is the last step of a record."""
     for invocation in machine.flow.admit():
         record = read_invocation(machine.rows, invocation)
@@ -159,7 +163,7 @@ def start_admitted(machine: Machine) -> None:
 
 
 def _start(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
     machine.put(write_running(invocation, True))
     machine.effects.append(RunInvocation(invocation, record.run + 1, record.target.service))
@@ -176,7 +180,7 @@ def _start(
 
 
 def stop(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
 ) -> InvocationRecord:
     """Let the leader stop the run. Reports that are not in the log yet will be dropped."""
     [phase] = STAGES[stage].phases
@@ -184,7 +188,10 @@ def stop(
 
 
 def back_off(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, backoff: BackingOff
+    machine: ApplyContext,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    backoff: BackingOff,
 ) -> None:
     """Free the slots of an invocation in a scope until its next attempt is due."""
     _stop(machine, invocation, record, Stage.READY, Phase.BACKING_OFF, backoff.until_ms)
@@ -194,7 +201,7 @@ def back_off(
 
 
 def _stop(
-    machine: Machine,
+    machine: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     stage: Stage,
@@ -209,7 +216,7 @@ def _stop(
     )
 
 
-def _last_wait(machine: Machine, record: InvocationRecord) -> AwaitPoint | None:
+def _last_wait(machine: ApplyContext, record: InvocationRecord) -> AwaitPoint | None:
     """A check of other code needs it if the invocation's own code no longer answers."""
     is_kept = record.awaiting is not None and machine.has(Feature.LAST_WAITS)
     return record.awaiting if is_kept else None
@@ -219,7 +226,7 @@ def _last_wait(machine: Machine, record: InvocationRecord) -> AwaitPoint | None:
 
 
 def notify(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
 ) -> InvocationRecord:
     """Add a notification to the journal, once, and wake the invocation if it waits for it."""
     record, is_new = add_notification(machine, invocation, record, entry)
@@ -228,7 +235,7 @@ def notify(
     record = update(machine, invocation, record)
     if record.stage is Stage.INVOKED:
         counts = record.entries, record.commands
-        machine.effects.append(Stored(invocation, record.run, *counts, (entry,)))
+        machine.effects.append(EntriesStored(invocation, record.run, *counts, (entry,)))
     elif record.stage is Stage.SUSPENDED:
         assert record.awaiting is not None, "a suspended invocation waits for something"
         arrived = machine.codec.notification_id(entry)
@@ -239,7 +246,7 @@ def notify(
 
 
 def add_notification(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
 ) -> tuple[InvocationRecord, bool]:
     """Add it to the journal. A second copy is ignored, unless the notification is repeatable. The
     caller writes the record.
@@ -264,14 +271,14 @@ def arrivals(
     has read: repeatable signals among them count as consumed.
     """
 
-    def known(identity: NotificationId) -> Arrival:
+    def known(identity: NotificationId) -> NotificationState:
         index = read_notification(rows, invocation, identity)
         if index is None or (is_repeatable(identity) and index < entries_read):
-            return Arrival.PENDING
+            return NotificationState.PENDING
         entry = read_entry(rows, invocation, index)
         assert entry is not None, "a notification that is indexed is in the journal"
         is_failure = isinstance(codec.outcome(entry), Failure)
-        return Arrival.FAILURE if is_failure else Arrival.SUCCESS
+        return NotificationState.FAILURE if is_failure else NotificationState.SUCCESS
 
     return known
 
@@ -280,7 +287,7 @@ def arrivals(
 
 
 def complete(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> None:
     """End the invocation: release its key, answer waiting callers, and retain the outcome."""
     if record.stage is Stage.INVOKED:
@@ -296,14 +303,14 @@ def complete(
     ended = _keep(machine, invocation, record, outcome)
     expires = ended.expires_at_ms
     assert expires is not None, "it has just ended"
-    machine.effects.append(Ended(invocation, record.target, outcome, expires, ended))
+    machine.effects.append(InvocationEnded(invocation, record.target, outcome, expires, ended))
 
 
 def _keep(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> InvocationRecord:
     retention = record.retention
-    has_stream = type(record) is MarkedRecord and end_stream(machine, invocation, record)
+    has_stream = type(record) is ExtendedRecord and end_stream(machine, invocation, record)
     if type(outcome) is Failure:
         record = with_final_stop(machine, invocation, record, outcome)
     ended = move(
@@ -341,7 +348,7 @@ def _keep(
 
 
 def _pass_on(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
 ) -> None:
     """Leave the inbox, or pass the key on to the next invocation in it."""
     if record.inbox_number is not None and record.stage is Stage.INBOXED:
@@ -356,7 +363,7 @@ def _pass_on(
         run(machine, following, successor.with_(inbox_number=None))
 
 
-def _take_next(machine: Machine, owner: StateOwner) -> RawInvocationId | None:
+def _take_next(machine: ApplyContext, owner: StateOwner) -> RawInvocationId | None:
     """The first invocation in the inbox; state patches before it take effect now."""
     waiting = first_waiting(machine.rows, owner)
     while waiting is not None:
@@ -370,7 +377,7 @@ def _take_next(machine: Machine, owner: StateOwner) -> RawInvocationId | None:
     return None
 
 
-def tell(machine: Machine, caller: Caller | None, outcome: Outcome) -> None:
+def tell(machine: ApplyContext, caller: Caller | None, outcome: Outcome) -> None:
     """Complete the Call of a waiting caller."""
     if caller is not None and caller.completion is not None:
         kind = MessageType.CALL_COMPLETION
@@ -378,7 +385,7 @@ def tell(machine: Machine, caller: Caller | None, outcome: Outcome) -> None:
 
 
 def respond(
-    machine: Machine,
+    machine: ApplyContext,
     waiter: RawInvocationId,
     completion: int,
     kind: MessageType,
@@ -391,7 +398,7 @@ def respond(
     )
 
 
-def expire(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def expire(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
     """The retention is over. If an ingress may still ask again, the record is only hidden."""
     until_ms = (record.completed_at_ms or 0) + ANSWER_KEPT_MS
     may_be_asked = record.origin is Origin.INGRESS and machine.now_ms < until_ms
@@ -404,26 +411,28 @@ def expire(machine: Machine, invocation: RawInvocationId, record: InvocationReco
     machine.set_timer(Timer(until_ms, TimerKind.FORGET, invocation))
 
 
-def forget(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def forget(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
     """Delete the invocation. For a workflow, this also deletes state and promises, unless that was
     done at its end: then a newer run may own them.
     """
     machine.put(write_invocation(invocation, None))
     delete_journal(machine, invocation, record)
-    if type(record) is MarkedRecord:
+    if type(record) is ExtendedRecord:
         machine.clear(STREAM + invocation)
     machine.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_hidden:
         _free_key(machine, invocation, record)
 
 
-def _free_key(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def _free_key(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
     _clear_workflow(machine, invocation, record)
     if record.target.scope:
         machine.flow.move(invocation, None)
 
 
-def delete_journal(machine: Machine, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def delete_journal(
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+) -> None:
     """Delete entries, notifications and events. The counts in the record save most scans."""
     if record.entries <= SINGLE_DELETIONS_MAX:
         machine.put(*without_entries(invocation, record.entries))
@@ -436,7 +445,7 @@ def delete_journal(machine: Machine, invocation: RawInvocationId, record: Invoca
 
 
 def _clear_workflow(
-    machine: Machine, invocation: RawInvocationId, record: InvocationRecord
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> None:
     if record.target.kind is TargetKind.WORKFLOW_RUN:
         owner = owner_of(invocation, record)

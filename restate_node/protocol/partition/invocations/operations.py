@@ -9,53 +9,57 @@ from typing import Final
 
 from msgspec.structs import astuple
 
+from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.machine import Machine
 from restate_node.protocol.partition.rows.invocation_table import (
+    AuditedRecord,
     InvocationRecord,
-    OperatedRecord,
     Operation,
     RestartedRecord,
     read_invocation,
     write_invocation,
 )
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.wal import Restart
 
 OPERATIONS_MAX: Final = 8
 """The newest stay. The record is written at each step of its handler, so it must be small."""
 NOTED: Final = {
-    Control.KILL: "kill",
-    Control.CANCEL: "cancel",
-    Control.PAUSE: "pause",
-    Control.RESUME: "resume",
-    Control.RESTART_AS_NEW: "restart-as-new",
+    ControlAction.KILL: "kill",
+    ControlAction.CANCEL: "cancel",
+    ControlAction.PAUSE: "pause",
+    ControlAction.RESUME: "resume",
+    ControlAction.RESTART_AS_NEW: "restart-as-new",
 }
 
 
 def operations_of(record: InvocationRecord) -> tuple[Operation, ...]:
     """The oldest first."""
-    return record.operations if isinstance(record, OperatedRecord) else ()
+    return record.operations if isinstance(record, AuditedRecord) else ()
 
 
 def paused_by(record: InvocationRecord) -> str | None:
     """The operator who has paused the invocation, while it is paused."""
     operations = operations_of(record)
-    if record.stage is Stage.PAUSED and operations and operations[-1].control is Control.PAUSE:
+    if (
+        record.stage is Stage.PAUSED
+        and operations
+        and operations[-1].control is ControlAction.PAUSE
+    ):
         return operations[-1].by
     return None
 
 
 def note_operation(
-    machine: Machine, invocation: RawInvocationId, control: Control, by: str
+    machine: ApplyContext, invocation: RawInvocationId, control: ControlAction, by: str
 ) -> None:
     """Add an operation that has just been applied, unless it has deleted the invocation."""
     record = read_invocation(machine.rows, invocation)
     if record is not None and control in NOTED:
         operations = (*operations_of(record), Operation(control, by, machine.now_ms))
-        if not isinstance(record, OperatedRecord):
-            record = OperatedRecord(*astuple(record))
+        if not isinstance(record, AuditedRecord):
+            record = AuditedRecord(*astuple(record))
         noted = record.with_(operations=operations[-OPERATIONS_MAX:])
         machine.put(write_invocation(invocation, noted))
 
@@ -67,11 +71,11 @@ def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
 
 def is_restarted(record: InvocationRecord) -> bool:
     """Before format 4, a restart left only a note, on the former invocation and on the new one."""
-    notes = sum(one.control is Control.RESTART_AS_NEW for one in operations_of(record))
+    notes = sum(one.control is ControlAction.RESTART_AS_NEW for one in operations_of(record))
     return restarted_as(record) is not None or notes > (record.restarted_from is not None)
 
 
-def result_of(machine: Machine, request: Restart) -> RawInvocationId | None:
+def result_of(machine: ApplyContext, request: Restart) -> RawInvocationId | None:
     """The invocation that this very request has created, if it was applied before."""
     record = read_invocation(machine.rows, request.invocation)
     if isinstance(record, RestartedRecord) and record.restart_request == request.new_invocation:
@@ -79,7 +83,7 @@ def result_of(machine: Machine, request: Restart) -> RawInvocationId | None:
     return None
 
 
-def note_restart(machine: Machine, request: Restart, new: RawInvocationId) -> None:
+def note_restart(machine: ApplyContext, request: Restart, new: RawInvocationId) -> None:
     """Link the former invocation to the new one, unless it was deleted meanwhile."""
     record = read_invocation(machine.rows, request.invocation)
     if record is not None and record.stage is Stage.COMPLETED:

@@ -53,7 +53,7 @@ class Phase(IntEnum):
     FINISHED = 7
 
 
-class StageFacts(msgspec.Struct, frozen=True):
+class StageSpec(msgspec.Struct, frozen=True):
     """One row of `STAGES`."""
 
     text: str
@@ -69,39 +69,39 @@ class StageFacts(msgspec.Struct, frozen=True):
 _SCHEDULED, _INBOXED, _INVOKED, _SUSPENDED, _PAUSED, _COMPLETED, _READY = Stage
 
 STAGES: Final = {
-    _SCHEDULED: StageFacts(
+    _SCHEDULED: StageSpec(
         "scheduled", ("scheduled",), "inbox", (Phase.DELAYED,), (_INBOXED, _INVOKED, _COMPLETED)
     ),
-    _INBOXED: StageFacts(
+    _INBOXED: StageSpec(
         "inboxed",
         ("pending",),
         "inbox",
         (Phase.LOCKED_OUT, Phase.IN_LINE),
         (_INBOXED, _INVOKED, _COMPLETED),
     ),
-    _INVOKED: StageFacts(
+    _INVOKED: StageSpec(
         "invoked",
         ("ready", "running", "backing-off"),
         "running",
         (Phase.RUNNING,),
         (_INVOKED, _SUSPENDED, _PAUSED, _READY, _COMPLETED),
     ),
-    _SUSPENDED: StageFacts(
+    _SUSPENDED: StageSpec(
         "suspended",
         ("suspended",),
         "suspended",
         (Phase.SUSPENDED,),
         (_INVOKED, _READY, _PAUSED, _COMPLETED),
     ),
-    _PAUSED: StageFacts(
+    _PAUSED: StageSpec(
         "paused", ("paused",), "paused", (Phase.PAUSED,), (_INVOKED, _READY, _COMPLETED)
     ),
-    _READY: StageFacts(
+    _READY: StageSpec(
         "invoked",
         ("ready",),
         "inbox",
         (Phase.IN_LINE, Phase.BACKING_OFF),
         (_READY, _INVOKED, _PAUSED, _COMPLETED),
     ),
-    _COMPLETED: StageFacts("completed", ("completed",), "finished", (Phase.FINISHED,), ()),
+    _COMPLETED: StageSpec("completed", ("completed",), "finished", (Phase.FINISHED,), ()),
 }

@@ -18,20 +18,20 @@ from restate_node.protocol.partition.rows.tables import (
     TableReader,
     successor,
 )
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.execution.invocations import (
     Caller,
     Origin,
     Outcome,
     RawInvocationId,
     Retention,
-    Stop,
+    TerminationKind,
     id_text,
 )
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.targets import Target
 from restate_node.types.execution.trace_context import InvocationTrace
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.decoding import UNDECODABLE, is_newer
 from restate_node.types.wal import Pinned
 
@@ -121,18 +121,18 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """What an operator has done to an invocation."""
 
-    control: Control
+    control: ControlAction
     by: str
     at_ms: int
 
 
-class OperatedRecord(InvocationRecord, frozen=True):
+class AuditedRecord(InvocationRecord, frozen=True):
     """A record with operations (format 3). It has its own class, so other rows stay as they are."""
 
     operations: tuple[Operation, ...] = ()
 
 
-class RestartedRecord(OperatedRecord, frozen=True):
+class RestartedRecord(AuditedRecord, frozen=True):
     """An ended invocation that was restarted. Since format 4."""
 
     restarted_as: RawInvocationId | None = None
@@ -141,12 +141,12 @@ class RestartedRecord(OperatedRecord, frozen=True):
     """`wal.Restart.new_invocation`, which recognises a repetition of that request."""
 
 
-class MarkedRecord(RestartedRecord, frozen=True):
+class ExtendedRecord(RestartedRecord, frozen=True):
     """An invocation that was stopped, has ended with 409, was in a batch, or has a stream. Since
     format 5.
     """
 
-    stop: Stop | None = None
+    stop: TerminationKind | None = None
     """Final once it has ended. Read it with `stops.stop_of`."""
     batch: int | None = None
     """The last batch that has changed it."""
@@ -154,7 +154,7 @@ class MarkedRecord(RestartedRecord, frozen=True):
     """A batch has cancelled it, in place of the next cancellation that a caller sends."""
 
 
-class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class _RecordPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first fields of a record."""
 
     stage: int
@@ -162,13 +162,13 @@ class _Beginning(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(InvocationRecord)
-_operated_decoder = msgspec.msgpack.Decoder(OperatedRecord)
+_operated_decoder = msgspec.msgpack.Decoder(AuditedRecord)
 _restarted_decoder = msgspec.msgpack.Decoder(RestartedRecord)
-_marked_decoder = msgspec.msgpack.Decoder(MarkedRecord)
+_marked_decoder = msgspec.msgpack.Decoder(ExtendedRecord)
 _longer_decoders = _operated_decoder, _restarted_decoder, _marked_decoder
-_MARKED: Final = b"\xdc" + len(MarkedRecord.__struct_fields__).to_bytes(2)
+_MARKED: Final = b"\xdc" + len(ExtendedRecord.__struct_fields__).to_bytes(2)
 """How msgpack begins an array of its length. Each write to a stream reads such a record."""
-_beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
+_beginning_decoder = msgspec.msgpack.Decoder(_RecordPrefix)
 
 
 def read_invocation(tables: TableReader, invocation: RawInvocationId) -> InvocationRecord | None:
@@ -190,7 +190,7 @@ def write_invocation(invocation: RawInvocationId, record: InvocationRecord | Non
 
 
 def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationRecord:
-    """Decode a row. Raises CorruptTable, NewerFormat."""
+    """Decode a row. Raises CorruptTable, UnsupportedFormat."""
     try:
         return _decoder.decode(raw)
     except UNDECODABLE as error:
@@ -201,7 +201,7 @@ def decode_invocation(invocation: RawInvocationId, raw: bytes) -> InvocationReco
 
 
 def stage_of(key: bytes, raw: bytes) -> int:
-    """The stage of a row, without decoding all of it. Raises CorruptTable, NewerFormat."""
+    """The stage of a row, without decoding all of it. Raises CorruptTable, UnsupportedFormat."""
     try:
         return _beginning_decoder.decode(raw).stage
     except UNDECODABLE as error:
@@ -210,7 +210,7 @@ def stage_of(key: bytes, raw: bytes) -> int:
 
 def _unreadable(invocation: RawInvocationId, error: Exception) -> Exception:
     if is_newer(error):
-        return NewerFormat(
+        return UnsupportedFormat(
             f"{id_text(invocation)} was written by a newer release of restate-node: start that "
             "release, or a newer one"
         )

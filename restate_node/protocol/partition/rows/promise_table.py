@@ -36,7 +36,7 @@ class PromiseRecord(msgspec.Struct, frozen=True, array_like=True):
     waiters: tuple[PromiseWaiter, ...] = ()
 
 
-class DatedPromise(PromiseRecord, frozen=True):
+class TimestampedPromise(PromiseRecord, frozen=True):
     """Since format 4. It is a class of its own, so that other rows stay as they are."""
 
     entries: int | None = None
@@ -44,13 +44,13 @@ class DatedPromise(PromiseRecord, frozen=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decoder = msgspec.msgpack.Decoder(DatedPromise)
+_decoder = msgspec.msgpack.Decoder(TimestampedPromise)
 
 
-def read_promise(tables: TableReader, owner: StateOwner, name: str) -> DatedPromise:
+def read_promise(tables: TableReader, owner: StateOwner, name: str) -> TimestampedPromise:
     """A promise without a row is open."""
     raw = tables.get(owner_prefix(PROMISE, owner) + name.encode())
-    return DatedPromise() if raw is None else decode_promise(raw)
+    return TimestampedPromise() if raw is None else decode_promise(raw)
 
 
 def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutation:
@@ -58,14 +58,14 @@ def write_promise(owner: StateOwner, name: str, record: PromiseRecord) -> Mutati
     return Mutation(owner_prefix(PROMISE, owner) + name.encode(), _encode(record))
 
 
-def promises_of(tables: TableReader, owner: StateOwner) -> Iterator[tuple[str, DatedPromise]]:
+def promises_of(tables: TableReader, owner: StateOwner) -> Iterator[tuple[str, TimestampedPromise]]:
     """The promises of a workflow, with their names."""
     prefix = owner_prefix(PROMISE, owner)
     for key, raw in rows_of(tables, prefix):
         yield key[len(prefix) :].decode(), decode_promise(raw)
 
 
-def decode_promise(raw: bytes) -> DatedPromise:
+def decode_promise(raw: bytes) -> TimestampedPromise:
     """Decode a row. Raises CorruptTable."""
     try:
         return _decoder.decode(raw)

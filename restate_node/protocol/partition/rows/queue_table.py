@@ -46,7 +46,7 @@ class StatePatch(msgspec.Struct, frozen=True, array_like=True):
     queued_at_ms: int = 0
 
 
-class Waiting(msgspec.Struct, frozen=True, gc=False):
+class InboxEntry(msgspec.Struct, frozen=True, gc=False):
     """A position in an inbox. Without an invocation, it belongs to a state patch."""
 
     owner: StateOwner
@@ -101,7 +101,7 @@ def read_patch(tables: TableReader, owner: StateOwner, number: int) -> StatePatc
         raise CorruptTable(f"malformed state patch: {error}") from None
 
 
-def first_waiting(tables: TableReader, owner: StateOwner, after: int = -1) -> Waiting | None:
+def first_waiting(tables: TableReader, owner: StateOwner, after: int = -1) -> InboxEntry | None:
     """The first entry of the inbox after that number."""
     end = successor(owner_prefix(INBOX, owner))
     for key, value in tables.scan(_key(INBOX, owner, after + 1), end, rows_max=1):
@@ -109,13 +109,13 @@ def first_waiting(tables: TableReader, owner: StateOwner, after: int = -1) -> Wa
     return None
 
 
-def decode_waiting(key: bytes, value: bytes) -> Waiting:
+def decode_waiting(key: bytes, value: bytes) -> InboxEntry:
     """Decode a row of an inbox. Raises CorruptTable."""
     owner, position = owner_in(key)
     if len(key) != position + _NUMBER.size:
         raise CorruptTable(f"malformed key {key.hex()} of an inbox")
     invocation = RawInvocationId(value) if value else None
-    return Waiting(owner, _NUMBER.unpack_from(key, position)[0], invocation)
+    return InboxEntry(owner, _NUMBER.unpack_from(key, position)[0], invocation)
 
 
 def _key(kind: bytes, owner: StateOwner, number: int) -> bytes:

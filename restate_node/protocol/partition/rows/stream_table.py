@@ -8,7 +8,7 @@
     sm | invocation | i                              text is missing
     sm | invocation | k | part 0 step 0 first u32    a passage that is kept      Passage
 
-Invariant: an invocation with these rows has a `MarkedRecord`. So other calls never read them.
+Invariant: an invocation with these rows has an `ExtendedRecord`. So other calls never read them.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@
     q… | …                                 see `flow.tree` and `flow.rule_table`
     bp | …   bc | …                        see `backlog_table`
     bm | producer                          see `bookmark_table`
-    co | …                                 see `carried_table`
+    co | …                                 see `workflow_transfer_table`
     sm | …                                 see `stream_table`
     xi | …                                 see `invocation_index`
     xr | invocation                        see `large_results`
@@ -59,7 +59,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from restate_node.protocol.dedup import SELF, Number, Producer, Self
+from restate_node.protocol.dedup import SELF, Number, Producer, SelfProducer
 from restate_node.types.data_format import Format
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, PartitionId, Version
 from restate_node.types.log.offsets import Lsn
@@ -179,7 +179,7 @@ def _highest_numbers(
 def _dedup_key(partition: PartitionId, producer: Producer) -> bytes:
     prefix = DEDUP + _U64.pack(partition)
     match producer:
-        case Self():
+        case SelfProducer():
             return prefix + _SELF
         case bytes():
             return prefix + _INGRESS + producer

@@ -19,7 +19,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.protocol.partition.rows.carried_table import CARRIED
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
 from restate_node.protocol.partition.rows.journal_table import ENTRY
 from restate_node.protocol.partition.rows.outbox_table import OUTBOX
@@ -27,6 +26,7 @@ from restate_node.protocol.partition.rows.promise_table import PROMISE
 from restate_node.protocol.partition.rows.tables import STATE, CorruptTable, Mutation, TableReader
 from restate_node.protocol.partition.rows.timer_table import Timer, without_timer
 from restate_node.protocol.partition.rows.transaction import Transaction
+from restate_node.protocol.partition.rows.workflow_transfer_table import CARRIED
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import LargeValue, Piece, Reference, reference_in
 from restate_node.types.execution.timers import TimerKind

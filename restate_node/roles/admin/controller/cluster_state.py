@@ -29,7 +29,7 @@ import msgspec
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol.controller.turn import rest_s
+from restate_node.protocol.controller.election import rest_s
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind

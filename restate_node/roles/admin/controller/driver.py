@@ -6,7 +6,7 @@
     processors' states ─────┤                          └─▶ ControlProcessors to workers
     epoch metadata, targets ┘
 
-Every admin node runs one. `protocol.controller.turn` decides which is *the* controller, and the
+Every admin node runs one. `protocol.controller.election` decides which is *the* controller, and the
 others do nothing. For a moment, two nodes may act as controller. Versions guard what they write,
 and if both order workers to lead a partition, the worst effect is another epoch. A controller
 remembers the leaders that it appointed; a new controller learns them from the processors that lead.
@@ -41,7 +41,8 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.controller import cluster_view
 from restate_node.protocol.controller.cluster_view import ClusterView, ProcessorMode
-from restate_node.protocol.controller.founding import why_wait
+from restate_node.protocol.controller.election import controller_of, rest_s
+from restate_node.protocol.controller.initial_placement import why_wait
 from restate_node.protocol.controller.leaders import AppointLeader
 from restate_node.protocol.controller.placement import (
     CompleteReconfiguration,
@@ -51,7 +52,6 @@ from restate_node.protocol.controller.placement import (
     plan,
     unplaceable,
 )
-from restate_node.protocol.controller.turn import controller_of, rest_s
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterStateCollector
 from restate_node.roles.admin.controller.epochs import EpochKeeper, Placement
 from restate_node.roles.admin.controller.instructions import Instructions

@@ -11,7 +11,12 @@ from typing import Protocol
 
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
-from restate_node.types.messages.gossip import BrokenLink, DiskVerdicts, Leadership, NodeLiveness
+from restate_node.types.messages.gossip import (
+    BrokenLink,
+    Leadership,
+    NodeLiveness,
+    NodesByDiskHealth,
+)
 
 
 class Liveness(Protocol):
@@ -27,7 +32,7 @@ class Liveness(Protocol):
     def leaders(self) -> Watch[Mapping[PartitionId, Leadership]]: ...
 
     @property
-    def disks(self) -> Watch[DiskVerdicts]: ...
+    def disks(self) -> Watch[NodesByDiskHealth]: ...
 
     def state_of(self, node: PlainNodeId) -> NodeLiveness: ...
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from restate_node.protocol.controller.cluster_view import ClusterView
-from restate_node.protocol.controller.replica_sets import WantedReplicas, wanted_replica_sets
+from restate_node.protocol.controller.replica_sets import DesiredReplicas, wanted_replica_sets
 from restate_node.protocol.log.placement import Keep, judge_log
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, nodes_text
 from restate_node.types.log.chains import Chain, Logs, ReplicatedSegment, SealMarker
@@ -76,7 +76,7 @@ def _segment_text(chain: Chain) -> str:
 
 
 def _plan_partition(
-    view: ClusterView, partition: PartitionId, wanted: WantedReplicas | None
+    view: ClusterView, partition: PartitionId, wanted: DesiredReplicas | None
 ) -> Planned:
     epoch = view.epochs.get(partition)
     latest = None if epoch is None else epoch.next or epoch.placed
@@ -91,7 +91,7 @@ def _plan_partition(
     return Planned(present, following, _why_moved(latest, wanted))
 
 
-def _why_moved(latest: ReplicaSetConfiguration | None, wanted: WantedReplicas) -> str:
+def _why_moved(latest: ReplicaSetConfiguration | None, wanted: DesiredReplicas) -> str:
     if latest is None:
         return "the partition has no replicas yet"
     if latest.replication != wanted.replication:

@@ -13,7 +13,7 @@ import msgspec
 from restate_node.roles.admin.registry import DeploymentChange, SchemaRegistry
 from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
 from restate_node.roles.admin.replay.uses import deployment_uses
-from restate_node.types.execution.replay_documents import (
+from restate_node.types.execution.replay_models import (
     CheckDeployment,
     CheckPage,
     MoveInvocations,

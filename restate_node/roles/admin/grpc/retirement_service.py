@@ -20,7 +20,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
-from restate_node.protocol.controller.retirement import Retirement, Step, joint_steps
+from restate_node.protocol.controller.retirement import Retirement, RetirementStep, joint_steps
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness, dead_in
 from restate_node.types.cluster.metadata import MetadataKind
@@ -33,8 +33,8 @@ from restate_node.types.messages.grpc_status import (
 )
 from restate_node.types.messages.metadata import (
     ChangeReply,
-    ChangeVerdict,
     RemoveFromMetadataCluster,
+    VoterChangeStatus,
 )
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
@@ -102,21 +102,21 @@ class RetirementService:
         dead = dead_in(self._liveness.states.value)
         return Retirement(known[left[0]], nodes, logs, table, epochs, dead, frozenset(left[1:]))
 
-    async def _take(self, step: Step, retirement: Retirement) -> None:
+    async def _take(self, step: RetirementStep, retirement: Retirement) -> None:
         node = retirement.node
         match step:
-            case Step.DRAIN:
+            case RetirementStep.DRAIN:
                 await self._replace(retirement, retirement.all_drained())
-            case Step.OPEN_SEGMENTS:
+            case RetirementStep.OPEN_SEGMENTS:
                 await self._extend_logs(retirement)
-            case Step.RELEASE:
+            case RetirementStep.RELEASE:
                 gone = replace(node, storage_state=StorageState.GONE)
                 await self._replace(retirement, {node.id: gone})
-            case Step.VOTE:
+            case RetirementStep.VOTE:
                 await self._remove_vote(retirement)
-            case Step.REMOVAL:
+            case RetirementStep.REMOVAL:
                 await self._edit([node], lambda nodes: nodes.removed(node.id, nodes.modified_at))
-            case Step.LEADERS | Step.REPLICAS | Step.OLD_SEGMENTS:
+            case RetirementStep.LEADERS | RetirementStep.REPLICAS | RetirementStep.OLD_SEGMENTS:
                 return
             case _:
                 assert_never(step)
@@ -141,9 +141,9 @@ class RetirementService:
         ):
             if not isinstance(reply, ChangeReply):
                 continue
-            if reply.verdict in (ChangeVerdict.DONE, ChangeVerdict.NOT_A_VOTER):
+            if reply.verdict in (VoterChangeStatus.DONE, VoterChangeStatus.NOT_A_VOTER):
                 return
-            if reply.verdict is not ChangeVerdict.NOT_LEADER:
+            if reply.verdict is not VoterChangeStatus.NOT_LEADER:
                 reason = reply.reason
         raise GrpcError(StatusCode.INTERNAL, f"N{order.node} is still a voter: {reason}")
 

@@ -12,7 +12,7 @@ import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
-from restate_node.types.execution.schedule_documents import NewSchedule, ScheduleView
+from restate_node.types.execution.schedule_models import NewSchedule, ScheduleView
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.texts.decoding import UNDECODABLE, with_choices
 from restate_node.wire.pb.schedules_pb2 import Document, Named

@@ -17,8 +17,8 @@ import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.invocation.chains import ChainRow
-from restate_node.protocol.invocation.repeated_calls import Repetition, Restarts
+from restate_node.protocol.invocation.call_chains import ChainRow
+from restate_node.protocol.invocation.repeated_calls import RestartEffect, RestartGraph
 from restate_node.roles.admin.call_chains import with_callers, with_journals
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.sql.engine import QueryEngine
@@ -26,8 +26,8 @@ from restate_node.roles.admin.sql.errors import QueryFailed
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.runtime.ports import Clock
 from restate_node.types.execution.batches import BatchAction
-from restate_node.types.execution.failure_texts import headline
-from restate_node.types.execution.selections import Status, stopped_sql
+from restate_node.types.execution.failure_messages import headline
+from restate_node.types.execution.invocation_filters import Status, stopped_sql
 from restate_node.types.texts.timestamps import moment_text
 
 Row: TypeAlias = dict[str, Any]
@@ -109,11 +109,11 @@ class Activity:
         """Without the calls that the restart of a caller repeats."""
         links = msgspec.convert(failed, list[ChainRow])
         try:
-            restarts = Restarts(await with_callers(self._controls, BatchAction.RESTART, links))
+            restarts = RestartGraph(await with_callers(self._controls, BatchAction.RESTART, links))
             found = await with_journals(self._controls, restarts, restarts.repetition, links)
         except Unanswered as unanswered:
             raise QueryFailed(f"cannot check the invocations: {unanswered}; try again") from None
-        return [row for row in failed if found[row["id"]] is not Repetition.REPEATED]
+        return [row for row in failed if found[row["id"]] is not RestartEffect.REPEATED]
 
     async def _rows(self, sql: str) -> list[Row]:
         async with aclosing(self._engine.query(sql, ResultFormat.JSON)) as chunks:

@@ -40,7 +40,7 @@ from restate_node.protocol.diagnosis.judge import judge
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
 from restate_node.protocol.schedules.definition import next_runs
-from restate_node.protocol.schedules.timetable import InvalidSchedule
+from restate_node.protocol.schedules.recurrence import InvalidSchedule
 from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.cluster_map import cluster_map
@@ -59,7 +59,7 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.diagnosis.facts import ClusterFacts
-from restate_node.types.execution.schedule_documents import NewSchedule
+from restate_node.types.execution.schedule_models import NewSchedule
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.execution.selections import Selection
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode

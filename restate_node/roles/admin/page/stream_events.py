@@ -15,7 +15,7 @@ from starlette.responses import Response, StreamingResponse
 from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
 from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.invocation.stream_reading import NoStream, StreamReading
+from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
 from restate_node.roles.admin.rest.exchange import RequestRefused
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import parse_id_text
@@ -39,7 +39,7 @@ class StreamEvents:
         """With 204 a browser stops connecting."""
         given, last_id = request.query_params.get("id", ""), request.headers.get(RESUME_HEADER, "")
         try:
-            reading = StreamReading(
+            reading = StreamCursor(
                 parse_id_text(given), self.fingerprint, last_id, wants_status=True
             )
             if reading.has_ended or not self.cluster_format.has(Feature.STREAMS):
@@ -47,7 +47,7 @@ class StreamEvents:
             first = await next_events(self.calls, reading)
         except ValueError as error:
             raise RequestRefused(400, str(error)) from None
-        except NoStream as missing:
+        except StreamUnavailable as missing:
             raise RequestRefused(missing.status, str(missing)) from None
         except Unanswered as error:
             raise RequestRefused(503, str(error)) from None
@@ -56,7 +56,7 @@ class StreamEvents:
         return StreamingResponse(body, headers=encoder.headers)
 
     async def _events(
-        self, request: Request, reading: StreamReading, first: bytes, encoder: ResponseEncoder
+        self, request: Request, reading: StreamCursor, first: bytes, encoder: ResponseEncoder
     ) -> AsyncIterator[bytes]:
         yield encoder.encode(OPENING + first)
         while not reading.has_ended and self.is_ready() and not await request.is_disconnected():

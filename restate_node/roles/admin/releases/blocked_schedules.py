@@ -19,7 +19,7 @@ from restate_node.roles.admin.replay.stored import PAUSED
 from restate_node.types.execution.incidents import CHECKS, RECONCILER
 from restate_node.types.execution.invocations import RawInvocationId, parse_id_text
 from restate_node.types.execution.schema import Deployment
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 
 logger = structlog.get_logger(__name__)
 
@@ -56,7 +56,7 @@ async def _unblock(
     if not (has_failed_before or by in CHECKS):
         return
     if await checks.move_one(run, code):
-        await controls.control(ControlRequest(Control.RESUME, run, by=RECONCILER))
+        await controls.control(ControlRequest(ControlAction.RESUME, run, by=RECONCILER))
         logger.info("paused run of a schedule continues on new code", schedule=name)
     elif await checks.schedules.detach(name, run):
         logger.warning("schedule no longer waits for its paused run", schedule=name)

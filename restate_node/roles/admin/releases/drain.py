@@ -42,10 +42,10 @@ from restate_node.types.execution.incidents import (
     RECONCILER,
 )
 from restate_node.types.execution.invocations import parse_id_text
-from restate_node.types.execution.replay_documents import MoveInvocations
+from restate_node.types.execution.replay_models import MoveInvocations
 from restate_node.types.execution.replays import Verdict
 from restate_node.types.execution.schema import Deployment, Schema
-from restate_node.types.messages.invocations import Control, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
@@ -232,7 +232,7 @@ class _Move:
 
 
 async def _resume(context: ReleaseContext, invocation: str) -> bool:
-    request = ControlRequest(Control.RESUME, parse_id_text(invocation), by=RECONCILER)
+    request = ControlRequest(ControlAction.RESUME, parse_id_text(invocation), by=RECONCILER)
     return (await context.controls.control(request)).status is ControlStatus.DONE
 
 

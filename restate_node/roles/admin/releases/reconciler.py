@@ -16,7 +16,11 @@ from typing import Any, Final
 import structlog
 
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.schema_registration import (
+    RegistrationRejection,
+    RegistrationResult,
+    RejectionKind,
+)
 from restate_node.protocol.workers.releases import (
     Application,
     application_named,
@@ -86,12 +90,12 @@ class Reconciler:
         registry = self._context.registry
         changes: list[tuple[Application, str, str]] = []
 
-        def decide(schema: Schema) -> Registered | RegistrationRefusal:
+        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
             changes.clear()
             if (found := application_named(schema, name)) is None:
-                return RegistrationRefusal(RefusalKind.NOT_FOUND, "the application was removed")
+                return RegistrationRejection(RejectionKind.NOT_FOUND, "the application was removed")
             if (change := self._context.rollout(found).next_route()) is None:
-                return Registered(schema, found.versions[found.current], is_new=False)
+                return RegistrationResult(schema, found.versions[found.current], is_new=False)
             changes.append((found, *change))
             return route(schema, found, *change)
 

@@ -51,18 +51,18 @@ from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Feature
-from restate_node.types.execution.incidents import Stranding
+from restate_node.types.execution.incidents import StrandedReason
 from restate_node.types.execution.invocations import (
     RawInvocationId,
     id_text,
     parse_id_text,
     partition_key_of_id,
 )
-from restate_node.types.execution.replay_documents import (
+from restate_node.types.execution.replay_models import (
     CheckDeployment,
     CheckPage,
     CheckReport,
-    MisfitGroup,
+    MismatchGroup,
     MoveInvocations,
     SkippedHandler,
     Subject,
@@ -70,14 +70,14 @@ from restate_node.types.execution.replay_documents import (
 from restate_node.types.execution.replays import (
     EXPLICIT_RECOVERY,
     Journal,
-    Misfit,
-    MisfitCause,
-    Skipped,
+    Mismatch,
+    MismatchCause,
+    ReplaySkipped,
     Verdict,
 )
 from restate_node.types.execution.schema import CONNECTED, Deployment, Schema
-from restate_node.types.messages.invocations import Controlled, ControlStatus
-from restate_node.types.messages.journals import MoveInvocation, StrandInvocation
+from restate_node.types.messages.invocations import ControlReply, ControlStatus
+from restate_node.types.messages.journals import MoveInvocation, PauseStrandedInvocation
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.texts.textual_ids import IdKind, parse_id
 from restate_node.types.wal import Repinning
@@ -94,8 +94,8 @@ MOVE_PAUSES_S: Final = (0.05, 0.25)
 """Before an invocation that has changed is checked again."""
 _SCHEDULED: Final = STAGES[Stage.SCHEDULED].text
 _SUBJECTS: Final[dict[str, Subject]] = {_SCHEDULED: "delayed", COMPLETED: "completed"}
-_BUSY: Final = Misfit(MisfitCause.BUSY, "its handler is working: move it later")
-_ENDED: Final = Skipped("it has ended")
+_BUSY: Final = Mismatch(MismatchCause.BUSY, "its handler is working: move it later")
+_ENDED: Final = ReplaySkipped("it has ended")
 """Reports omit these."""
 
 Act: TypeAlias = Callable[[Journal, Verdict], Awaitable[Verdict]]
@@ -226,7 +226,7 @@ class Checks:
                 verdict = scope.obstacle(target.service, target.handler)
                 replayer = Replayer(self.transport, self.in_thread)
                 verdict = verdict or await replayer.proof(journal, code, None)
-                if journal.paused_by is None and isinstance(verdict, Misfit) and verdict.doubt:
+                if journal.paused_by is None and isinstance(verdict, Mismatch) and verdict.doubt:
                     verdict = None
                 if source != code.id:
                     verdict = await self._pin(scope, False, journal, verdict)
@@ -235,11 +235,13 @@ class Checks:
 
     async def pause(self, invocation: str, deployment: str, reason: str, by: str) -> ControlStatus:
         """Pause an invocation that cannot continue, and announce it to log, `doctor` and hook."""
-        change = Stranding(parse_id_text(invocation), deployment, reason[:REASON_CHARACTERS_MAX])
+        change = StrandedReason(
+            parse_id_text(invocation), deployment, reason[:REASON_CHARACTERS_MAX]
+        )
         done = await self.calls.call(
             partition_key_of_id(change.invocation),
-            lambda partition: StrandInvocation(partition, change, by),
-            Controlled,
+            lambda partition: PauseStrandedInvocation(partition, change, by),
+            ControlReply,
         )
         return done.status
 
@@ -285,7 +287,7 @@ class Checks:
     async def _pin(
         self, scope: CheckScope, accepts_doubt: bool, journal: Journal, verdict: Verdict
     ) -> Verdict:
-        is_accepted = accepts_doubt and isinstance(verdict, Misfit) and verdict.doubt is not None
+        is_accepted = accepts_doubt and isinstance(verdict, Mismatch) and verdict.doubt is not None
         if verdict == EXPLICIT_RECOVERY:
             is_accepted = scope.stays_session(journal.target.service, journal.deployment)
         if verdict is not None and not is_accepted:
@@ -295,7 +297,7 @@ class Checks:
         done = await self.calls.call(
             partition_key_of_id(journal.invocation),
             lambda partition: MoveInvocation(partition, change),
-            Controlled,
+            ControlReply,
         )
         if done.status in (ControlStatus.DONE, ControlStatus.ALREADY):
             return None
@@ -334,9 +336,9 @@ class _Page:
             service, *_, handler = view.target.split("/")
             if view.status != "ended" and scope.concerns(service, None):
                 misfit = scope.obstacle(service, handler)
-                if isinstance(misfit, Misfit):
+                if isinstance(misfit, Mismatch):
                     name, home = f"{service}/{handler}", scope.home_of(service, None)
-                    group = MisfitGroup(name, "schedule", home, misfit, 1, [view.name])
+                    group = MismatchGroup(name, "schedule", home, misfit, 1, [view.name])
                     self._report.add_misfits(group)
 
     async def fill(self, completed_max: int) -> CheckPage:
@@ -416,7 +418,7 @@ class _Page:
             async with self._stored.journal(_invocation(one.id)) as journal:
                 return _ENDED if journal is None else await self._verdict_of(one, journal)
         except JournalTooLarge as error:
-            return Misfit(MisfitCause.TOO_LARGE, str(error))
+            return Mismatch(MismatchCause.TOO_LARGE, str(error))
 
     async def _verdict_of(self, one: Listed, journal: Journal) -> Verdict:
         scope, target = self._scope, journal.target
@@ -438,9 +440,9 @@ class _Page:
     def _add(self, one: Listed, verdict: Verdict) -> None:
         report, name = self._report, f"{one.service}/{one.handler}"
         subject = _SUBJECTS.get(one.status, "open")
-        if isinstance(verdict, Misfit):
+        if isinstance(verdict, Mismatch):
             home = self._scope.home_of(one.service, one.pinned)
-            report.add_misfits(MisfitGroup(name, subject, home, verdict, 1, [one.id]))
+            report.add_misfits(MismatchGroup(name, subject, home, verdict, 1, [one.id]))
         elif verdict is None and subject == "completed":
             report.completed_fit += 1
         elif verdict is None:
@@ -458,7 +460,7 @@ async def _all_pages(page_after: Callable[[str | None], Awaitable[CheckPage]]) -
 
 
 def _is_unproven(verdict: Verdict) -> bool:
-    return verdict == EXPLICIT_RECOVERY or (isinstance(verdict, Misfit) and bool(verdict.doubt))
+    return verdict == EXPLICIT_RECOVERY or (isinstance(verdict, Mismatch) and bool(verdict.doubt))
 
 
 def _text(position: Position | _MovePosition) -> str:

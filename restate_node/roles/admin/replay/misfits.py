@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from restate_node.protocol.invocation.endings import OTHER_WAIT
+from restate_node.protocol.invocation.replay_continuation import OTHER_WAIT
 from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.replay.checks import Checks
@@ -21,13 +21,15 @@ from restate_node.runtime.terminal import visible
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT
 from restate_node.types.execution.invocations import id_text, parse_id_text
-from restate_node.types.execution.replay_documents import (
-    CheckDeployment,
-    CheckReport,
-    MisfitGroup,
+from restate_node.types.execution.replay_models import CheckDeployment, CheckReport, MismatchGroup
+from restate_node.types.execution.replays import (
+    InconclusiveReason,
+    Journal,
+    Mismatch,
+    MismatchCause,
+    Verdict,
 )
-from restate_node.types.execution.replays import Doubt, Journal, Misfit, MisfitCause, Verdict
-from restate_node.types.messages.invocations import Control
+from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.plurals import counted
 
 IDS_MAX: Final = 3
@@ -51,13 +53,15 @@ async def pause_misfits(
 
     async def resume(journal: Journal, verdict: Verdict) -> Verdict:
         nonlocal resumed
-        doubt = verdict.doubt if isinstance(verdict, Misfit) else None
+        doubt = verdict.doubt if isinstance(verdict, Mismatch) else None
         if journal.paused_by not in (CHECK, CHECK_OF_WAIT) or not (verdict is None or doubt):
             return verdict
-        if doubt == Doubt.END or journal.paused_by == CHECK_OF_WAIT:
+        if doubt == InconclusiveReason.END or journal.paused_by == CHECK_OF_WAIT:
             held.append(id_text(journal.invocation))
         else:
-            await controls.control(ControlRequest(Control.RESUME, journal.invocation, by=CHECK))
+            await controls.control(
+                ControlRequest(ControlAction.RESUME, journal.invocation, by=CHECK)
+            )
             resumed += 1
         return None
 
@@ -73,7 +77,7 @@ async def pause_misfits(
 
 
 async def _pause(
-    checks: Checks, controls: InvocationControl, deployment: str, group: MisfitGroup
+    checks: Checks, controls: InvocationControl, deployment: str, group: MismatchGroup
 ) -> None:
     by = CHECK_OF_WAIT if group.misfit == OTHER_WAIT else CHECK
 
@@ -81,14 +85,14 @@ async def _pause(
         if checks.cluster_format.has(Feature.ANNOUNCED_MISFITS):
             await checks.pause(one, deployment, f"the new code does not fit: {group.misfit}", by)
         else:
-            await controls.control(ControlRequest(Control.PAUSE, parse_id_text(one), by=by))
+            await controls.control(ControlRequest(ControlAction.PAUSE, parse_id_text(one), by=by))
 
     for start in range(0, len(group.ids), PAUSES_AT_ONCE):
         await asyncio.gather(*map(pause, group.ids[start : start + PAUSES_AT_ONCE]))
 
 
 def _lines(
-    found: Sequence[MisfitGroup], resumed: int, held: Sequence[str], program: str
+    found: Sequence[MismatchGroup], resumed: int, held: Sequence[str], program: str
 ) -> list[str]:
     groups = [group for group in found if group.misfit.doubt is None]
     lines = [visible(_line(group, program)) for group in groups[:LINES_MAX]]
@@ -108,9 +112,9 @@ def _lines(
     return lines
 
 
-def _line(group: MisfitGroup, program: str) -> str:
+def _line(group: MismatchGroup, program: str) -> str:
     misfit = group.misfit
-    is_explained = misfit.cause is MisfitCause.DIFFERS or not misfit.detail
+    is_explained = misfit.cause is MismatchCause.DIFFERS or not misfit.detail
     reason = str(misfit) if is_explained else f"{misfit} ({misfit.detail})"
     if not misfit.cause.is_certain:
         again = f"{program} deployments check {group.deployment}"
@@ -119,13 +123,13 @@ def _line(group: MisfitGroup, program: str) -> str:
     return f"{group.handler}: {what}: {reason}. Undo the change, or: {program} {_remedy(group)}"
 
 
-def _remedy(group: MisfitGroup) -> str:
+def _remedy(group: MismatchGroup) -> str:
     if group.subject == "schedule":
         return f"schedules delete {group.ids[0]}"
     if group.count <= IDS_MAX:
         return f"invocations kill {' '.join(group.ids)}"
     service, handler = group.handler.split("/")
     selected = f"--service {service} --handler {handler}"
-    if group.misfit.cause is not MisfitCause.GONE:
+    if group.misfit.cause is not MismatchCause.GONE:
         selected += " --status paused"
     return f"invocations kill {selected}"

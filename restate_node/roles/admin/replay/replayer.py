@@ -9,7 +9,7 @@ of that handler. The Python SDK reveals it without running the handler: with exp
 reads all steps first, and closes the stream at an unreadable one. Otherwise it never reads that
 step, which follows the fence.
 
-Drives `replay`, `endings` and `stored_input` of `protocol.invocation`.
+Drives `replay`, `endings` and `input_compatibility` of `protocol.invocation`.
 """
 
 from __future__ import annotations
@@ -26,36 +26,36 @@ from msgspec.structs import replace
 
 from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
 from restate_node.protocol.invocation.check_scope import obstacle_to_replay, version_of
-from restate_node.protocol.invocation.endings import (
+from restate_node.protocol.invocation.input_compatibility import input_misfit
+from restate_node.protocol.invocation.replay import Answer, Replay, has_progress
+from restate_node.protocol.invocation.replay_continuation import (
+    Continuation,
     Ending,
-    Goes,
-    Raises,
+    RetryableFailure,
     at_last_wait,
     by_record,
     compared,
 )
-from restate_node.protocol.invocation.replay import Answer, Replay, has_progress
 from restate_node.protocol.invocation.session import (
     AttemptFailed,
-    Awaiting,
+    AwaitHint,
     EntriesProposed,
     Session,
 )
-from restate_node.protocol.invocation.stored_input import input_misfit
 from restate_node.runtime.services import Exchange, ExchangeBroken, ServiceError, ServiceTransport
 from restate_node.types.execution.attempts import (
     PYTHON_SDK,
     AttemptFailure,
     ErrorCode,
-    SessionBegin,
+    SessionStart,
 )
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.replays import (
     CHECK_HEADER,
     EXPLICIT_RECOVERY,
     Journal,
-    Misfit,
-    MisfitCause,
+    Mismatch,
+    MismatchCause,
     Verdict,
 )
 from restate_node.types.execution.schema import Deployment, InputRules, Schema
@@ -117,23 +117,23 @@ class Replayer:
         if not isinstance(new, Ending):
             return new
         verdict = by_record(journal, new)
-        if verdict is None or own is None or (new is Goes.OUT and verdict.cause.is_certain):
+        if verdict is None or own is None or (new is Continuation.OUT and verdict.cause.is_certain):
             return verdict
         old = await self._ending(journal, own, f" on {own.id}")
         if isinstance(old, Ending):
             return compared(old, new)
         earlier = at_last_wait(journal)
-        if earlier is None or journal.awaiting is not None or isinstance(new, Raises):
+        if earlier is None or journal.awaiting is not None or isinstance(new, RetryableFailure):
             return verdict
         then = await self.proof(earlier, code, None)
-        return then if then is None or (isinstance(then, Misfit) and then.may_pass) else verdict
+        return then if then is None or (isinstance(then, Mismatch) and then.may_pass) else verdict
 
     async def verdict(self, journal: Journal, code: Deployment) -> Verdict:
         """Whether an exported journal passes in a test: it does unless it is known not to fit.
         Warns if a header that the export has hidden ends the replay.
         """
         found = await self.proof(journal, code, None)
-        if not isinstance(found, Misfit):
+        if not isinstance(found, Mismatch):
             return found
         if found.cause.is_certain and await self._meets_hidden_header(journal, code, found):
             text = f"{journal.target} is not proven to fit, because the export hides a header"
@@ -141,7 +141,9 @@ class Replayer:
             return None
         return None if found.doubt else found
 
-    async def _meets_hidden_header(self, journal: Journal, code: Deployment, found: Misfit) -> bool:
+    async def _meets_hidden_header(
+        self, journal: Journal, code: Deployment, found: Mismatch
+    ) -> bool:
         """Whether the code issues a call that has one, or stops at an input that has one."""
         given = journal.entries[0]
         if found.entry is not None and has_hidden_header(call := journal.entries[found.entry]):
@@ -151,8 +153,8 @@ class Replayer:
         if not has_progress(journal) or not has_hidden_header(given):
             return False
         first = await self._ending(replace(journal, entries=(given,), awaiting=None), code)
-        return first is Goes.OUT or (
-            isinstance(first, Misfit) and first.cause is MisfitCause.RAISES
+        return first is Continuation.OUT or (
+            isinstance(first, Mismatch) and first.cause is MismatchCause.RAISES
         )
 
     async def _ending(
@@ -246,7 +248,7 @@ class Replayer:
         return self._destinations[name, version]
 
 
-def _input_misfit(journal: Journal, code: Deployment, own: Deployment | None) -> Misfit | None:
+def _input_misfit(journal: Journal, code: Deployment, own: Deployment | None) -> Mismatch | None:
     rules = _input_of(journal, code)
     assert rules is not None, "the code has the handler"
     value, _ = service_commands.argument(journal.entries[0])
@@ -262,9 +264,9 @@ def _input_of(journal: Journal, code: Deployment) -> InputRules | None:
     return handler.input if handler else None
 
 
-def _beginning(journal: Journal, entries: Sequence[Entry], version: int) -> SessionBegin:
+def _beginning(journal: Journal, entries: Sequence[Entry], version: int) -> SessionStart:
     """The start of a replay. It needs no state: the journal has all that the handler has read."""
-    return SessionBegin(
+    return SessionStart(
         journal.invocation,
         version,
         entries,
@@ -300,7 +302,7 @@ async def _first_answer(session: Session, exchange: Exchange) -> Answer:
             for event in session.receive(data):
                 if isinstance(event, AttemptFailed) and _is_nonsense(event.failure, is_of_an_sdk):
                     raise NoAnswer(event.failure.message)
-                if not isinstance(event, Awaiting):
+                if not isinstance(event, AwaitHint):
                     return event
     except ExchangeBroken as error:
         reason = str(error)
@@ -316,5 +318,5 @@ def _is_nonsense(failure: AttemptFailure, is_of_an_sdk: bool) -> bool:
     return failure.error_code is ErrorCode.MESSAGE_TOO_LARGE
 
 
-def _unanswered(detail: str) -> Misfit:
-    return Misfit(MisfitCause.UNANSWERED, "the service gave no answer", detail=detail)
+def _unanswered(detail: str) -> Mismatch:
+    return Mismatch(MismatchCause.UNANSWERED, "the service gave no answer", detail=detail)

@@ -22,16 +22,16 @@ from restate_node.types.execution.replays import JOURNAL_BYTES_MAX, Journal
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import SYS_INVOCATION, SYS_INVOCATION_STATUS
 from restate_node.types.messages.invocations import (
-    Control,
-    PieceRead,
+    ControlAction,
     Reading,
     ReadPiece,
+    ReadPieceReply,
     ReadRows,
     Rows,
 )
-from restate_node.types.messages.journals import JournalPart, ReadJournal
+from restate_node.types.messages.journals import JournalPage, ReadJournal
 from restate_node.types.partitions import PartitionTable
-from restate_node.wire.service_pieces import with_values
+from restate_node.wire.value_splitter import with_values
 
 ROWS_MAX: Final = 64
 COUNTS_AT_ONCE: Final = 32
@@ -128,7 +128,7 @@ class StoredInvocations:
         self, operator: str, deployment: str, services: Container[str]
     ) -> AsyncGenerator[list[str]]:
         """Pages with the ids of what this operator has paused in these services of a deployment."""
-        wanted = [PAUSED, deployment, NOTED[Control.PAUSE], operator]
+        wanted = [PAUSED, deployment, NOTED[ControlAction.PAUSE], operator]
         for partition in self.partitions:
             request: ReadRows | None = ReadRows(
                 partition,
@@ -180,7 +180,7 @@ class StoredInvocations:
         seed, size_bytes = None, 0
         while True:
             request = partial(ReadJournal, invocation=invocation, start=len(entries))
-            part = await self._calls.call(partition_key_of_id(invocation), request, JournalPart)
+            part = await self._calls.call(partition_key_of_id(invocation), request, JournalPage)
             if part.journal is None or seed not in (None, part.journal.random_seed):
                 return None
             seed = part.journal.random_seed
@@ -211,7 +211,7 @@ class StoredInvocations:
         read = await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: ReadPiece(partition, value.reference, number),
-            PieceRead,
+            ReadPieceReply,
         )
         return read.content
 

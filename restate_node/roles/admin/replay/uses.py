@@ -6,11 +6,11 @@ from collections import Counter
 
 from restate_node.roles.admin.replay.checks import Checks
 from restate_node.runtime.service_addresses import without_credentials
-from restate_node.types.execution.replay_documents import DeploymentUse, DeploymentUses
+from restate_node.types.execution.replay_models import DeploymentUsage, DeploymentUsageList
 from restate_node.types.execution.schema import Deployment
 
 
-async def deployment_uses(checks: Checks) -> DeploymentUses:
+async def deployment_uses(checks: Checks) -> DeploymentUsageList:
     """What uses each deployment. Raises Unanswered."""
     schema = checks.schema.value
     pinned, waiting, scheduled = Counter[str](), Counter[str](), Counter[str]()
@@ -24,11 +24,11 @@ async def deployment_uses(checks: Checks) -> DeploymentUses:
         if view.status != "ended" and (home := schema.home_of(service, handler)):
             scheduled[home.id] += 1
 
-    def use_of(known: Deployment) -> DeploymentUse:
+    def use_of(known: Deployment) -> DeploymentUsage:
         latest = [
             name for name in sorted(known.services) if schema.latest_deployment(name) is known
         ]
-        return DeploymentUse(
+        return DeploymentUsage(
             known.id,
             without_credentials(known.uri),
             latest,
@@ -39,4 +39,4 @@ async def deployment_uses(checks: Checks) -> DeploymentUses:
         )
 
     by_age = sorted(schema.deployments.values(), key=lambda one: (one.created_at_ms, one.id))
-    return DeploymentUses([use_of(known) for known in by_age])
+    return DeploymentUsageList([use_of(known) for known in by_age])

@@ -19,7 +19,7 @@ from starlette.responses import Response
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.invocation.chains import ChainRow
+from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.roles.admin.call_chains import CHAIN_COLUMNS, portions
 from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.rest.batches import Batches
@@ -32,7 +32,12 @@ from restate_node.roles.admin.sql.errors import QueryError, QueryRefused
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.batches import APPLY_PATH, PLAN_PATH, BatchPart, BatchRequest
-from restate_node.types.execution.selections import LIST_PATH, Condition, ListRequest, SelectedRow
+from restate_node.types.execution.invocation_filters import (
+    LIST_PATH,
+    Condition,
+    ListRequest,
+    SelectedRow,
+)
 from restate_node.types.messages.invocations import Reading
 
 

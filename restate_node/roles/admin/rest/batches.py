@@ -3,7 +3,7 @@
     plan     select ─▶ follow the chains ─▶ check each invocation
     apply    act on a part of the plan
 
-`types.execution.batches` has the documents, and `protocol.invocation.chains` decides which
+`types.execution.batches` has the documents, and `protocol.invocation.call_chains` decides which
 invocation of a chain is taken. The partitions see to it that no part takes effect twice.
 `rest.batch_routes` serves this.
 """
@@ -24,9 +24,9 @@ import msgspec
 
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.invocation import chains
-from restate_node.protocol.invocation.chains import ChainRow
-from restate_node.protocol.invocation.repeated_calls import Repetition, Restarts
+from restate_node.protocol.invocation import call_chains
+from restate_node.protocol.invocation.call_chains import ChainRow
+from restate_node.protocol.invocation.repeated_calls import RestartEffect, RestartGraph
 from restate_node.protocol.partition.commands.calls import resolve
 from restate_node.roles.admin.call_chains import (
     for_each,
@@ -47,17 +47,14 @@ from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import (
     BATCH_BITS,
     BatchAction,
+    BatchItem,
     BatchPart,
     BatchPlan,
     BatchRequest,
+    ItemRejection,
     PartResults,
-    Refusal,
-    Subject,
 )
-from restate_node.types.execution.invocations import id_text
-from restate_node.types.execution.journal_commands import WorkflowTarget
-from restate_node.types.execution.schema import Schema
-from restate_node.types.execution.selections import (
+from restate_node.types.execution.invocation_filters import (
     COMPLETED,
     FAILED,
     SELECTED_MAX,
@@ -68,10 +65,13 @@ from restate_node.types.execution.selections import (
     has,
     in_status,
 )
+from restate_node.types.execution.invocations import id_text
+from restate_node.types.execution.journal_commands import WorkflowTarget
+from restate_node.types.execution.schema import Schema
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.invocations import (
-    Control,
-    Controlled,
+    ControlAction,
+    ControlReply,
     ControlStatus,
     RestartPreview,
 )
@@ -89,7 +89,7 @@ Select = Callable[[Condition, int], Awaitable[list[ChainRow]]]
 class _Rule:
     """What an action needs."""
 
-    control: Control
+    control: ControlAction
     needed: Condition
     """The invocations that it can change, and has not changed yet."""
     otherwise: str
@@ -100,30 +100,32 @@ class _Rule:
 
 _RULES: Final = {
     BatchAction.CANCEL: _Rule(
-        Control.CANCEL,
+        ControlAction.CANCEL,
         UNFINISHED & has("stop_reason", None),
         "has ended, or is being cancelled",
         "left to a cancelled caller, which cancels its calls and may make others to undo its work",
     ),
-    BatchAction.KILL: _Rule(Control.KILL, UNFINISHED, "has ended", "killed with a caller"),
+    BatchAction.KILL: _Rule(ControlAction.KILL, UNFINISHED, "has ended", "killed with a caller"),
     BatchAction.PAUSE: _Rule(
-        Control.PAUSE,
+        ControlAction.PAUSE,
         in_status("ready", "running", "backing-off", "suspended"),
         "is paused, has not begun, or has ended",
     ),
-    BatchAction.RESUME: _Rule(Control.RESUME, in_status("paused", "backing-off"), "is not paused"),
+    BatchAction.RESUME: _Rule(
+        ControlAction.RESUME, in_status("paused", "backing-off"), "is not paused"
+    ),
     BatchAction.RESTART: _Rule(
-        Control.RESTART_AS_NEW,
+        ControlAction.RESTART_AS_NEW,
         COMPLETED & has("restarted_as", None),
         "has not ended, or has been restarted",
         "left to the restart of a caller",
     ),
-    BatchAction.PURGE: _Rule(Control.PURGE, COMPLETED, "has not ended"),
+    BatchAction.PURGE: _Rule(ControlAction.PURGE, COMPLETED, "has not ended"),
 }
 _NOT_REPEATED: Final = {
-    Repetition.OMITTED: "its caller was, but no retained journal shows this call again; "
+    RestartEffect.OMITTED: "its caller was, but no retained journal shows this call again; "
     "restart it by its id if it is still needed, or purge it",
-    Repetition.UNDECIDED: "the restart of its caller runs it again only with another workflow key "
+    RestartEffect.UNDECIDED: "the restart of its caller runs it again only with another workflow key "
     "or idempotency key; when that has ended, restart the failed calls of this handler",
 }
 _CALLEE_RESTARTED: Final = (
@@ -153,7 +155,7 @@ class _Draft:
     """A plan while its invocations are checked."""
 
     request: BatchRequest
-    refusals: list[Refusal] = field(default_factory=list[Refusal])
+    refusals: list[ItemRejection] = field(default_factory=list[ItemRejection])
     notes: list[str] = field(default_factory=list[str])
     claimed: set[Target] = field(default_factory=set[Target])
     """The new keys of workflows, and the objects whose state a restart relies on."""
@@ -278,7 +280,7 @@ class Batches:
         )
         for id, row in zip(missing, found, strict=True):
             if row is None:
-                draft.refusals.append(Refusal(id, f"there is no invocation {id}"))
+                draft.refusals.append(ItemRejection(id, f"there is no invocation {id}"))
             else:
                 otherwise = _RULES[draft.request.action].otherwise
                 draft.notes.append(f"Skipped {id}: it {otherwise}, or does not match.")
@@ -291,46 +293,48 @@ class Batches:
         action, named = draft.request.action, set(draft.request.selection.ids) or None
         known = await with_callers(self._controls, action, [*rows, *callees])
         matching = {row.id for row in rows}
-        restarts = Restarts(known, matching, draft.request.step)
+        restarts = RestartGraph(known, matching, draft.request.step)
         matching -= await self._held_back(draft, restarts, callees)
         covered: list[ChainRow] = []
         for some in portions([row for row in rows if row.id in matching]):
-            covered += (r for r in some if chains.is_covered(r, action, known, matching, named))
+            covered += (
+                r for r in some if call_chains.is_covered(r, action, known, matching, named)
+            )
             await asyncio.sleep(0)
-        repetitions = {row.id: Repetition.REPEATED for row in covered}
+        repetitions = {row.id: RestartEffect.REPEATED for row in covered}
         if action is BatchAction.RESTART:
             repetitions = await with_journals(
                 self._controls, restarts, restarts.repetition, covered
             )
         for id, repetition in repetitions.items():
-            if repetition is not Repetition.KEPT:
+            if repetition is not RestartEffect.KEPT:
                 matching.remove(id)
             if repetition in _NOT_REPEATED:
                 draft.refusals.append(
-                    Refusal(id, f"{id} is not restarted: {_NOT_REPEATED[repetition]}")
+                    ItemRejection(id, f"{id} is not restarted: {_NOT_REPEATED[repetition]}")
                 )
-        if count := countOf(repetitions.values(), Repetition.REPEATED):
+        if count := countOf(repetitions.values(), RestartEffect.REPEATED):
             draft.notes.append(f"{_more(count)} {_RULES[action].covered}.")
         return [row for row in rows if row.id in matching]
 
     async def _held_back(
-        self, draft: _Draft, restarts: Restarts, callees: list[ChainRow]
+        self, draft: _Draft, restarts: RestartGraph, callees: list[ChainRow]
     ) -> set[str]:
         """A caller that has failed because of a cancellation needs no repair. Any other does."""
         callers = await with_journals(self._controls, restarts, restarts.held_back_by, callees)
         held = {id: callee for callee in callees for id in callers[callee.id]}
         for id, callee in held.items():
             if callee.restarted_as is not None:
-                draft.refusals.append(Refusal(id, _CALLEE_RESTARTED.format(id, callee.id)))
+                draft.refusals.append(ItemRejection(id, _CALLEE_RESTARTED.format(id, callee.id)))
         if count := sum(callee.restarted_as is None for callee in held.values()):
             reason = "a restart would run a call again that was stopped"
             draft.notes.append(f"{_more(count)} left alone: {reason}. An id overrides this.")
         return set(held)
 
-    async def _note_callees(self, draft: _Draft, subjects: list[Subject]) -> None:
+    async def _note_callees(self, draft: _Draft, subjects: list[BatchItem]) -> None:
         """Warn of calls that a restart makes again, but perhaps should not. Reads a sample."""
 
-        async def repeated(subject: Subject) -> list[tuple[str, str]]:
+        async def repeated(subject: BatchItem) -> list[tuple[str, str]]:
             calls = await self._controls.calls_of(parse_invocation(subject.id))
             return [(id, target) for index, id, target in calls if index > subject.last_entry]
 
@@ -348,11 +352,11 @@ class Batches:
 
     # ------------------------------------------------------------ checking
 
-    async def _checked(self, draft: _Draft, row: ChainRow) -> Subject | None:
+    async def _checked(self, draft: _Draft, row: ChainRow) -> BatchItem | None:
         """None if the action would be refused, or is no longer needed."""
         request = draft.request
         try:
-            subject = Subject(row.id)
+            subject = BatchItem(row.id)
             if request.action is BatchAction.RESTART:
                 found = await self._controls.preview(parse_invocation(row.id), step=request.step)
                 assert found is not None, "all nodes are upgraded"
@@ -362,10 +366,14 @@ class Batches:
             control = _RULES[request.action].control
             options = _options(subject, request.deployment)
             wanted = await self._invocations.prepared(control, row.id, options)
-            if control is Control.RESUME and wanted.deployment and not row.pinned_deployment_id:
+            if (
+                control is ControlAction.RESUME
+                and wanted.deployment
+                and not row.pinned_deployment_id
+            ):
                 _require_success(row.id, ControlStatus.PIN_FIXED, control)
         except RequestRefused as refused:
-            draft.refusals.append(Refusal(row.id, refused.message))
+            draft.refusals.append(ItemRejection(row.id, refused.message))
             return None
         return subject
 
@@ -375,10 +383,12 @@ class Batches:
             found = await self._controls.preview(parse_invocation(id), last_entry)
         if found is not None:
             _require_success(id, found.status)
-        await self._invocations.prepared(Control.RESTART_AS_NEW, id, {"from": str(last_entry)})
+        await self._invocations.prepared(
+            ControlAction.RESTART_AS_NEW, id, {"from": str(last_entry)}
+        )
         return _later_note(found.later_steps if found else ())
 
-    async def _restart_of(self, draft: _Draft, id: str, found: RestartPreview) -> Subject:
+    async def _restart_of(self, draft: _Draft, id: str, found: RestartPreview) -> BatchItem:
         step, pattern = draft.request.step, draft.request.key
         if found.status is ControlStatus.NO_SUCH_STEP:
             raise RequestRefused(400, f"the journal of {id} has no step {_shown(step)}")
@@ -397,7 +407,7 @@ class Batches:
         elif found.uses_state and not _claim(draft, target, target.key):
             _require_success(id, ControlStatus.KEY_BUSY)
         draft.later_steps |= dict.fromkeys(found.later_steps)
-        return Subject(id, found.last_entry, key)
+        return BatchItem(id, found.last_entry, key)
 
     # ------------------------------------------------------------ applying
 
@@ -406,19 +416,19 @@ class Batches:
         self._require_upgraded(part.action)
         results, control = PartResults(), _RULES[part.action].control
 
-        async def act(subject: Subject) -> None:
+        async def act(subject: BatchItem) -> None:
             try:
                 _count(results, control, subject.id, await self._act(part, subject, by))
             except RequestRefused as refused:
-                results.refusals.append(Refusal(subject.id, refused.message))
+                results.refusals.append(ItemRejection(subject.id, refused.message))
             except Unanswered as unanswered:
                 error = f"{subject.id} is not confirmed: {unanswered}; try again"
-                results.refusals.append(Refusal(subject.id, error, is_unconfirmed=True))
+                results.refusals.append(ItemRejection(subject.id, error, is_unconfirmed=True))
 
         await for_each(part.subjects, act)
         return results
 
-    async def _act(self, part: BatchPart, subject: Subject, by: str) -> Controlled:
+    async def _act(self, part: BatchPart, subject: BatchItem, by: str) -> ControlReply:
         control, options = _RULES[part.action].control, _options(subject, part.deployment)
         prepared = await self._invocations.prepared(control, subject.id, options)
         wanted = replace(prepared, by=by, once=True, batch=part.batch)
@@ -428,8 +438,8 @@ class Batches:
         # An invocation that is being retried changes its deployment by way of a pause.
         row = await self._controls.columns_of(wanted.invocation, ("last_failure",))
         if row is None or row["last_failure"] is None:
-            return Controlled(ControlStatus.NOT_RUNNING)
-        pause = replace(wanted, control=Control.PAUSE, deployment=None, batch=None)
+            return ControlReply(ControlStatus.NOT_RUNNING)
+        pause = replace(wanted, control=ControlAction.PAUSE, deployment=None, batch=None)
         await self._controls.control(pause)
         return await self._controls.control(wanted)
 
@@ -449,32 +459,32 @@ def _needed(request: BatchRequest) -> Condition:
     return needed
 
 
-def _options(subject: Subject, deployment: str | None) -> dict[str, str]:
+def _options(subject: BatchItem, deployment: str | None) -> dict[str, str]:
     """The query parameters of the same action on one invocation."""
     given = {"from": str(subject.last_entry), "key": subject.key, "deployment": deployment}
     return {name: value for name, value in given.items() if value is not None}
 
 
-def _count(results: PartResults, control: Control, id: str, answer: Controlled) -> None:
+def _count(results: PartResults, control: ControlAction, id: str, answer: ControlReply) -> None:
     """Raises RequestRefused for an answer that is an error."""
     match answer.status:
-        case ControlStatus.ALREADY if control is not Control.RESUME:  # That one retries now.
+        case ControlStatus.ALREADY if control is not ControlAction.RESUME:  # That one retries now.
             results.changed += 1
         case ControlStatus.NOT_FOUND if control in DELETING:
             results.gone += 1
         case ControlStatus.NOT_FOUND | ControlStatus.NOT_RUNNING | ControlStatus.NOT_COMPLETED if (
-            control is not Control.RESTART_AS_NEW
+            control is not ControlAction.RESTART_AS_NEW
         ):
             results.changed += 1
         case _:
             _require_success(id, answer.status, control)
             results.done += 1
-            if control is Control.RESTART_AS_NEW and answer.new_invocation is not None:
+            if control is ControlAction.RESTART_AS_NEW and answer.new_invocation is not None:
                 results.restarts[id] = id_text(answer.new_invocation)
 
 
 def _require_success(
-    id: str, status: ControlStatus, control: Control = Control.RESTART_AS_NEW
+    id: str, status: ControlStatus, control: ControlAction = ControlAction.RESTART_AS_NEW
 ) -> None:
     if (refused := refusal_of(control, id, status)) is not None:
         raise refused

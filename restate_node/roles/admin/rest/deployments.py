@@ -46,10 +46,10 @@ from restate_node.runtime.service_addresses import parse_service_uri, without_cr
 from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
+from restate_node.types.cooperative import mapped
 from restate_node.types.execution.function_arns import is_arn, parse_function_arn, parse_role_arn
 from restate_node.types.execution.schema import CONNECTED, Deployment, HandlerDefaults, HttpVersion
 from restate_node.types.options.settings import HIDDEN
-from restate_node.types.steps import mapped
 from restate_node.types.texts.textual_ids import IdKind, parse_id
 from restate_node.wire.storage_codec import CodecError
 

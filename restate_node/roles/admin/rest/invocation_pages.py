@@ -14,7 +14,7 @@ from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.types.cluster.access import AccessRole
-from restate_node.types.execution.selections import SelectedRow, Selection, Status
+from restate_node.types.execution.invocation_filters import SelectedRow, Selection, Status
 
 LISTED_MAX: Final = 10_000
 LISTED_DEFAULT: Final = 100

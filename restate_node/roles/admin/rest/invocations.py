@@ -36,7 +36,7 @@ from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
 from restate_node.types.execution.invocations import RawInvocationId, id_text, parse_id_text
 from restate_node.types.execution.schema import Deployment, Schema
-from restate_node.types.messages.invocations import Control, Controlled, ControlStatus
+from restate_node.types.messages.invocations import ControlAction, ControlReply, ControlStatus
 from restate_node.types.texts.textual_ids import IdKind, parse_id
 
 _Options: TypeAlias = Mapping[str, str]
@@ -65,7 +65,7 @@ class Acted(NamedTuple):
 
 
 class _Action(NamedTuple):
-    control: Control
+    control: ControlAction
     name: str
     summary: str
     answers: Mapping[int, Any] = {200: None, 202: None}
@@ -76,14 +76,20 @@ _WHERE: Final = Parameter("deployment", str, "`latest`, `keep`, or the id of a d
 _FROM: Final = Parameter("from", int, "Index of the last journal entry to keep; 0 is the input")
 _KEY: Final = Parameter("key", str, "The new key under which a workflow continues")
 _ACTIONS: Final = {
-    "cancel": _Action(Control.CANCEL, "cancel_invocation", "Cancel; the handler can compensate"),
-    "kill": _Action(Control.KILL, "kill_invocation", "End an invocation at once"),
-    "pause": _Action(Control.PAUSE, "pause_invocation", "Pause an invocation"),
-    "resume": _Action(Control.RESUME, "resume_invocation", "Resume an invocation", query=(_WHERE,)),
-    "purge": _Action(Control.PURGE, "purge_invocation", "Delete a completed invocation"),
-    "purge-journal": _Action(Control.PURGE_JOURNAL, "purge_journal", "Delete only the journal"),
+    "cancel": _Action(
+        ControlAction.CANCEL, "cancel_invocation", "Cancel; the handler can compensate"
+    ),
+    "kill": _Action(ControlAction.KILL, "kill_invocation", "End an invocation at once"),
+    "pause": _Action(ControlAction.PAUSE, "pause_invocation", "Pause an invocation"),
+    "resume": _Action(
+        ControlAction.RESUME, "resume_invocation", "Resume an invocation", query=(_WHERE,)
+    ),
+    "purge": _Action(ControlAction.PURGE, "purge_invocation", "Delete a completed invocation"),
+    "purge-journal": _Action(
+        ControlAction.PURGE_JOURNAL, "purge_journal", "Delete only the journal"
+    ),
     "restart-as-new": _Action(
-        Control.RESTART_AS_NEW,
+        ControlAction.RESTART_AS_NEW,
         "restart_as_new_invocation",
         "Run a completed invocation again, with a new id",
         {200: Restarted},
@@ -98,7 +104,11 @@ _LATEST: Final = "latest"
 _INDEX_MAX: Final = (1 << 32) - 1
 _DIGITS_MAX: Final = 10
 _KEY_BYTES_MAX: Final = 16 * 1024
-_MODES: Final = {"cancel": Control.CANCEL, "kill": Control.KILL, "purge": Control.PURGE}
+_MODES: Final = {
+    "cancel": ControlAction.CANCEL,
+    "kill": ControlAction.KILL,
+    "purge": ControlAction.PURGE,
+}
 _REFUSED: Final = {
     ControlStatus.NOT_RUNNING: (409, "it is not running"),
     ControlStatus.NOT_COMPLETED: (409, "it has not completed yet"),
@@ -135,7 +145,7 @@ _REFUSED: Final = {
 class Controls(Protocol):
     """Acts on invocations; `roles.admin.invocation_control.InvocationControl` is one."""
 
-    async def control(self, request: ControlRequest) -> Controlled: ...
+    async def control(self, request: ControlRequest) -> ControlReply: ...
 
     async def standing_of(self, invocation: RawInvocationId) -> PinnedService | None: ...
 
@@ -195,10 +205,10 @@ class Invocations:
             ),
         ]
 
-    async def _act(self, control: Control, request: Request) -> Response:
+    async def _act(self, control: ControlAction, request: Request) -> Response:
         text, by = request.path_params["invocation"], operator_of(request)
         done = await self._perform(control, text, request.query_params, by)
-        if control is Control.RESTART_AS_NEW:
+        if control is ControlAction.RESTART_AS_NEW:
             audit(request, new_id=_new_id(done), new_key=request.query_params.get("key"))
             return json_response(200, Restarted(_new_id(done)))
         return Response(status_code=202 if done.status is ControlStatus.ACCEPTED else 200)
@@ -237,13 +247,15 @@ class Invocations:
                     done = await self._perform(control, text, options, by, once=once)
             except RequestRefused as refused:
                 return Acted(text, refused.message, refused.status)
-            return Acted(text, new_id=_new_id(done) if control is Control.RESTART_AS_NEW else None)
+            return Acted(
+                text, new_id=_new_id(done) if control is ControlAction.RESTART_AS_NEW else None
+            )
 
         return await asyncio.gather(*starmap(act, wanted))
 
     async def _perform(
-        self, control: Control, text: str, options: _Options, by: str, *, once: bool = False
-    ) -> Controlled:
+        self, control: ControlAction, text: str, options: _Options, by: str, *, once: bool = False
+    ) -> ControlReply:
         """Act on the invocation with this id. Raises RequestRefused."""
         wanted = await self.prepared(control, text, options)
         done = await self._control(replace(wanted, by=by, once=once))
@@ -251,13 +263,15 @@ class Invocations:
             raise refused
         return done
 
-    async def prepared(self, control: Control, text: str, options: _Options) -> ControlRequest:
+    async def prepared(
+        self, control: ControlAction, text: str, options: _Options
+    ) -> ControlRequest:
         """The request for the leader, with its deployment. Raises RequestRefused."""
         invocation = parse_invocation(text)
         match control:
-            case Control.RESUME:
+            case ControlAction.RESUME:
                 return await self._resumed(options, invocation)
-            case Control.RESTART_AS_NEW:
+            case ControlAction.RESTART_AS_NEW:
                 return await self._restarted(options, invocation)
             case _:
                 return ControlRequest(control, invocation)
@@ -272,7 +286,7 @@ class Invocations:
         await self._control(ControlRequest(control, invocation, by=operator_of(request)))
         return Response(status_code=202)
 
-    async def _control(self, wanted: ControlRequest) -> Controlled:
+    async def _control(self, wanted: ControlRequest) -> ControlReply:
         try:
             return await self._controls.control(wanted)
         except Unanswered as unanswered:
@@ -282,19 +296,21 @@ class Invocations:
         """The request to resume. Raises RequestRefused."""
         where = _where(options, _KEEP)
         if where == _KEEP:
-            return ControlRequest(Control.RESUME, invocation)
+            return ControlRequest(ControlAction.RESUME, invocation)
         standing = await self._standing(invocation)
         if where == _LATEST and standing.deployment is None:
-            return ControlRequest(Control.RESUME, invocation)  # It goes to the latest anyway.
+            return ControlRequest(ControlAction.RESUME, invocation)  # It goes to the latest anyway.
         deployment = self._find(standing, where)
         _check_version(standing, deployment)
-        return ControlRequest(Control.RESUME, invocation, deployment.id)
+        return ControlRequest(ControlAction.RESUME, invocation, deployment.id)
 
     async def _restarted(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
         """The request to restart as new. Raises RequestRefused."""
         length, key, where = last_entry_of(options), _key(options), _where(options, _LATEST)
         standing = await self._standing(invocation)
-        again = ControlRequest(Control.RESTART_AS_NEW, invocation, copy_entries=length, key=key)
+        again = ControlRequest(
+            ControlAction.RESTART_AS_NEW, invocation, copy_entries=length, key=key
+        )
         is_unpinned = standing.deployment is None and (length or where == _KEEP)
         if not standing.has_ended or is_unpinned:
             return again  # It is refused, or goes to the latest.
@@ -329,7 +345,7 @@ class Invocations:
         return found
 
 
-def refusal_of(control: Control, text: str, status: ControlStatus) -> RequestRefused | None:
+def refusal_of(control: ControlAction, text: str, status: ControlStatus) -> RequestRefused | None:
     """The error for the leader's answer about the invocation with this id; None for a success."""
     if status is ControlStatus.NOT_FOUND:
         return _unknown(parse_invocation(text))
@@ -344,7 +360,7 @@ async def _no_action(_: Request) -> Response:
     raise RequestRefused(404, _NO_SUCH_ACTION)
 
 
-def _new_id(restarted: Controlled) -> str:
+def _new_id(restarted: ControlReply) -> str:
     assert restarted.new_invocation is not None, "a restart gives out an id"
     return id_text(restarted.new_invocation)
 

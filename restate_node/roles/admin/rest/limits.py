@@ -13,7 +13,7 @@ from starlette.responses import Response
 from restate_node.cluster.metadata_errors import MetadataError, MetadataRejected
 from restate_node.cluster.partition_calls import Unanswered
 from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
-from restate_node.protocol.rule_mistakes import allows_nothing, mistake_in
+from restate_node.protocol.rule_validation import allows_nothing, mistake_in
 from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
 from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
 from restate_node.roles.admin.rest.guard import audit

@@ -35,10 +35,10 @@ from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import serves
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.cluster.access import AccessRole
-from restate_node.types.execution.replay_documents import (
+from restate_node.types.execution.replay_models import (
     CheckDeployment,
     CheckPage,
-    DeploymentUses,
+    DeploymentUsageList,
     MoveInvocations,
 )
 from restate_node.types.execution.schema import CONNECTED
@@ -70,7 +70,7 @@ class ReplayRoutes:
         audit(request, fit=page.fit, misfits=sum(group.count for group in page.misfits))
         return json_response(200, page)
 
-    @serves("GET /deployments/uses", {200: DeploymentUses}, role=AccessRole.READ)
+    @serves("GET /deployments/uses", {200: DeploymentUsageList}, role=AccessRole.READ)
     async def list_deployment_uses(self, _: Request) -> Response:
         """List what needs each deployment."""
         with _answering():

@@ -15,7 +15,7 @@ from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import Parameter, serves
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
 from restate_node.types.cluster.access import AccessRole
-from restate_node.types.execution.schedule_documents import (
+from restate_node.types.execution.schedule_models import (
     NewSchedule,
     SchedulePage,
     ScheduleRun,

@@ -29,6 +29,7 @@ from restate_node.roles.admin.rest.view_types import (
     ServiceRevision,
     ServiceView,
 )
+from restate_node.types.cooperative import Steps, mapped
 from restate_node.types.execution.handler_durations import (
     COMMON_NAMES,
     Durations,
@@ -50,7 +51,6 @@ from restate_node.types.execution.schema import (
 )
 from restate_node.types.execution.targets import ServiceType, TargetKind
 from restate_node.types.options.retry import InvocationRetryOptions
-from restate_node.types.steps import Steps, mapped
 from restate_node.types.texts.durations import duration_text
 from restate_node.types.texts.timestamps import moment_text
 

@@ -16,7 +16,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
-from restate_node.protocol.schema_registration import RefusalKind, Registered, RegistrationRefusal
+from restate_node.protocol.schema_registration import (
+    RegistrationRejection,
+    RegistrationResult,
+    RejectionKind,
+)
 from restate_node.protocol.workers.releases import (
     VERSION_KEY,
     applications,
@@ -45,8 +49,9 @@ from restate_node.types.workers.worker_documents import (
 )
 from restate_node.workers.pool import WorkerPool
 
-NOT_UPGRADED: Final = RegistrationRefusal(
-    RefusalKind.CONFLICT, "a version can be pinned when all nodes run 0.6.0 or newer: upgrade them"
+NOT_UPGRADED: Final = RegistrationRejection(
+    RejectionKind.CONFLICT,
+    "a version can be pinned when all nodes run 0.6.0 or newer: upgrade them",
 )
 
 
@@ -119,7 +124,7 @@ class WorkerRoutes:
         return await self._change(name, lambda at: pin(at, name, None))
 
     async def _change(
-        self, name: str, decide: Callable[[Schema], Registered | RegistrationRefusal]
+        self, name: str, decide: Callable[[Schema], RegistrationResult | RegistrationRejection]
     ) -> Response:
         used = await changing(self._registry.change(decide))
         version = used.deployment.metadata[VERSION_KEY]

@@ -16,9 +16,7 @@ from msgspec.structs import replace
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol.cluster_format import (
-    FormatNow,
-)
+from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.partition_scans import open_scan
 from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan, RowsUnavailable
@@ -49,7 +47,7 @@ class PartitionRows:
         page_deadline_s: float = PAGE_DEADLINE_S,
     ) -> None:
         self._metadata = metadata
-        self._cluster_format = FormatNow(lambda: metadata.nodes.value)
+        self._cluster_format = CachedClusterFormat(lambda: metadata.nodes.value)
         self._liveness = liveness
         self._fabric = fabric
         self._large_rows = large_rows

@@ -44,8 +44,8 @@ from restate_node.types.messages.backups import (
     CopyStore,
     GetBackupStatus,
     HashStore,
-    UploadShare,
-    Verification,
+    UploadRecords,
+    VerificationReport,
 )
 from restate_node.types.messages.fabric import Peer, RpcFailure
 from restate_node.types.monitoring import metrics
@@ -82,7 +82,7 @@ class BackupAgent:
         """
         context, tasks = self.context, self.context.worker.tasks
         context.fabric.router.serve(GetBackupStatus, self._answer)
-        context.fabric.router.serve(UploadShare, partial(upload_share, context))
+        context.fabric.router.serve(UploadRecords, partial(upload_share, context))
         copies = StoreCopies(context, processor)
         context.fabric.router.serve(CopyStore, copies.upload)
         context.fabric.router.serve(HashStore, copies.hash)
@@ -125,7 +125,7 @@ class BackupAgent:
             claim_wait_ms=self.uploader and self.uploader.claim_wait_ms,
         )
 
-    async def note_verification(self, found: Verification | None) -> None:
+    async def note_verification(self, found: VerificationReport | None) -> None:
         """Store an operator's result, and let the uploader act on it. None: it could not tell."""
         if found is not None:
             await self.context.proofs.note_verification(found, self.context.now_ms())

@@ -12,7 +12,7 @@ An increment is written only if its number is free, so two uploaders never conti
 ways. The keys of increments count down, but no reader relies on the order of a listing. Nothing can
 be found without the claim, so it has a copy.
 
-All methods raise ObjectStoreError. Those that read raise DamagedBackup, also for an archived file,
+All methods raise ObjectStoreError. Those that read raise CorruptBackup, also for an archived file,
 and BackupError for a newer format.
 """
 
@@ -45,11 +45,11 @@ from restate_node.runtime.ports import (
 )
 from restate_node.types.archives.backups import (
     BackupError,
-    Claim,
-    DamagedBackup,
+    CorruptBackup,
     FullBackup,
     Increment,
     MissingFile,
+    OwnershipClaim,
     history_name,
 )
 from restate_node.types.archives.snapshots import SnapshotFile
@@ -69,7 +69,7 @@ ARCHIVE_FAILURES: Final = (BackupError, ObjectStoreError)
 class FoundClaim(NamedTuple):
     """What the two files of the claim say."""
 
-    claim: Claim | None
+    claim: OwnershipClaim | None
     condition: PutCondition
     """For replacing it."""
     damage: str | None = None
@@ -92,25 +92,25 @@ class Archive:
     async def claim(self) -> FoundClaim:
         """The claim, or its copy if only that can be read."""
         keys = self._prefix + CLAIM_FILE, self._prefix + CLAIM_COPY
-        claims: list[Claim] = []
-        damages: list[DamagedBackup] = []
+        claims: list[OwnershipClaim] = []
+        damages: list[CorruptBackup] = []
         condition: PutCondition = Unconditional()  # If the original is there, but unreadable.
         for key in keys:
             try:
                 stored = await _get(self._objects, key)
                 if key == keys[0]:
                     condition = IfAbsent() if stored is None else IfMatches(stored.etag)
-                claims.append(decode_manifest(_content(key, stored), Claim, key))
-            except DamagedBackup as error:
+                claims.append(decode_manifest(_content(key, stored), OwnershipClaim, key))
+            except CorruptBackup as error:
                 damages.append(error)
         if claims:
             damage = str(damages[0]) if damages else None
             return FoundClaim(claims[0], condition, damage, is_copied=claims[1:] == claims[:1])
         if all(isinstance(error, MissingFile) for error in damages):
             return FoundClaim(None, condition)
-        raise DamagedBackup(str(damages[0]))
+        raise CorruptBackup(str(damages[0]))
 
-    async def write_claim(self, claim: Claim, condition: PutCondition) -> None:
+    async def write_claim(self, claim: OwnershipClaim, condition: PutCondition) -> None:
         """Write the claim, on that condition. Raises PreconditionFailed."""
         content = encode_manifest(claim)
         await self._objects.put(self._prefix + CLAIM_FILE, content, condition)
@@ -137,7 +137,7 @@ class History:
         key = self._key("increments", _increment_name(number))
         found = decode_manifest(await self._manifest(key), Increment, key)
         if (found.fingerprint, found.number) != (self.fingerprint, number):
-            raise DamagedBackup(f"{key} is the manifest of another increment")
+            raise CorruptBackup(f"{key} is the manifest of another increment")
         return found
 
     async def write_increment(self, increment: Increment) -> None:
@@ -149,7 +149,7 @@ class History:
         key = self._key("full", name + MANIFEST)
         found = decode_manifest(await self._manifest(key), FullBackup, key)
         if (found.fingerprint, found.name) != (self.fingerprint, name):
-            raise DamagedBackup(f"{key} is the manifest of another full backup")
+            raise CorruptBackup(f"{key} is the manifest of another full backup")
         return found
 
     async def write_full(self, full: FullBackup) -> None:
@@ -199,9 +199,9 @@ class History:
         try:
             found = await fetch_files(self._objects, key, [*files], target, manifest="its manifest")
         except ObjectArchived as error:
-            raise DamagedBackup(str(error)) from None
+            raise CorruptBackup(str(error)) from None
         if found:
-            raise DamagedBackup(f"{key}/{found[0]}")
+            raise CorruptBackup(f"{key}/{found[0]}")
 
     def _key(self, folder: Folder, *below: str) -> str:
         return "/".join((self._root, folder, *below))
@@ -254,6 +254,6 @@ async def _get(objects: ObjectStore, key: str) -> StoredObject | None:
     try:
         return await objects.get(key)
     except ObjectArchived as error:
-        raise DamagedBackup(str(error)) from None
+        raise CorruptBackup(str(error)) from None
     except ValueError:
-        raise DamagedBackup(f"{key} is damaged: it is too large for a manifest") from None
+        raise CorruptBackup(f"{key} is damaged: it is too large for a manifest") from None

@@ -4,7 +4,7 @@ It reads the manifests of the full backups, and the last increment of each serie
 verification reads the rest. To find the newest increment, it lists them all, since services list in
 any order, and then asks whether the next one exists. A reader that knew it a moment ago only asks.
 
-Drives `protocol.backup.ranges`.
+Drives `protocol.backup.recovery_windows`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from restate_node.protocol.backup.clock_steps import is_in_future
-from restate_node.protocol.backup.ranges import Base, Catalog, Unusable
+from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog, UnusableBackup
 from restate_node.protocol.backup.restore_time import restore_time
 from restate_node.roles.worker.backup.archive import (
     CLAIM_FILE,
@@ -26,15 +26,15 @@ from restate_node.roles.worker.backup.archive import (
 from restate_node.runtime.ports import ObjectStoreDenied
 from restate_node.types.archives.backups import (
     BackupError,
-    Claim,
-    DamagedBackup,
+    CorruptBackup,
     FullBackup,
     Increment,
     MissingFile,
+    OwnershipClaim,
     history_name,
 )
-from restate_node.types.messages.backups import Listing
-from restate_node.types.texts.moments import moment_text
+from restate_node.types.messages.backups import BackupListing
+from restate_node.types.texts.time_parsing import moment_text
 
 QUESTIONS_MAX: Final = 32
 """With more new increments than that, a listing is cheaper."""
@@ -56,7 +56,7 @@ class End:
             self.increment, self.damage = await history.increment(number), None
         except MissingFile:
             raise
-        except DamagedBackup as error:
+        except CorruptBackup as error:
             self.damage = str(error)
         self.highest_number = max(self.highest_number, number)
         return self.damage is None
@@ -75,11 +75,13 @@ async def find_catalog(
         names = {history_name(one): one for one in claim.histories}
         if (chosen := names.pop(history, None)) is None:
             raise BackupError(f"the backup has no such history: choose from {', '.join(names)}")
-        claim = Claim(claim.cluster_name, chosen, tuple(names.values()))
+        claim = OwnershipClaim(claim.cluster_name, chosen, tuple(names.values()))
     return replace(await read_catalog(archive, claim, known), damaged_claim=found.damage)
 
 
-async def read_catalog(archive: Archive, claim: Claim, known: Catalog | None = None) -> Catalog:
+async def read_catalog(
+    archive: Archive, claim: OwnershipClaim, known: Catalog | None = None
+) -> Catalog:
     """Read what the archive holds. `known` saves requests. Raises BackupError for a newer format,
     and ObjectStoreError.
     """
@@ -89,16 +91,16 @@ async def read_catalog(archive: Archive, claim: Claim, known: Catalog | None = N
         history = archive.history(fingerprint)
         catalog = await _with_history(catalog, history, head.number if head else 0)
     for newest in catalog.bases[-1:]:
-        with suppress(DamagedBackup):
+        with suppress(CorruptBackup):
             start = await archive.history(newest.full.fingerprint).increment(newest.full.first)
-            bases = *catalog.bases[:-1], Base(newest.full, newest.end, start)
+            bases = *catalog.bases[:-1], BaseBackup(newest.full, newest.end, start)
             catalog = replace(catalog, bases=bases)
     return catalog
 
 
-def listing_of(archive: Archive, catalog: Catalog, now_ms: int) -> Listing:
+def listing_of(archive: Archive, catalog: Catalog, now_ms: int) -> BackupListing:
     """The catalog for operators."""
-    return Listing(
+    return BackupListing(
         archive.url,
         catalog.claim.cluster_name,
         catalog.ranges(now_ms),
@@ -170,17 +172,17 @@ async def _with_history(catalog: Catalog, history: History, known: int) -> Catal
     """Full backups are read first: the increments that they need were written before them."""
     fulls, damaged = await _read_fulls(history)
     end = head = await find_end(history, known)
-    bases: list[Base] = []
+    bases: list[BaseBackup] = []
     damaged_end = catalog.damaged_end
     for full in reversed(fulls):
         while end.increment is not None and end.increment.series > full.series:
             end = await _end_before(history, end.increment.series)
         if end.increment is None or end.increment.number < full.last:
             reason = f"the increments of the full backup {full.name} are missing or damaged"
-            damaged.append(Unusable(full.fingerprint, full.name, reason))
+            damaged.append(UnusableBackup(full.fingerprint, full.name, reason))
             continue
         damaged_end = damaged_end if bases else end.damage
-        bases.insert(0, Base(full, end.increment))
+        bases.insert(0, BaseBackup(full, end.increment))
     heads = {} if head.increment is None else {history.fingerprint: head.increment}
     return replace(
         catalog,
@@ -192,10 +194,10 @@ async def _with_history(catalog: Catalog, history: History, known: int) -> Catal
     )
 
 
-async def _read_fulls(history: History) -> tuple[list[FullBackup], list[Unusable]]:
+async def _read_fulls(history: History) -> tuple[list[FullBackup], list[UnusableBackup]]:
     """Those that can be read, oldest first, and what is wrong with the others."""
     fulls: list[FullBackup] = []
-    damaged: list[Unusable] = []
+    damaged: list[UnusableBackup] = []
     names = [file.key async for file in history.names("full")]
     for name in sorted(names, reverse=True):
         try:
@@ -203,8 +205,10 @@ async def _read_fulls(history: History) -> tuple[list[FullBackup], list[Unusable
                 fulls.append(await history.full(name.removesuffix(MANIFEST)))
         except MissingFile:
             continue  # It has expired since the listing.
-        except (DamagedBackup, ObjectStoreDenied) as error:
+        except (CorruptBackup, ObjectStoreDenied) as error:
             if isinstance(error, ObjectStoreDenied) and not fulls:
                 raise  # Not even a newer one could be read, so the fault is not in this file.
-            damaged.append(Unusable(history.fingerprint, name.removesuffix(MANIFEST), str(error)))
+            damaged.append(
+                UnusableBackup(history.fingerprint, name.removesuffix(MANIFEST), str(error))
+            )
     return sorted(fulls, key=lambda full: full.last), damaged

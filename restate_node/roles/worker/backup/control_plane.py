@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.protocol.backup.ranges import listed_full
+from restate_node.protocol.backup.recovery_windows import listed_full
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.backup.catalog import find_catalog, listing_of
 from restate_node.roles.worker.backup.drill import drill
@@ -26,7 +26,13 @@ from restate_node.roles.worker.backup.workshop import FAILURES
 from restate_node.roles.worker.reporting import with_progress
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.archives.backups import BackupError, Progress, history_name
-from restate_node.types.messages.backups import Drill, ListedFull, Listing, Reclaimed, Verification
+from restate_node.types.messages.backups import (
+    BackupListing,
+    DrillResult,
+    FullBackupInfo,
+    ReclaimResult,
+    VerificationReport,
+)
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import backup_pb2 as messages
 
@@ -40,9 +46,9 @@ class BackupSvc:
         self._tasks = agent.context.worker.tasks
 
     def list_backup(self, _: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """List the backup, with what the uploader knows. The result is a `Listing`."""
+        """List the backup, with what the uploader knows. The result is a `BackupListing`."""
 
-        async def work(_: Progress) -> Listing:
+        async def work(_: Progress) -> BackupListing:
             context, uploader, status = self._context, self._agent.uploader, self._agent.status
             try:
                 catalog = await find_catalog(context.archive, uploader and uploader.catalog.value)
@@ -55,19 +61,19 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def create_backup(self, request: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """Take a full backup. The result is a `ListedFull`."""
+        """Take a full backup. The result is a `FullBackupInfo`."""
         _, keeper = self._uploading()
 
-        async def work(progress: Progress) -> ListedFull:
+        async def work(progress: Progress) -> FullBackupInfo:
             return listed_full(await keeper.take_full(progress))
 
         return reported(self._tasks, work)
 
     def verify_backup(self, _: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """Verify the backup. The result is a `Verification`."""
+        """Verify the backup. The result is a `VerificationReport`."""
         context = self._context
 
-        async def work(progress: Progress) -> Verification:
+        async def work(progress: Progress) -> VerificationReport:
             async with self._proving(), context.workshop(progress, is_urgent=True) as workshop:
                 found = await verify(context.archive, workshop, context.now_ms())
             await self._note(found)
@@ -76,10 +82,10 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def drill_backup(self, _: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """Try a restore, and compare it with the cluster. The result is a `Drill`."""
+        """Try a restore, and compare it with the cluster. The result is a `DrillResult`."""
         context = self._context
 
-        async def work(progress: Progress) -> Drill:
+        async def work(progress: Progress) -> DrillResult:
             async with self._proving(), context.workshop(progress, is_urgent=True) as workshop:
                 result = await drill(context.archive, workshop, context.now_ms, context)
             await self._note(result.found)
@@ -88,7 +94,7 @@ class BackupSvc:
         return reported(self._tasks, work)
 
     def expire_backup(self, request: messages.ExpireRequest) -> AsyncIterator[messages.Report]:
-        """Delete what is older than the retention. The result is an `Expiry`."""
+        """Delete what is older than the retention. The result is an `ExpiryResult`."""
         (_, keeper), retention_ms = self._uploading(), self._context.options.retention_ms
         kept_ms = request.kept_ms if request.HasField("kept_ms") else retention_ms
         return reported(
@@ -97,16 +103,16 @@ class BackupSvc:
         )
 
     def reclaim_backup(self, request: messages.BackupRequest) -> AsyncIterator[messages.Report]:
-        """Take the destination back for this cluster. The result is a `Reclaimed`."""
+        """Take the destination back for this cluster. The result is a `ReclaimResult`."""
         (uploader, _), archive = self._uploading(), self._context.archive
 
-        async def work(_: Progress) -> Reclaimed:
+        async def work(_: Progress) -> ReclaimResult:
             before = (await archive.claim()).claim
             after = (await uploader.reread(is_ordered=True)).claim
             await uploader.upload_all()
             if before is None or before.fingerprint == after.fingerprint:
-                return Reclaimed(archive.url, None)
-            return Reclaimed(archive.url, history_name(before.fingerprint))
+                return ReclaimResult(archive.url, None)
+            return ReclaimResult(archive.url, history_name(before.fingerprint))
 
         return reported(self._tasks, work)
 
@@ -119,7 +125,7 @@ class BackupSvc:
             await self._agent.note_verification(None)
             raise
 
-    async def _note(self, found: Verification) -> None:
+    async def _note(self, found: VerificationReport) -> None:
         """Record a verification. An intact backup of another cluster becomes a problem instead."""
         archive = self._context.archive
         owner = (await archive.claim()).claim

@@ -24,11 +24,11 @@ from restate_node.types.archives.backups import BackupError, RestoreRefused, his
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.backups import (
-    Drill,
+    DrillResult,
     HashStore,
-    RestoreOrder,
+    RestoreSpec,
     StoreHashed,
-    Verification,
+    VerificationReport,
 )
 from restate_node.types.partitions import Partition
 
@@ -42,7 +42,7 @@ async def drill(
     workshop: Workshop,
     now_ms: Callable[[], int],
     cluster: BackupContext | None = None,
-) -> Drill:
+) -> DrillResult:
     """Damage is in the result. Raises `workshop.FAILURES` if it cannot tell."""
     catalog = await find_catalog(archive)
     if not catalog.bases:
@@ -53,11 +53,11 @@ async def drill(
         live = await _hash_live_rows(cluster, workshop)
         catalog = await find_catalog(archive)
     newest, loop = catalog.bases[-1].full, asyncio.get_running_loop()
-    found, began_s = Verification(full_backup=newest.name), loop.time()
+    found, began_s = VerificationReport(full_backup=newest.name), loop.time()
     compared, warnings = 0, list[str]()
     try:
         marks = {partition: one.lsn for partition, one in live.items()}
-        restored = await restore(archive, catalog, RestoreOrder(""), workshop, now_ms(), marks)
+        restored = await restore(archive, catalog, RestoreSpec(""), workshop, now_ms(), marks)
     except RestoreRefused:
         raise
     except BackupError as error:
@@ -76,7 +76,7 @@ async def drill(
     found.damage = next(iter(found.problems), None)
     took_ms = int((loop.time() - began_s) * 1000)
     history = history_name(newest.fingerprint)
-    return Drill(found, history, took_ms, len(newest.stores), compared, warnings)
+    return DrillResult(found, history, took_ms, len(newest.stores), compared, warnings)
 
 
 async def _hash_live_rows(

@@ -4,7 +4,7 @@ The manifests of full backups go first. So an interrupted expiry leaves no backu
 and the next one deletes the rest. A full backup whose manifest cannot be read may be the one that
 the horizon needs, so it stays until a later one restores the horizon.
 
-Drives `protocol.backup.ranges`.
+Drives `protocol.backup.recovery_windows`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from restate_node.protocol.backup.ranges import Catalog
+from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.roles.worker.backup.archive import (
     MANIFEST,
     Archive,
@@ -24,8 +24,8 @@ from restate_node.roles.worker.backup.archive import (
 )
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import ListedObject
-from restate_node.types.archives.backups import DamagedBackup, FullBackup, Progress
-from restate_node.types.messages.backups import Expiry
+from restate_node.types.archives.backups import CorruptBackup, FullBackup, Progress
+from restate_node.types.messages.backups import ExpiryResult
 
 DELETION_ORDER: Final[tuple[Folder, ...]] = ("full", "stores", "increments", "records", "metadata")
 
@@ -44,7 +44,7 @@ async def expire(
     progress: Progress,
     *,
     is_dry_run: bool,
-) -> Expiry:
+) -> ExpiryResult:
     """Delete what no kept backup needs. Raises BackupError, ObjectStoreError. Cancellation-safe."""
     gone = catalog.expired(now_ms, kept_ms)
     kept = [base.full for base in catalog.bases if base not in gone]
@@ -62,7 +62,9 @@ async def expire(
     if not is_dry_run:
         for group in needless:
             await side_by_side(group.files, partial(_delete, group, progress))
-    return Expiry([base.listed for base in gone], len(files), sum(f.size_bytes for f in files))
+    return ExpiryResult(
+        [base.listed for base in gone], len(files), sum(f.size_bytes for f in files)
+    )
 
 
 async def _needless_of(
@@ -84,7 +86,7 @@ async def _rules(
     names = {*(full.name for full in kept), *unusable}
     oldest, newest = min(number_in("full", name) or 0 for name in names), kept[-1].first
     inherited: set[str] | None = None
-    with suppress(DamagedBackup):  # All versions stay then.
+    with suppress(CorruptBackup):  # All versions stay then.
         first = await history.increment(oldest)
         inherited = {version.file.name for version in (*first.schemas, *first.rule_books)}
 

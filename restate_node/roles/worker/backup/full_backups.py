@@ -23,7 +23,7 @@ from restate_node.types.archives.backups import (
     FullBackup,
     Increment,
     Progress,
-    StoreCopy,
+    StoreCheckpoint,
 )
 from restate_node.types.messages.backups import CopyStore, StoreCopied
 from restate_node.types.messages.fabric import RpcCode
@@ -70,10 +70,10 @@ async def take_full_backup(
 
 async def _copy_stores(
     context: BackupContext, name: str, before: Increment, progress: Progress
-) -> tuple[StoreCopy, ...]:
+) -> tuple[StoreCheckpoint, ...]:
     partitions = list(context.cache.partition_table.value.partitions.values())
     progress.begin("copying partitions", len(partitions))
-    copies: list[StoreCopy] = []
+    copies: list[StoreCheckpoint] = []
 
     async def copy(partition: Partition) -> None:
         request = CopyStore(partition.id, name, before.positions[partition.id].lsn)
@@ -92,7 +92,7 @@ async def _copy_stores(
     return tuple(sorted(copies, key=lambda copy: copy.partition))
 
 
-async def _check_files(history: History, name: str, stores: tuple[StoreCopy, ...]) -> None:
+async def _check_files(history: History, name: str, stores: tuple[StoreCheckpoint, ...]) -> None:
     """Leaders may write to another bucket than this node, or an expiry may have come between."""
     present = {file.key: file.size_bytes async for file in history.names("stores", f"{name}/")}
     for store in stores:

@@ -23,9 +23,9 @@ import structlog
 from restate_node.bifrost.errors import LogError, UnknownLog
 from restate_node.cluster.metadata_cache import KEY_OF
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.protocol.backup.clock_steps import STEPS_MAX, Stamp, stamp, steps_to_keep
-from restate_node.protocol.backup.ranges import Catalog
-from restate_node.protocol.backup.series import SeriesEnds, position_after
+from restate_node.protocol.backup.clock_steps import STEPS_MAX, IncrementTimes, stamp, steps_to_keep
+from restate_node.protocol.backup.log_continuity import LogDiverged, position_after
+from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.protocol.log.read_cursor import RecordRun
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.record_files import RecordFiles
@@ -37,7 +37,7 @@ from restate_node.types.archives.backups import (
     BackupError,
     ClockStep,
     Increment,
-    Position,
+    LogPosition,
     Positions,
 )
 from restate_node.types.archives.snapshots import SnapshotFile
@@ -46,7 +46,7 @@ from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.log.records import cut
 from restate_node.types.partitions import Partition
-from restate_node.types.texts.moments import moment_text
+from restate_node.types.texts.time_parsing import moment_text
 from restate_node.wire.metadata_keys import STREAM_SIGNING_KEY
 from restate_node.wire.storage_codec import CodecError
 
@@ -131,7 +131,7 @@ class Round:
 
     # ------------------------------------------------------------ times
 
-    def _stamp(self, last: Written | None, began_s: float, now_s: float) -> Stamp:
+    def _stamp(self, last: Written | None, began_s: float, now_s: float) -> IncrementTimes:
         """The times of this increment. Reads the wall clock once: it may be set meanwhile."""
         former, now_ms = self._catalog.head, self._context.now_ms()
         began_ms = now_ms - ceil((now_s - began_s) * 1000) if self.shortfall is None else None
@@ -148,7 +148,7 @@ class Round:
             )
         return times
 
-    def _steps(self, times: Stamp) -> tuple[ClockStep, ...]:
+    def _steps(self, times: IncrementTimes) -> tuple[ClockStep, ...]:
         former, own = self._catalog.head, self._context.cache.fingerprint
         steps = () if former is None else former.steps[-STEPS_MAX:]
         oldest = next((b.full for b in self._catalog.bases if b.full.fingerprint == own), None)
@@ -171,10 +171,10 @@ class Round:
         if former is not None:
             try:
                 if len(former.steps) > STEPS_MAX:
-                    raise SeriesEnds("the clock of the cluster was set back too often")
+                    raise LogDiverged("the clock of the cluster was set back too often")
                 await self._upload_records(former.positions)
                 return former.series
-            except SeriesEnds as reason:
+            except LogDiverged as reason:
                 logger.warning("backup has a gap; a full backup follows", reason=str(reason))
         if len(self._ends) < len(self._partitions):
             raise BackupError(f"the backup cannot begin: {self.shortfall}")
@@ -183,7 +183,7 @@ class Round:
 
     async def _begin_at_end(self, partition: Partition) -> None:
         end = self._ends[partition.id]
-        self._positions[partition.id] = Position(end)
+        self._positions[partition.id] = LogPosition(end)
         with suppress(TimeoutError):
             async with asyncio.timeout(ANSWER_S_MAX):
                 found = await self._context.log.reader(partition.log_id, end).next(1) if end else ()
@@ -194,7 +194,7 @@ class Round:
         for one in self._partitions:
             is_shorter = one.id in self._ends and self._ends[one.id] < after[one.id].lsn
             if is_shorter and self._has_newest_chains:
-                raise SeriesEnds(f"log {one.log_id} is shorter than what was uploaded")
+                raise LogDiverged(f"log {one.log_id} is shorter than what was uploaded")
         # Each round begins with another log, so that a long backlog delays none of them for good.
         first = self._number % len(self._partitions)
         logs = [one.id for one in self._partitions[first:] + self._partitions[:first]]

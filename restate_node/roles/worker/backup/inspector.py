@@ -5,7 +5,7 @@
 
 Both store the damage that they find (`proofs`), and the keeper then takes a full backup.
 
-Drives `protocol.backup.due`.
+Drives `protocol.backup.scheduling`.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from contextlib import suppress
 from typing import Final
 
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.protocol.backup.due import damage_of, is_verification_due
+from restate_node.protocol.backup.scheduling import damage_of, is_verification_due
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.roles.worker.backup.verification import verify
 from restate_node.roles.worker.backup.workshop import FAILURES
 from restate_node.runtime.waiters import wait_at_most
-from restate_node.types.archives.backups import DamagedBackup, Progress
+from restate_node.types.archives.backups import CorruptBackup, Progress
 from restate_node.types.backoff import Backoff
-from restate_node.types.messages.backups import Damage
+from restate_node.types.messages.backups import BackupCorruption
 
 INTERVALS_PER_LISTING: Final = 2
 """So checks cost at most half as much as the uploads of an idle cluster."""
@@ -63,8 +63,8 @@ class Inspector:
             return
         try:
             await self._uploader.inventory.check(base)
-        except DamagedBackup as damage:
-            await proofs.note_damage(Damage(base.full.name, str(damage)))
+        except CorruptBackup as damage:
+            await proofs.note_damage(BackupCorruption(base.full.name, str(damage)))
 
     async def keep_verifying(self) -> None:
         """Verify the backup whenever that is due, until cancelled."""

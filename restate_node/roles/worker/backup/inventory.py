@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
-from restate_node.protocol.backup.ranges import Base
+from restate_node.protocol.backup.recovery_windows import BaseBackup
 from restate_node.roles.worker.backup.archive import Folder, History, number_in
 from restate_node.roles.worker.snapshots.transfer import Nowhere, side_by_side
 from restate_node.types.archives.backups import Increment
@@ -42,8 +42,8 @@ class Inventory:
         shared = tuple(self._shared.setdefault(file, file) for file in versions)
         self._needs[increment.number] = _Needs(increment.files, shared)
 
-    async def check(self, base: Base) -> None:
-        """Check that the files exist. Raises DamagedBackup, BackupError for a newer format, and
+    async def check(self, base: BaseBackup) -> None:
+        """Check that the files exist. Raises CorruptBackup, BackupError for a newer format, and
         ObjectStoreError.
         """
         self.listings, numbers = READS, range(base.full.first, base.end.number + 1)

@@ -1,6 +1,6 @@
 """The uploader's work on full backups: it takes those that are due, and expires old ones.
 
-Drives `protocol.backup.due`.
+Drives `protocol.backup.scheduling`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.protocol.backup.due import Occasion, occasion_for_full
+from restate_node.protocol.backup.scheduling import BackupReason, occasion_for_full
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.expiry import expire
@@ -19,7 +19,7 @@ from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.types.archives.backups import FullBackup, Progress
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import Feature
-from restate_node.types.messages.backups import Expiry
+from restate_node.types.messages.backups import ExpiryResult
 
 logger = structlog.get_logger(__name__)
 
@@ -59,9 +59,9 @@ class Keeper:
         async with self._changing:
             if self._context.cache.is_held.value:
                 await self._uploader.reread(despite_hold=True)
-            return await self._take_full(Occasion.ORDER, progress)
+            return await self._take_full(BackupReason.ORDER, progress)
 
-    async def expire(self, kept_ms: int, progress: Progress, *, is_dry_run: bool) -> Expiry:
+    async def expire(self, kept_ms: int, progress: Progress, *, is_dry_run: bool) -> ExpiryResult:
         """Keep what restores the last `kept_ms`. Raises BackupError, ObjectStoreError."""
         archive, uploader = self._context.archive, self._uploader
         async with self._changing:
@@ -84,7 +84,7 @@ class Keeper:
             await self.expire(context.options.retention_ms, Progress(), is_dry_run=False)
 
     @property
-    def _occasion(self) -> Occasion | None:
+    def _occasion(self) -> BackupReason | None:
         context = self._context
         occasion = occasion_for_full(
             self._uploader.known,
@@ -94,21 +94,21 @@ class Keeper:
             reads_rows=context.worker.cluster_format.has(Feature.READ_COPIES),
         )
         is_early = context.worker.clock.monotonic() < self._repair_at_s
-        return None if occasion is Occasion.DAMAGE and is_early else occasion
+        return None if occasion is BackupReason.DAMAGE and is_early else occasion
 
-    async def _take_full(self, occasion: Occasion, progress: Progress) -> FullBackup:
+    async def _take_full(self, occasion: BackupReason, progress: Progress) -> FullBackup:
         worker, uploader = self._context.worker, self._uploader
         uploader.renews_metadata = True
-        is_extra = occasion is Occasion.LOAD
+        is_extra = occasion is BackupReason.LOAD
         full = await take_full_backup(self._context, uploader.upload_all, progress, is_extra)
         await uploader.reread()
         uploader.note("full backup", None)
         logger.info(
             "full backup taken", name=full.name, size_bytes=full.size_bytes, reason=occasion.value
         )
-        if occasion is Occasion.DAMAGE:
+        if occasion is BackupReason.DAMAGE:
             pause_s = REPAIR_BACKOFF.pause_s(self._repairs, worker.rng)
             self._repairs, self._repair_at_s = self._repairs + 1, worker.clock.monotonic() + pause_s
-        elif occasion is Occasion.AGE:
+        elif occasion is BackupReason.AGE:
             self._repairs = 0
         return full

@@ -1,4 +1,4 @@
-"""Claims the destination for this cluster. Drives `protocol.backup.claims`."""
+"""Claims the destination for this cluster. Drives `protocol.backup.ownership`."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from functools import partial
 
 import structlog
 
-from restate_node.protocol.backup.claims import decide_claim, is_silent, silence_needed_ms
+from restate_node.protocol.backup.ownership import decide_claim, is_silent, silence_needed_ms
 from restate_node.roles.worker.backup.catalog import find_end
 from restate_node.roles.worker.backup.context import BackupContext
-from restate_node.types.archives.backups import BackupError, Claim
+from restate_node.types.archives.backups import BackupError, OwnershipClaim
 
 logger = structlog.get_logger(__name__)
 
@@ -34,7 +34,9 @@ class Ownership:
         self._seen_at_s = 0.0
         self._has_owner_written = False
 
-    async def claim(self, *, is_ordered: bool = False, despite_hold: bool = False) -> Claim:
+    async def claim(
+        self, *, is_ordered: bool = False, despite_hold: bool = False
+    ) -> OwnershipClaim:
         """The claim of this cluster. `is_ordered`: an operator wants the destination back.
         `despite_hold` holds only for a destination without a claim.
         """
@@ -46,7 +48,7 @@ class Ownership:
             and restored_from in found.histories
             and cache.fingerprint not in found.histories
         )
-        own = Claim(cache.cluster_name, cache.fingerprint)
+        own = OwnershipClaim(cache.cluster_name, cache.fingerprint)
         decide = partial(decide_claim, found, own, restored_from, is_ordered=is_ordered)
         claim = decide(
             is_owner_silent=found is not None and is_heir and await self._is_silent(found),
@@ -66,7 +68,7 @@ class Ownership:
         silent_ms = int((self._context.worker.clock.monotonic() - self._seen_at_s) * 1000)
         return max(0, silence_needed_ms(self._context.options.upload_interval_ms) - silent_ms)
 
-    async def _is_silent(self, owner: Claim) -> bool:
+    async def _is_silent(self, owner: OwnershipClaim) -> bool:
         context, (fingerprint, number) = self._context, self._seen
         known = number if fingerprint == owner.fingerprint else 0
         asked_s = context.worker.clock.monotonic()

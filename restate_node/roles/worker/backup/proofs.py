@@ -1,4 +1,6 @@
-"""The `Proof` of the backup in the metadata store, where each later uploader finds it."""
+"""The `VerificationRecord` of the backup in the metadata store, where each later uploader
+finds it.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,12 @@ from msgspec.structs import replace
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.runtime.watch import Watch
-from restate_node.types.messages.backups import Damage, Proof, Verification, Verified
+from restate_node.types.messages.backups import (
+    BackupCorruption,
+    VerificationRecord,
+    VerificationReport,
+    VerificationResult,
+)
 from restate_node.wire.metadata_keys import BACKUP_PROOF_KEY
 from restate_node.wire.storage_codec import CodecError, decode_shape, encode_shape
 
@@ -26,7 +33,7 @@ class Proofs:
 
     def __init__(self, client: MetadataClient, destination: str) -> None:
         self._client = client
-        self._empty = Proof(destination=destination)
+        self._empty = VerificationRecord(destination=destination)
         self.known = Watch(self._empty)
 
     async def read(self) -> None:
@@ -36,18 +43,18 @@ class Proofs:
             found = await self._client.get(BACKUP_PROOF_KEY, timeout_s=ANSWER_S_MAX)
             self.known.set(self._decoded(found.data if found else None))
 
-    async def note_damage(self, damage: Damage) -> None:
+    async def note_damage(self, damage: BackupCorruption) -> None:
         """Store what a check has found."""
         logger.warning("backup is damaged; a full backup follows", reason=damage.reason)
         await self._change(lambda proof: replace(proof, damage=damage))
 
-    async def note_verification(self, found: Verification, at_ms: int) -> None:
+    async def note_verification(self, found: VerificationReport, at_ms: int) -> None:
         """Store its result."""
         problem = found.damage or next(iter(found.problems), None)
-        verified = Verified(at_ms, problem, is_restorable=found.damage is None)
+        verified = VerificationResult(at_ms, problem, is_restorable=found.damage is None)
         damage = None
         if found.damage is not None and found.full_backup is not None:
-            damage = Damage(found.full_backup, found.damage)
+            damage = BackupCorruption(found.full_backup, found.damage)
         if problem is None:
             logger.info("backup verified", rows=found.rows, records=found.replayed_records)
         else:
@@ -56,7 +63,7 @@ class Proofs:
             lambda proof: replace(proof, verified=verified, damage=damage or proof.damage)
         )
 
-    async def _change(self, edit: Callable[[Proof], Proof]) -> None:
+    async def _change(self, edit: Callable[[VerificationRecord], VerificationRecord]) -> None:
         def edit_blob(blob: bytes | None) -> bytes:
             proof = self._decoded(blob)
             return encode_shape(replace(edit(proof), version=proof.version + 1))
@@ -67,10 +74,10 @@ class Proofs:
         except MetadataError as error:
             logger.warning("result of a backup check not stored", reason=str(error))
 
-    def _decoded(self, blob: bytes | None) -> Proof:
+    def _decoded(self, blob: bytes | None) -> VerificationRecord:
         """What is known of a former destination does not count."""
         proof = self._empty
         with suppress(CodecError):
-            proof = proof if blob is None else decode_shape(blob, Proof)
+            proof = proof if blob is None else decode_shape(blob, VerificationRecord)
         is_ours = proof.destination == self._empty.destination
         return proof if is_ours else replace(self._empty, version=proof.version)

@@ -8,7 +8,7 @@
 Only a replay shows where a message was created. So the few seconds above the floor are replayed
 twice. All before them are replayed once, by jobs on all cores.
 
-Drives `protocol.backup.cut`.
+Drives `protocol.backup.consistent_cut`.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final, TypeVar
 
-from restate_node.protocol.backup.cut import Traffic, consistent_cut
+from restate_node.protocol.backup.consistent_cut import MessageHistory, consistent_cut
+from restate_node.protocol.backup.cut_bounds import CutBounds
 from restate_node.protocol.backup.restore_time import work_ms
-from restate_node.protocol.backup.window import Window
 from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.roles.worker.backup.archive import History
 from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
@@ -33,9 +33,9 @@ from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.steps import run_steps
 from restate_node.types.archives.backups import (
     BackupError,
-    DamagedBackup,
+    CorruptBackup,
     RestoreRefused,
-    StoreCopy,
+    StoreCheckpoint,
 )
 from restate_node.types.data_format import objection
 from restate_node.types.ids import LogId, PartitionId
@@ -55,7 +55,9 @@ def stores_at_once(workshop: Workshop) -> int:
     return max(STORES_AT_ONCE_MIN, workshop.jobs.processes_max + 1)
 
 
-async def fetch_store(history: History, copy: StoreCopy, workshop: Workshop, path: str) -> RowsRead:
+async def fetch_store(
+    history: History, copy: StoreCheckpoint, workshop: Workshop, path: str
+) -> RowsRead:
     """Download a store, and read all its rows. Raises FAILURES."""
     await history.read_store(copy.directory, copy.files, DiskDirectory(workshop.disk, path))
     return _result(copy, await workshop.jobs.run(ReadRows(path, copy.partition), RowsRead))
@@ -63,13 +65,13 @@ async def fetch_store(history: History, copy: StoreCopy, workshop: Workshop, pat
 
 class Reconstruction:
     """Rebuilds the stores from one full backup. Its owner closes it. Methods raise FAILURES; after
-    DamagedBackup, an earlier full backup may work.
+    CorruptBackup, an earlier full backup may work.
     """
 
     def __init__(
         self,
         history: History,
-        window: Window,
+        window: CutBounds,
         workshop: Workshop,
         marks: Mapping[PartitionId, Lsn] | None = None,
     ) -> None:
@@ -104,9 +106,9 @@ class Reconstruction:
         if (reason := objection(max(copy.format for copy in full.stores))) is not None:
             raise BackupError(f"the full backup {full.name} has {reason}")
         await self.spool.fill(self._window, progress)
-        traffic: dict[PartitionId, Traffic] = {}
+        traffic: dict[PartitionId, MessageHistory] = {}
 
-        async def survey(copy: StoreCopy) -> None:
+        async def survey(copy: StoreCheckpoint) -> None:
             await self._reach_floor(copy)
             try:
                 traffic[copy.partition] = await self._survey(copy)
@@ -134,12 +136,12 @@ class Reconstruction:
 
     # ------------------------------------------------------------ up to the floor
 
-    def _work_ms(self, copy: StoreCopy) -> int:
+    def _work_ms(self, copy: StoreCheckpoint) -> int:
         start, floor = self._window.start, self._window.floor(copy.partition)
         records = max(0, floor - start.positions[copy.partition].lsn) if start else 0
         return 1 + work_ms(records=records, size_bytes=copy.size_bytes)
 
-    async def _reach_floor(self, copy: StoreCopy) -> None:
+    async def _reach_floor(self, copy: StoreCheckpoint) -> None:
         number, workshop = copy.partition, self._workshop
         path, floor = self.path_of(number), self._window.floor(number)
         left_ms = self._work_ms(copy)
@@ -177,13 +179,13 @@ class Reconstruction:
 
     # ------------------------------------------------------------ above the floor
 
-    async def _survey(self, copy: StoreCopy) -> Traffic:
+    async def _survey(self, copy: StoreCheckpoint) -> MessageHistory:
         disk, partition = self._workshop.disk, self.table.partitions[copy.partition]
         path, ceiling = self.path_of(partition.id), self._window.ceiling(partition.id)
         async with opened(disk, path, partition) as offline:
             if offline.applied > ceiling:
-                raise DamagedBackup(f"the store in {copy.directory} is ahead of its log")
-            traffic = Traffic(partition.id, self.table, offline.rows)
+                raise CorruptBackup(f"the store in {copy.directory} is ahead of its log")
+            traffic = MessageHistory(partition.id, self.table, offline.rows)
             if offline.applied == ceiling:
                 return traffic
             await offline.store.export(trial := f"{path}-trial")
@@ -192,7 +194,7 @@ class Reconstruction:
         await disk.discard(trial)
         return traffic
 
-    async def _observe(self, offline: OfflineStore, traffic: Traffic) -> None:
+    async def _observe(self, offline: OfflineStore, traffic: MessageHistory) -> None:
         number = offline.partition.id
         for lsn, envelope, written in self._records(offline, self._window.ceiling(number)):
             if self._window.is_too_late(number, lsn, envelope.at_ms):
@@ -213,7 +215,7 @@ class Reconstruction:
             raise self.spool.missing(f"record {applied + 1} of partition {partition} is missing")
 
 
-def _result(copy: StoreCopy, outcome: Result | JobFailure) -> Result:
+def _result(copy: StoreCheckpoint, outcome: Result | JobFailure) -> Result:
     if not isinstance(outcome, JobFailure):
         return outcome
     match outcome.cause:
@@ -225,8 +227,8 @@ def _result(copy: StoreCopy, outcome: Result | JobFailure) -> Result:
             raise RestoreRefused(outcome.reason)
 
 
-def _damaged(copy: StoreCopy, reason: str) -> DamagedBackup:
-    return DamagedBackup(f"the store in {copy.directory} is damaged: {reason}")
+def _damaged(copy: StoreCheckpoint, reason: str) -> CorruptBackup:
+    return CorruptBackup(f"the store in {copy.directory} is damaged: {reason}")
 
 
 def _names_in(envelope: Envelope) -> list[str]:

@@ -6,7 +6,7 @@ others fill the next. So the waits for log servers and for the destination overl
 Invariant: after `flush`, the files have each record between the first positions and the present
 ones, once. After an exception, neither may be used.
 
-Drives `protocol.backup.series`.
+Drives `protocol.backup.log_continuity`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from restate_node.protocol.backup.series import SeriesEnds, new_records, position_after
+from restate_node.protocol.backup.log_continuity import LogDiverged, new_records, position_after
 from restate_node.roles.worker.backup.archive import described, number_text
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.snapshots.transfer import side_by_side
@@ -25,7 +25,7 @@ from restate_node.types.archives.backups import ArchivedRun, Positions
 from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn
-from restate_node.types.messages.backups import ShareUploaded
+from restate_node.types.messages.backups import RecordsUploaded
 from restate_node.wire.backups import encode_runs
 
 READ_BYTES_MAX: Final = 256 * 1024
@@ -38,7 +38,7 @@ READ_S_MAX: Final = 10.0
 
 
 class RecordFiles:
-    """Uploads the records of one increment. Its methods raise SeriesEnds and ObjectStoreError."""
+    """Uploads the records of one increment. Its methods raise LogDiverged and ObjectStoreError."""
 
     def __init__(
         self, context: BackupContext, number: int, after: Positions, ends: Mapping[PartitionId, Lsn]
@@ -68,7 +68,7 @@ class RecordFiles:
         read = partial(self._read_log, min(bytes_max, NODE_BYTES_MAX), until_s)
         await side_by_side(logs, read, READERS_MAX)
 
-    def add(self, share: ShareUploaded) -> None:
+    def add(self, share: RecordsUploaded) -> None:
         """Take the files with which another node has continued some logs."""
         self.positions |= share.positions
         self.files += share.files
@@ -105,8 +105,8 @@ class RecordFiles:
                 async with asyncio.timeout(min(left_s, READ_S_MAX)):
                     deliveries = await reader.next(READ_BYTES_MAX)
                 runs = list(filter(None, (new_records(known, one) for one in deliveries)))
-            except SeriesEnds as what:
-                raise SeriesEnds(f"log {log_id} {what}") from None
+            except LogDiverged as what:
+                raise LogDiverged(f"log {log_id} {what}") from None
             except TimeoutError:
                 self.unreadable.append(log)
                 return

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from restate_node.protocol.backup.outlook import add_outlook
-from restate_node.protocol.backup.ranges import Base, Catalog, advice_to_stop_at
+from restate_node.protocol.backup.cut_bounds import CutBounds, versions_from
+from restate_node.protocol.backup.pending_work import add_outlook
+from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog, advice_to_stop_at
 from restate_node.protocol.backup.split import children_of
-from restate_node.protocol.backup.window import Window, versions_from
 from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.backup.archive import Archive, History, number_in
 from restate_node.roles.worker.backup.catalog import future_warnings
@@ -29,18 +29,18 @@ from restate_node.roles.worker.backup.workshop import Workshop
 from restate_node.runtime.steps import run_steps
 from restate_node.types.archives.backups import (
     BackupError,
-    DamagedBackup,
+    CorruptBackup,
     MetadataVersion,
     history_name,
 )
 from restate_node.types.execution.schema import Schema
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.backups import Outlook, RestoreOrder
+from restate_node.types.messages.backups import PendingWork, RestoreSpec
 from restate_node.types.messages.comparisons import RowHashes
 from restate_node.types.partitions import PARTITIONS_MAX, Partition
-from restate_node.types.texts.moments import moment_text
-from restate_node.wire.schema import KnownServices, decode_schema_in_steps
+from restate_node.types.texts.time_parsing import moment_text
+from restate_node.wire.schema import ServiceCache, decode_schema_in_steps
 from restate_node.wire.storage_codec import CodecError
 
 
@@ -56,14 +56,14 @@ class RestoredStore(msgspec.Struct, frozen=True):
 class Restored:
     """What a new cluster begins with."""
 
-    base: Base
+    base: BaseBackup
     at_ms: int
     records: int = 0
     stores: list[RestoredStore] = field(default_factory=list[RestoredStore])
     schema: bytes | None = None
     rule_book: bytes | None = None
     stream_signing_key: bytes | None = None
-    outlook: Outlook = field(default_factory=Outlook)
+    outlook: PendingWork = field(default_factory=PendingWork)
     rows: int = 0
     """Those of the full backup. All were read."""
     hashes: dict[PartitionId, RowHashes] = field(default_factory=dict[PartitionId, RowHashes])
@@ -75,7 +75,7 @@ class Restored:
 async def restore(
     archive: Archive,
     catalog: Catalog,
-    order: RestoreOrder,
+    order: RestoreSpec,
     workshop: Workshop,
     now_ms: int,
     marks: Mapping[PartitionId, Lsn] | None = None,
@@ -89,10 +89,10 @@ async def restore(
         await workshop.disk.discard(workshop.path)
         check_space(workshop, base, factor)
         history = archive.history(base.full.fingerprint)
-        window = Window(catalog, base, order.to_ms, now_ms)
+        window = CutBounds(catalog, base, order.to_ms, now_ms)
         try:
             restored = await _Restoration(history, window, workshop, now_ms).run(factor, marks)
-        except DamagedBackup as damage:
+        except CorruptBackup as damage:
             passed_over.append(str(damage))
             continue
         restored.damages[:0] = [f"an earlier full backup was used: {one}" for one in passed_over]
@@ -101,7 +101,7 @@ async def restore(
     raise BackupError(f"{passed_over[0]}; no earlier full backup can replace it")
 
 
-def bases_for(catalog: Catalog, order: RestoreOrder) -> list[Base]:
+def bases_for(catalog: Catalog, order: RestoreSpec) -> list[BaseBackup]:
     """The bases that can carry out the order, best first. Raises BackupError."""
     bases = catalog.bases_for(order.to_ms)
     if order.history not in (None, found := history_name(bases[0].full.fingerprint)):
@@ -109,7 +109,7 @@ def bases_for(catalog: Catalog, order: RestoreOrder) -> list[Base]:
     return bases
 
 
-def check_space(workshop: Workshop, base: Base, factor: int = 1) -> None:
+def check_space(workshop: Workshop, base: BaseBackup, factor: int = 1) -> None:
     """Raise RestoreRefused unless the disk has room for the stores, and for the records in the
     spool and in the stores.
     """
@@ -117,7 +117,7 @@ def check_space(workshop: Workshop, base: Base, factor: int = 1) -> None:
     workshop.check_space(base.full.size_bytes + largest_bytes + 2 * base.record_bytes)
 
 
-def _warnings(catalog: Catalog, order: RestoreOrder, restored: Restored, now_ms: int) -> list[str]:
+def _warnings(catalog: Catalog, order: RestoreSpec, restored: Restored, now_ms: int) -> list[str]:
     warnings = [f"a full backup was ignored: {one}" for one in catalog.damaged_fulls]
     if catalog.damaged_claim is not None:
         warnings.append(f"a damaged file was not needed: {catalog.damaged_claim}")
@@ -144,7 +144,9 @@ def _factor(former: int, wanted: int | None) -> int:
 class _Restoration:
     """An attempt to restore from one full backup."""
 
-    def __init__(self, history: History, window: Window, workshop: Workshop, now_ms: int) -> None:
+    def __init__(
+        self, history: History, window: CutBounds, workshop: Workshop, now_ms: int
+    ) -> None:
         self._history = history
         self._window = window
         self._workshop = workshop
@@ -187,7 +189,7 @@ class _Restoration:
     async def _split(self, former: Reconstruction, factor: int) -> None:
         disk, progress = self._workshop.disk, self._workshop.progress
         parents, self._result.stores = self._result.stores, []
-        self._result.outlook = Outlook()
+        self._result.outlook = PendingWork()
         progress.begin("splitting partitions", len(parents))
         async with AsyncExitStack() as stack:
             stores = await self._open_all(stack, ((one.partition, one.path) for one in parents))
@@ -220,7 +222,7 @@ class _Restoration:
 
     # ------------------------------------------------------------ schema and rules
 
-    async def _choose_schema(self, window: Window, named: set[str]) -> None:
+    async def _choose_schema(self, window: CutBounds, named: set[str]) -> None:
         """The schema of the restored time. The uploader learns of a version a moment after other
         nodes, so a later one is taken if the records before the cut have used it already.
         """
@@ -239,7 +241,7 @@ class _Restoration:
     async def _read_version(self, version: MetadataVersion) -> bytes:
         try:
             return await self._history.read_file("metadata", version.file)
-        except DamagedBackup as damage:
+        except CorruptBackup as damage:
             if (number_in("metadata", version.file.name) or 0) <= self._result.base.full.last:
                 raise
             # It is newer than the full backup, so an earlier one would need the same file.
@@ -248,6 +250,6 @@ class _Restoration:
 
 async def _decoded(blob: bytes) -> Schema:
     try:
-        return await run_steps(decode_schema_in_steps(blob, KnownServices()))
+        return await run_steps(decode_schema_in_steps(blob, ServiceCache()))
     except CodecError as error:
         raise BackupError(f"the schema in the backup cannot be read: {error}") from None

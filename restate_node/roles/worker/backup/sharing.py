@@ -11,7 +11,7 @@ A leader that was given up, or that works for a former uploader, does no harm. N
 files, and a name ends with the digest, so they replace no other content. They expire with the
 increment whose number they have.
 
-Drives `protocol.backup.shares`.
+Drives `protocol.backup.upload_assignment`.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from typing import Final
 
 import structlog
 
-from restate_node.protocol.backup.series import SeriesEnds
-from restate_node.protocol.backup.shares import Shares
+from restate_node.protocol.backup.log_continuity import LogDiverged
+from restate_node.protocol.backup.upload_assignment import UploadAssigner
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES, described, number_text
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.ownership import check_destination
 from restate_node.roles.worker.backup.record_files import RecordFiles
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import ObjectStoreError
-from restate_node.types.archives.backups import BackupError, DamagedBackup
+from restate_node.types.archives.backups import BackupError, CorruptBackup
 from restate_node.types.archives.snapshots import SnapshotFile
 from restate_node.types.ids import GenerationalNodeId, PartitionId
-from restate_node.types.messages.backups import ShareUploaded, UploadShare
+from restate_node.types.messages.backups import RecordsUploaded, UploadRecords
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 
 logger = structlog.get_logger(__name__)
@@ -52,10 +52,10 @@ class Sharing:
 
     def __init__(self, context: BackupContext) -> None:
         self._context = context
-        self._shares = Shares(context.worker.me)
+        self._shares = UploadAssigner(context.worker.me)
 
     async def upload(self, records: RecordFiles, logs: Sequence[PartitionId]) -> None:
-        """Upload the logs as far as one increment may. Raises SeriesEnds, ObjectStoreError."""
+        """Upload the logs as far as one increment may. Raises LogDiverged, ObjectStoreError."""
         await records.read(logs, ALONE_BYTES_MAX)
         if left := records.unfinished(logs):
             await self._spread(records, left)
@@ -87,14 +87,14 @@ class Sharing:
     ) -> None:
         """Add the leader's files. Raises RpcFailure, BackupError, ObjectStoreError."""
         context = self._context
-        request = UploadShare(
+        request = UploadRecords(
             number=records.number,
             after={log: records.positions[log] for log in logs},
             ends={log: records.ends[log] for log in logs},
             logs_version=context.cache.logs.value.version,
             receipt=context.worker.rng.randbytes(RECEIPT_BYTES),
         )
-        share = await context.fabric.call(leader, request, ShareUploaded, timeout_s=SHARE_S_MAX)
+        share = await context.fabric.call(leader, request, RecordsUploaded, timeout_s=SHARE_S_MAX)
         await self._collect(_receipt_of(request))
         records.add(share)
         if records.unfinished(logs) and share.record_bytes < ALONE_BYTES_MAX:
@@ -105,7 +105,7 @@ class Sharing:
         history = self._context.history
         try:
             await history.read_file("records", receipt)
-        except DamagedBackup:
+        except CorruptBackup:
             raise BackupError(
                 "its files have not arrived: all workers must share one backup.destination"
             ) from None
@@ -113,7 +113,7 @@ class Sharing:
             await history.delete("records", receipt.name)
 
 
-async def upload_share(context: BackupContext, _: Peer, request: UploadShare) -> ShareUploaded:
+async def upload_share(context: BackupContext, _: Peer, request: UploadRecords) -> RecordsUploaded:
     """The side of a leader. Raises RpcFailure."""
     records = RecordFiles(context, request.number, request.after, request.ends)
     until_s = context.worker.clock.monotonic() + READING_S_MAX
@@ -126,10 +126,10 @@ async def upload_share(context: BackupContext, _: Peer, request: UploadShare) ->
             await records.read(list(request.after), until_s=until_s)
             await records.flush()
             await context.history.write_file("records", _receipt_of(request), request.receipt)
-    except (SeriesEnds, TimeoutError, *ARCHIVE_FAILURES) as error:
+    except (LogDiverged, TimeoutError, *ARCHIVE_FAILURES) as error:
         raise RpcFailure(RpcCode.FAILED, str(error) or "the upload takes too long") from None
-    return ShareUploaded(records.positions, tuple(records.files), records.record_bytes)
+    return RecordsUploaded(records.positions, tuple(records.files), records.record_bytes)
 
 
-def _receipt_of(request: UploadShare) -> SnapshotFile:
+def _receipt_of(request: UploadRecords) -> SnapshotFile:
     return described(number_text(request.number), request.receipt)

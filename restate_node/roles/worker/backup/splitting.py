@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from restate_node.protocol.backup.split import Split
+from restate_node.protocol.backup.split import PartitionSplit
 from restate_node.protocol.partition.rows.outbox_table import OutboxMessage, messages_from
 from restate_node.protocol.partition.rows.value_table import large_value_in, pieces_of
 from restate_node.roles.worker.backup.offline_store import STEPS_PER_TURN_MAX, OfflineStore
@@ -67,7 +67,7 @@ async def divide(parent: OfflineStore, children: Mapping[PartitionId, OfflineSto
     """Fill the empty stores of the children. Raises CorruptTable, StoreError."""
     table = PartitionTable(FIRST_VERSION, {number: c.partition for number, c in children.items()})
     rows = {number: child.rows for number, child in children.items()}
-    for _ in Split(parent.partition.id, parent.rows, table, rows).steps():
+    for _ in PartitionSplit(parent.partition.id, parent.rows, table, rows).steps():
         for number, child in children.items():
             await child.pace()
             rows[number] = child.rows

@@ -5,7 +5,7 @@ is downloaded once, into a store that needs no memory for its size.
 
 A damaged file is only noted. A restore fails when it needs one of its records.
 
-Drives `protocol.backup.window`.
+Drives `protocol.backup.cut_bounds`.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from typing import Final
 
 import msgspec
 
-from restate_node.protocol.backup.ranges import advice_to_stop_at
-from restate_node.protocol.backup.window import Window
+from restate_node.protocol.backup.cut_bounds import CutBounds
+from restate_node.protocol.backup.recovery_windows import advice_to_stop_at
 from restate_node.roles.worker.backup.archive import History
 from restate_node.roles.worker.replica.partition_store import BUSY_PAUSE_S
 from restate_node.roles.worker.snapshots.transfer import side_by_side
@@ -26,7 +26,7 @@ from restate_node.runtime.ports import Disk, StoreBusy, StoreOptions
 from restate_node.types.archives.backups import (
     ArchivedRun,
     BackupError,
-    DamagedBackup,
+    CorruptBackup,
     Increment,
     Progress,
 )
@@ -93,7 +93,7 @@ class Spool(SpooledRecords):
         self._last_good: Increment | None = None
         self._full_last = 0
 
-    async def fill(self, window: Window, progress: Progress) -> None:
+    async def fill(self, window: CutBounds, progress: Progress) -> None:
         """Download what a restore to its time needs. Raises BackupError, ObjectStoreError."""
         base, self._full_last = window.base, window.base.full.last
         numbers = range(base.full.first, base.end.number + 1)
@@ -102,7 +102,7 @@ class Spool(SpooledRecords):
             for increment in await self._download(numbers, start):
                 if window.has_reached_time:
                     break
-                if isinstance(increment, DamagedBackup):
+                if isinstance(increment, CorruptBackup):
                     self._note(increment)
                 else:
                     window.add(increment)
@@ -117,7 +117,7 @@ class Spool(SpooledRecords):
         await self._store.compact()  # Otherwise each of its copies would do that.
 
     def missing(self, what: str) -> BackupError:
-        """The error for a record that is needed. It is no DamagedBackup, because an earlier full
+        """The error for a record that is needed. It is no CorruptBackup, because an earlier full
         backup would need the same records.
         """
         good = self._last_good
@@ -126,21 +126,21 @@ class Spool(SpooledRecords):
         causes = ", ".join(self.damages[:DAMAGES_SHOWN_MAX]) or "no increment has it"
         return BackupError(f"{what}: {causes}{advice}")
 
-    async def _download(self, numbers: range, start: int) -> list[Increment | DamagedBackup]:
+    async def _download(self, numbers: range, start: int) -> list[Increment | CorruptBackup]:
         """Download some increments, and store their intact records. Returns them in order."""
-        found: dict[int, list[Increment | DamagedBackup]] = {}
+        found: dict[int, list[Increment | CorruptBackup]] = {}
 
         async def download(number: int) -> None:
             outcomes = found[number] = []
             try:
                 increment = await self._history.increment(number)
-            except DamagedBackup as damage:
+            except CorruptBackup as damage:
                 outcomes.append(damage)
                 return
             for file in increment.files:
                 try:
                     await self._add(file)
-                except DamagedBackup as damage:
+                except CorruptBackup as damage:
                     outcomes.append(damage)
             outcomes.append(increment)
             self.files += 1 + len(increment.files)
@@ -161,7 +161,7 @@ class Spool(SpooledRecords):
 
         await when_not_busy(write)
 
-    def _note(self, damage: DamagedBackup) -> None:
+    def _note(self, damage: CorruptBackup) -> None:
         if len(self.damages) < DAMAGES_MAX:
             self.damages.append(str(damage))
 

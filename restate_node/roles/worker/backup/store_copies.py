@@ -21,7 +21,7 @@ from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES
 from restate_node.roles.worker.store_jobs import Cause, JobFailure, StoreJobs
 from restate_node.runtime.ports import StoreDamaged
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.archives.backups import StoreCopy
+from restate_node.types.archives.backups import StoreCheckpoint
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN
 from restate_node.types.messages.backups import CopyStore, HashStore, StoreCopied, StoreHashed
@@ -97,7 +97,7 @@ class StoreCopies:
     async def hash(self, _: Peer, request: HashStore) -> StoreHashed:
         return await self._hashings.answer(request) or StoreHashed(INVALID_LSN, None)
 
-    async def _upload(self, request: CopyStore) -> StoreCopy:
+    async def _upload(self, request: CopyStore) -> StoreCheckpoint:
         context, number = self._context, request.partition
         await check_destination(context)
         store = self._processor(number).sound_store(is_chosen=False)
@@ -110,7 +110,7 @@ class StoreCopies:
             # Not before the upload: damage may come in between, and opening changes the directory.
             read = await self._read(store, ReadRows(export.path, number))
         key_range = context.cache.partition_table.value.partitions[number].key_range
-        return StoreCopy(number, key_range, directory, written, files, read.rows)
+        return StoreCheckpoint(number, key_range, directory, written, files, read.rows)
 
     async def _hash(self, request: HashStore) -> StoreHashed:
         store = self._processor(request.partition).sound_store(is_chosen=False)

@@ -16,11 +16,11 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.protocol.backup.claims import SILENT_MS_MIN
 from restate_node.protocol.backup.clock_steps import TOLERANCE_MS
-from restate_node.protocol.backup.due import damage_of
-from restate_node.protocol.backup.ranges import Catalog
+from restate_node.protocol.backup.ownership import SILENT_MS_MIN
+from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.protocol.backup.restore_time import restore_time
+from restate_node.protocol.backup.scheduling import damage_of
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.catalog import read_catalog
 from restate_node.roles.worker.backup.context import BackupContext

@@ -11,8 +11,8 @@ from contextlib import aclosing
 from itertools import groupby
 from typing import Final
 
-from restate_node.protocol.backup.ranges import Base, Catalog
-from restate_node.protocol.backup.window import Window, versions_from
+from restate_node.protocol.backup.cut_bounds import CutBounds, versions_from
+from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog
 from restate_node.roles.worker.backup.archive import Archive, Folder, History
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.reconstruction import (
@@ -24,19 +24,19 @@ from restate_node.roles.worker.backup.workshop import Workshop
 from restate_node.roles.worker.snapshots.transfer import Nowhere, side_by_side
 from restate_node.types.archives.backups import (
     BackupError,
-    DamagedBackup,
+    CorruptBackup,
     RestoreRefused,
-    StoreCopy,
+    StoreCheckpoint,
 )
 from restate_node.types.archives.snapshots import SnapshotFile
-from restate_node.types.messages.backups import Verification
+from restate_node.types.messages.backups import VerificationReport
 
 PROBLEMS_MAX: Final = 100
 
 
 async def verify(
     archive: Archive, workshop: Workshop, now_ms: int, *, is_thorough: bool = True
-) -> Verification:
+) -> VerificationReport:
     """Damage is in the result. Raises `workshop.FAILURES` if it cannot tell."""
     catalog = await find_catalog(archive)
     result = await _Verifier(archive, workshop, now_ms).run(catalog, is_thorough)
@@ -55,10 +55,10 @@ class _Verifier:
         self._archive = archive
         self._workshop = workshop
         self._now_ms = now_ms
-        self._result = Verification()
+        self._result = VerificationReport()
         self._read_versions: set[tuple[int, str]] = set()
 
-    async def run(self, catalog: Catalog, is_thorough: bool) -> Verification:
+    async def run(self, catalog: Catalog, is_thorough: bool) -> VerificationReport:
         result = self._result
         if not catalog.bases:
             result.problems += catalog.damages
@@ -82,7 +82,7 @@ class _Verifier:
             self._note(result.damage)
         return result
 
-    async def _read_series(self, bases: Sequence[Base]) -> None:
+    async def _read_series(self, bases: Sequence[BaseBackup]) -> None:
         history, progress = (
             self._archive.history(bases[0].full.fingerprint),
             self._workshop.progress,
@@ -102,11 +102,11 @@ class _Verifier:
     async def _step(self, reading: Awaitable[None]) -> None:
         try:
             await reading
-        except DamagedBackup as damage:
+        except CorruptBackup as damage:
             self._note(str(damage))
         self._workshop.progress.done += 1
 
-    async def _read_store(self, history: History, copy: StoreCopy) -> None:
+    async def _read_store(self, history: History, copy: StoreCheckpoint) -> None:
         if copy.rows is not None:  # Its leader has read the rows of the same bytes.
             await history.read_store(copy.directory, copy.files, Nowhere())
         else:
@@ -137,7 +137,7 @@ class _Verifier:
         """Do what a restore of the newest time does. Returns its first problem."""
         base, workshop, result = catalog.bases[-1], self._workshop, self._result
         history = self._archive.history(base.full.fingerprint)
-        window = Window(catalog, base, None, self._now_ms)
+        window = CutBounds(catalog, base, None, self._now_ms)
         await workshop.disk.discard(workshop.path)
         async with aclosing(Reconstruction(history, window, workshop)) as former:
             try:

@@ -14,9 +14,9 @@ from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.types.archives.backups import Progress, RestoreRefused
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 
-FAILURES: Final = (*ARCHIVE_FAILURES, StoreError, CorruptTable, NewerFormat)
+FAILURES: Final = (*ARCHIVE_FAILURES, StoreError, CorruptTable, UnsupportedFormat)
 """All that an operation on a backup may raise. Each has a message for operators."""
 
 

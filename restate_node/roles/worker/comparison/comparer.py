@@ -19,13 +19,13 @@ from typing import Final
 import structlog
 
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol.comparison.key_texts import key_text
+from restate_node.protocol.comparison.key_formatting import key_text
 from restate_node.protocol.comparison.verdict import (
     KEYS_MAX,
     Answers,
+    ComparisonResult,
+    ComparisonStatus,
     DifferingKey,
-    Result,
-    Verdict,
     differing_buckets,
     differing_keys,
     is_due,
@@ -41,7 +41,12 @@ from restate_node.types.backoff import jittered
 from restate_node.types.data_format import HIGHEST_FORMAT, Feature
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.comparisons import EndComparison, Hashing, HashRows, RowHashes
+from restate_node.types.messages.comparisons import (
+    EndComparison,
+    HashRows,
+    HashRowsReply,
+    RowHashes,
+)
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 
 logger = structlog.get_logger(__name__)
@@ -90,7 +95,7 @@ class Comparer:
                 await self._attempt()
                 tried_ms = context.clock.unix_ms()
 
-    async def compare(self) -> Verdict:
+    async def compare(self) -> ComparisonResult:
         """Compare now. Raises RpcFailure if the comparison cannot begin, or if its result cannot be
         recorded. Cancellation-safe.
         """
@@ -121,12 +126,12 @@ class Comparer:
             raise RpcFailure(RpcCode.FAILED, NO_APPENDS)
         return copy.lsn
 
-    async def _compare(self, replicas: Collection[PlainNodeId], lsn: Lsn) -> Verdict:
+    async def _compare(self, replicas: Collection[PlainNodeId], lsn: Lsn) -> ComparisonResult:
         answers, silent = await self._ask_all(replicas, HashRows(self._partition, lsn))
         verdict = judge(lsn, answers, silent)
-        if verdict.result is not Result.UNKNOWN:
-            await self._record(wal.NoteComparison(lsn, verdict.result is Result.EQUAL))
-        if verdict.result is Result.DIFFERENT:
+        if verdict.result is not ComparisonStatus.UNKNOWN:
+            await self._record(wal.NoteComparison(lsn, verdict.result is ComparisonStatus.EQUAL))
+        if verdict.result is ComparisonStatus.DIFFERENT:
             return replace(verdict, keys=await self._find_keys(lsn, answers))
         return verdict
 
@@ -156,15 +161,15 @@ class Comparer:
             await asyncio.sleep(POLL_S)
         raise RpcFailure(RpcCode.FAILED, NO_APPENDS)
 
-    def _log(self, verdict: Verdict) -> None:
+    def _log(self, verdict: ComparisonResult) -> None:
         log = logger.bind(partition=self._partition, lsn=verdict.lsn)
         match verdict.result:
-            case Result.EQUAL:
+            case ComparisonStatus.EQUAL:
                 log.info("replicas are equal", rows=verdict.rows)
-            case Result.DIFFERENT:
+            case ComparisonStatus.DIFFERENT:
                 keys = [key_text(one.key) for one in verdict.keys]
                 log.error("replicas differ", keys=keys, advice=ADVICE)
-            case Result.UNKNOWN:
+            case ComparisonStatus.UNKNOWN:
                 reasons = [f"{plain_text(node)}: {why}" for node, why in verdict.silent.items()]
                 log.warning("replicas not compared", reason="; ".join(reasons))
 
@@ -185,7 +190,7 @@ class Comparer:
     async def _ask(self, node: PlainNodeId, request: HashRows) -> RowHashes | str:
         for _ in range(int(HASHING_S_MAX / ANSWER_S_MAX)):
             try:
-                call = self._fabric.call(node, request, Hashing, timeout_s=REQUEST_TIMEOUT_S)
+                call = self._fabric.call(node, request, HashRowsReply, timeout_s=REQUEST_TIMEOUT_S)
                 hashes = (await call).hashes
             except RpcFailure as failure:
                 return failure.message

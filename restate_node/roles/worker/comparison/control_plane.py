@@ -12,8 +12,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
-from restate_node.protocol.comparison.key_texts import key_text
-from restate_node.protocol.comparison.verdict import Verdict
+from restate_node.protocol.comparison.key_formatting import key_text
+from restate_node.protocol.comparison.verdict import ComparisonResult
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.roles.worker.reporting import REPORT_INTERVAL_S, with_progress
 from restate_node.runtime.tasks import TaskCenter
@@ -80,7 +80,7 @@ def _status(failure: RpcFailure) -> GrpcError:
     return GrpcError(code, failure.message)
 
 
-def _message(verdict: Verdict) -> messages.Verdict:
+def _message(verdict: ComparisonResult) -> messages.Verdict:
     keys = [
         messages.DifferingKey(
             key=key_text(one.key),

@@ -19,7 +19,7 @@ from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.comparisons import Hashing, HashRows, RowHashes
+from restate_node.types.messages.comparisons import HashRows, HashRowsReply, RowHashes
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 
 ANSWER_S_MAX: Final = 1.0
@@ -50,7 +50,7 @@ class RowCopy:
             self._is_made.set()
             self._context.tasks.spawn(TaskKind.BACKGROUND, "compared rows", self._keep())
 
-    async def answer(self, request: HashRows) -> Hashing:
+    async def answer(self, request: HashRows) -> HashRowsReply:
         """The hashes that the leader asks for. Raises RpcFailure."""
         self._export.requests += 1
         if self._work is None or (self._work[0] != request and self._work[1].done()):
@@ -59,11 +59,11 @@ class RowCopy:
         asked, task = self._work
         await asyncio.wait((task,), timeout=ANSWER_S_MAX)
         if asked != request or not task.done():
-            return Hashing(None)
+            return HashRowsReply(None)
         hashed = JobFailure("it has deleted its copy") if task.cancelled() else task.result()
         if isinstance(hashed, JobFailure):
             raise RpcFailure(RpcCode.FAILED, hashed.reason)
-        return Hashing(hashed)
+        return HashRowsReply(hashed)
 
     async def _hash(self, request: HashRows) -> RowHashes | JobFailure:
         await self._is_made.wait()
@@ -108,7 +108,7 @@ class RowCopies:
             await wait_at_most(REACH_S_MAX, self._newest.until(is_there))
         return self._newest.value if is_there(self._newest.value) else None
 
-    async def answer(self, request: HashRows) -> Hashing:
+    async def answer(self, request: HashRows) -> HashRowsReply:
         """The hashes that the leader asks for. Raises RpcFailure."""
         copy = await self.reaching(request.lsn)
         if copy is None or copy.lsn != request.lsn or copy.is_closed.is_set():

@@ -15,10 +15,10 @@ from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS
 from restate_node.roles.worker.store_jobs import Report
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.steps import run_steps
+from restate_node.types.cooperative import Steps
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.comparisons import HashRows, RowHashes
-from restate_node.types.steps import Steps
 
 PAGE_ROWS_MAX: Final = 1024
 

@@ -6,7 +6,7 @@
 The attempt reads the end of the journal and begins to listen for stored entries in the same turn of
 the loop. So the SDK gets each entry once: in the replay, or as a notification.
 
-The session sees only references to large values: a `ValueCutter` takes the values out of what the
+The session sees only references to large values: a `ValueSplitter` takes the values out of what the
 SDK sends, and the `Sender` puts them into what the SDK gets.
 
 Drives `protocol.invocation.session`.
@@ -26,7 +26,7 @@ from restate_node.protocol.invocation import session as said
 from restate_node.protocol.invocation.interruptions import Interrupted, obeys_request_to_suspend
 from restate_node.protocol.invocation.session import Session
 from restate_node.protocol.log.record_limit import RecordTooLarge
-from restate_node.protocol.partition.effects import Stored
+from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.rows.value_table import ValueDeleted
 from restate_node.protocol.sticky_keys import FanOutKeys
 from restate_node.roles.worker.invoker.commands import (
@@ -70,7 +70,7 @@ from restate_node.types.wal import (
     Suspended,
 )
 from restate_node.types.workers.link import JOINS_THREAD_HEADER
-from restate_node.wire.service_pieces import ValueCutter
+from restate_node.wire.value_splitter import ValueSplitter
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.worker import SlottedExchange
 
@@ -271,7 +271,7 @@ class Attempt:
         """The handler is at work, although its SDK is silent."""
         self._last_activity = self._loop.time()
 
-    def stored(self, effect: Stored) -> None:
+    def stored(self, effect: EntriesStored) -> None:
         """Notify the SDK that entries of the run are stored in the journal."""
         session, sender = self._session, self._sender
         if session is None or sender is None:
@@ -310,7 +310,7 @@ class Attempt:
 
     async def _listen(self, session: Session, exchange: Exchange) -> AttemptResult:
         limit = self._context.services.options.message_size_limit_bytes
-        cutter = ValueCutter(limit if self._context.log.takes_pieces else 0, self._new_reference)
+        cutter = ValueSplitter(limit if self._context.log.takes_pieces else 0, self._new_reference)
         while True:
             data = await exchange.receive()
             self._last_activity = self._loop.time()
@@ -348,7 +348,7 @@ class Attempt:
         return True
 
     async def _hear(
-        self, session: Session, cutter: ValueCutter, data: bytes
+        self, session: Session, cutter: ValueSplitter, data: bytes
     ) -> AttemptResult | None:
         """Decode bytes from the SDK and report them. Empty bytes mark the end of the stream."""
         if not data:
@@ -413,7 +413,7 @@ class Attempt:
             elif isinstance(event, said.AttemptEnded):
                 end = Completed()
                 self._is_completed = True
-            elif isinstance(event, said.Awaiting):
+            elif isinstance(event, said.AwaitHint):
                 self.awaiting = event.point
                 self._is_notified = False
             elif isinstance(event, said.AttemptSuspended):

@@ -23,7 +23,7 @@ from restate_node.types.execution.attempts import AttemptFailure, MalformedMessa
 from restate_node.types.execution.journal import CompletionId, Entry, MessageType, is_command
 from restate_node.types.execution.trace_context import InvocationTrace, hex_id
 from restate_node.types.wal import AttemptProgress, Completed, ProposedEntry, Suspended
-from restate_node.wire.journal_texts import command_type
+from restate_node.wire.journal_rendering import command_type
 from restate_node.wire.service_commands import command_name
 
 EVENTS_MAX: Final = 128

@@ -12,7 +12,7 @@ from typing import Final
 import structlog
 
 from restate_node.protocol.invocation.stream_writers import StreamWriters
-from restate_node.protocol.partition.invocations.passages import count_steps, has_commit
+from restate_node.protocol.partition.invocations.stream_commits import count_steps, has_commit
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.protocol.partition.rows.journal_table import read_notification
 from restate_node.protocol.partition.rows.stream_table import read_head

@@ -12,7 +12,7 @@ from random import Random
 from typing import Final
 
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.sticky_keys import Distance, FanOutKeys, available_key, key_within
+from restate_node.protocol.sticky_keys import FanOutKeys, Locality, available_key, key_within
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import ATTEMPT_FAILED, AttemptFailure, ErrorCode
 from restate_node.types.execution.invocations import raw_id
@@ -70,7 +70,7 @@ def look_up(
     call: Call,
     schema: Schema,
     defaults: HandlerDefaults,
-    distance: Callable[[int], Distance],
+    distance: Callable[[int], Locality],
     rng: Random,
     near: KeyRange | FanOutKeys | None = None,
 ) -> Callee:

@@ -13,10 +13,10 @@ import structlog
 
 from restate_node.cluster.destination import Destination, Destinations
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
-from restate_node.protocol.invocation.failure_tally import FailureTally
+from restate_node.protocol.invocation.failure_counter import FailureCounter
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
-from restate_node.protocol.partition.machine import JournalCodec
-from restate_node.protocol.sticky_keys import Distance
+from restate_node.protocol.partition.apply_context import JournalCodec
+from restate_node.protocol.sticky_keys import Locality
 from restate_node.roles.worker.invoker.incident_log import IncidentLog
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.slots import Slots
@@ -30,9 +30,9 @@ from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
-from restate_node.types.execution.attempts import AttemptFailure, SessionBegin
+from restate_node.types.execution.attempts import AttemptFailure, SessionStart
 from restate_node.types.execution.invocations import RawInvocationId
-from restate_node.types.execution.large_values import Piece, SendingRun
+from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.partitions import KeyRange, PartitionTable
@@ -64,11 +64,11 @@ class Services:
     portions: Portions = field(default_factory=Portions, kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
-    failing: FailureTally = field(default_factory=FailureTally, kw_only=True)
+    failing: FailureCounter = field(default_factory=FailureCounter, kw_only=True)
     incidents: IncidentLog = field(default_factory=IncidentLog, kw_only=True)
     pool: WorkerPool | None = field(default=None, kw_only=True)
     """The part of `transport` that reaches workers."""
-    distance: Callable[[int], Distance] = field(default=lambda _: Distance.REMOTE, kw_only=True)
+    distance: Callable[[int], Locality] = field(default=lambda _: Locality.REMOTE, kw_only=True)
     """How far away the leader for a partition key is."""
     stream_addresses: Callable[[], str] = field(kw_only=True)
     """The beginning of the addresses at which attempts write to their streams."""
@@ -131,7 +131,7 @@ class Run(Protocol):
         """A thread of an earlier attempt still runs."""
         ...
 
-    def beginning(self, destination: Destination) -> Awaitable[SessionBegin]:
+    def beginning(self, destination: Destination) -> Awaitable[SessionStart]:
         """Read journal and state, and hold memory for them. Large ones take several turns of the
         loop. The result shows both as they are when it returns.
         """
@@ -191,7 +191,7 @@ class RunLog(Protocol):
         """Whether all nodes of the cluster know large values."""
         ...
 
-    async def write_piece(self, piece: Piece, run: SendingRun) -> None:
+    async def write_piece(self, piece: Piece, run: ValueSender) -> None:
         """Write it in order with the reports, and wait until it is in the log, or will never be.
         Raises RecordTooLarge.
         """

@@ -81,7 +81,7 @@ class EagerState:
         return self._is_full or self._wanted is not None
 
     def encoded(self) -> bytes:
-        """The entries, for `SessionBegin.state`."""
+        """The entries, for `SessionStart.state`."""
         return b"".join(self._entries.values())
 
     async def read(self, memory: Share) -> None:

@@ -4,7 +4,7 @@ The counts are stored with the event of the last failure, and a new run continue
 a new leader nor a suspension gives a handler that keeps failing a new set of attempts. A pause adds
 an event of its own, so an invocation that is resumed begins at zero.
 
-Drives `protocol.invocation.headway`, and the counts of `protocol.invocation.retry`.
+Drives `protocol.invocation.retry_progress`, and the counts of `protocol.invocation.retry`.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from restate_node.protocol.invocation.headway import Course, Headway
 from restate_node.protocol.invocation.retry import RetryPolicy, counted, is_limited, recovered
+from restate_node.protocol.invocation.retry_progress import ProgressStatus, ProgressTracker
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocations.journal_events import (
     failure_counts,
@@ -44,7 +44,7 @@ class Failures:
         self._context = context
         stored = last_transient_error(context.store, invocation, record)
         self._last = None if stored is None else failure_of_event(stored)
-        self._headway: Headway | None = None
+        self._headway: ProgressTracker | None = None
         self._has_new_entries = False
         self.counts = failure_counts(context.store, invocation, record) or NO_FAILURES
         self.total = 0
@@ -71,7 +71,9 @@ class Failures:
 
     def begin_attempt(self, journal: Sequence[Entry], *, is_session: bool) -> None:
         """The next attempt gets this journal."""
-        self._headway = Headway(journal, self._context.services.journal, is_session=is_session)
+        self._headway = ProgressTracker(
+            journal, self._context.services.journal, is_session=is_session
+        )
 
     def reported(self, progress: AttemptProgress) -> tuple[JournalEvent, ...]:
         """Follow a report of the attempt. Returns the events that must be stored with it."""
@@ -93,7 +95,7 @@ class Failures:
         """Count a failure. Returns whether the handler's policy limits its retries, and the events
         to store. Equal failures at one place of the journal share an event.
         """
-        course = Course.UNKNOWN if self._headway is None else self._headway.course
+        course = ProgressStatus.UNKNOWN if self._headway is None else self._headway.course
         last = self.last
         limited = not is_interruption and is_limited(failure, course)
         has_new_entries = self._has_new_entries

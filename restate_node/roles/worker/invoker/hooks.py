@@ -10,7 +10,7 @@ from random import Random
 
 from msgspec.structs import asdict
 
-from restate_node.protocol.invocation.hooks import UnusableHook, find_hook, hook_name
+from restate_node.protocol.invocation.hooks import InvalidHookError, find_hook, hook_name
 from restate_node.protocol.sticky_keys import available_key
 from restate_node.roles.worker.invoker.context import RunContext, Services
 from restate_node.types.execution.invocations import Success, raw_id
@@ -37,7 +37,7 @@ def hook_of(target: Target, services: Services, rng: Random) -> Hook | None:
         return None
     try:
         hook, retention = find_hook(schema, defaults, services.cluster_format, name, target.service)
-    except UnusableHook:
+    except InvalidHookError:
         return None  # The invocation must not wait for that. A finding names the hook.
     if hook.kind.is_keyed:
         key = hook.partition_key(None, 0)

@@ -19,9 +19,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+from restate_node.protocol.invocation.fair_share import SlotOwner
 from restate_node.protocol.invocation.run_queue import QueuedRun, RunQueue
-from restate_node.protocol.invocation.slot_shares import Holder
-from restate_node.protocol.partition.effects import RunInvocation, Stored
+from restate_node.protocol.partition.effects import EntriesStored, RunInvocation
 from restate_node.protocol.partition.rows.invocation_table import read_invocation, running
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.run import InvocationRun
@@ -46,7 +46,7 @@ class Invoker:
         self._observer = observer
         self._end_term = end_term
         self._runs: dict[RawInvocationId, InvocationRun] = {}
-        self._tasks: dict[RawInvocationId, tuple[asyncio.Task[None], Holder]] = {}
+        self._tasks: dict[RawInvocationId, tuple[asyncio.Task[None], SlotOwner]] = {}
         self._queue = RunQueue()
         self._named: set[RawInvocationId] | None = set()
         """The invocations that effects have named, until `begin` has read the tables."""
@@ -145,7 +145,7 @@ class Invoker:
         elif self._queue.size and self._queue.remove(invocation):
             self._slots.queued_count -= 1
 
-    def stored(self, effect: Stored) -> None:
+    def stored(self, effect: EntriesStored) -> None:
         """Entries of a run are in the journal."""
         run = self._runs.get(effect.invocation)
         if run is not None and run.number == effect.run:
@@ -161,7 +161,7 @@ class Invoker:
 
     # ------------------------------------------------------------ inside
 
-    def _requeue_if_cancelled(self, run: InvocationRun, effect: Stored) -> None:
+    def _requeue_if_cancelled(self, run: InvocationRun, effect: EntriesStored) -> None:
         """See `Dispatch.is_cancelled`. The new run keeps the slot."""
         arrived = map(self._context.services.journal.notification_id, effect.notifications)
         if SignalIndex(CANCEL_SIGNAL) in arrived:
@@ -197,7 +197,7 @@ class Invoker:
             self._slots.wait(service, self._start_next)
 
     def _start(
-        self, invocation: RawInvocationId, number: int, holder: Holder, is_inherited: bool
+        self, invocation: RawInvocationId, number: int, holder: SlotOwner, is_inherited: bool
     ) -> None:
         run = InvocationRun(invocation, number, self._context, self._observer)
         run.is_inherited = is_inherited

@@ -28,7 +28,7 @@ from restate_node.protocol.invocation.crashes import Crash
 from restate_node.protocol.invocation.interruptions import (
     RESTART_INTERVAL_MS,
     Interrupted,
-    Interruptions,
+    InterruptionCounter,
 )
 from restate_node.protocol.invocation.retry import (
     Kill,
@@ -38,9 +38,9 @@ from restate_node.protocol.invocation.retry import (
     describe_next,
     next_step,
 )
-from restate_node.protocol.partition.effects import Stored
+from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.rows import stream_table
-from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, MarkedRecord
+from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
 from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
@@ -70,10 +70,10 @@ from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     AttemptFailure,
     ErrorCode,
-    SessionBegin,
+    SessionStart,
 )
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
-from restate_node.types.execution.large_values import Piece, SendingRun
+from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.streams import SECRET_PREFIX, STREAM_HEADER
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.streams import SubmitWrite, WriteStatus
@@ -148,7 +148,7 @@ class InvocationRun:
         """Only a run that waits needs these two."""
         self.attempt: Attempt | None = None
         self._failures: Failures | None = None
-        self._interruptions: Interruptions | None = None
+        self._interruptions: InterruptionCounter | None = None
         self.last_failure: AttemptFailure | None = None
         self.last_start_ms: int | None = None
         self.next_retry_ms: int | None = None
@@ -273,10 +273,10 @@ class InvocationRun:
     async def write_piece(self, piece: Piece) -> None:
         """See `Run`."""
         async with self._context.services.memory.pieces.slot():
-            await self._context.log.write_piece(piece, SendingRun(self.invocation, self.number))
+            await self._context.log.write_piece(piece, ValueSender(self.invocation, self.number))
         self.memory.reuse(len(piece.content))
 
-    def stored(self, effect: Stored) -> None:
+    def stored(self, effect: EntriesStored) -> None:
         """Entries are in the journal."""
         self._journal.has_grown()
         if effect.is_report:
@@ -341,7 +341,7 @@ class InvocationRun:
         self._target = record.target
         if record.events and self._failures is None:
             self._failures = Failures(self.invocation, record, self._context)
-        if self._stream is not None or type(record) is MarkedRecord:
+        if self._stream is not None or type(record) is ExtendedRecord:
             self._drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
         if isinstance(destination, AttemptFailure):
@@ -474,7 +474,7 @@ class InvocationRun:
             raise
         return exchange
 
-    def beginning(self, destination: Destination) -> Awaitable[SessionBegin]:
+    def beginning(self, destination: Destination) -> Awaitable[SessionStart]:
         """See `Run`."""
         if self._failures is None or not self._failures.is_failing:
             return self._journal.beginning(destination, 0)
@@ -482,7 +482,7 @@ class InvocationRun:
 
     async def _beginning_of_retry(
         self, destination: Destination, failures: Failures
-    ) -> SessionBegin:
+    ) -> SessionStart:
         beginning = await self._journal.beginning(destination, failures.counts.since_entry)
         failures.begin_attempt(beginning.journal, is_session=destination.handler.is_session)
         return beginning
@@ -509,7 +509,7 @@ class InvocationRun:
         return AttemptFailure(ATTEMPT_FAILED, text, error_code=ErrorCode.ATTEMPT_FAILED)
 
     async def _wait_after_interruption(self, interrupted: Interrupted) -> None:
-        self._interruptions = self._interruptions or Interruptions()
+        self._interruptions = self._interruptions or InterruptionCounter()
         if (failure := self._interruptions.as_failure(interrupted)) is not None:
             await self._wait_after_failure(failure)
         elif (pause_s := self._interruptions.add(self._context.loop.time())) is None:

@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import Final
 
 from restate_node.cluster.destination import Destination
-from restate_node.protocol.invocation.preload import Preload, preload_for
+from restate_node.protocol.invocation.preload import PreloadMode, preload_for
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
@@ -28,9 +28,7 @@ from restate_node.roles.worker.invoker.spans import (
 from restate_node.runtime.memory_budget import Share
 from restate_node.runtime.services import Headers
 from restate_node.types.data_format import Feature
-from restate_node.types.execution.attempts import (
-    SessionBegin,
-)
+from restate_node.types.execution.attempts import SessionStart
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK, PIECE_BYTES
@@ -97,7 +95,7 @@ class RunJournal:
                 self._input = Entry(MessageType.INPUT_COMMAND, beginning)
         return self._trace
 
-    async def beginning(self, destination: Destination, failures: int) -> SessionBegin:
+    async def beginning(self, destination: Destination, failures: int) -> SessionStart:
         """See `Run.beginning`. `failures` is the number of failures since the last entry."""
         record = self._record()
         chooses = destination.has_state and not destination.handler.tells_preload
@@ -123,7 +121,7 @@ class RunJournal:
         # A shared handler would see changes between its reads. Without both directions, each lazy
         # read would cost a replay. And a leader of an older release would send all at a retry.
         may_be_lazy = (
-            choice is Preload.BY_SIZE
+            choice is PreloadMode.BY_SIZE
             and destination.handler.kind.may_write_state
             and destination.is_bidirectional
             and services.cluster_format.has(Feature.LAZY_STATE)
@@ -153,7 +151,7 @@ class RunJournal:
 
     async def _with_memory(
         self, destination: Destination, failures: int, ahead: _Ahead, state: EagerState | None
-    ) -> SessionBegin:
+    ) -> SessionStart:
         """Read the rest, again if need be, until memory is held for exactly what was read."""
         while True:
             beginning = self._read_rest(destination, failures, ahead.entries, state)
@@ -164,14 +162,14 @@ class RunJournal:
 
     def _read_rest(
         self, destination: Destination, failures: int, ahead: list[Entry], state: EagerState | None
-    ) -> SessionBegin:
+    ) -> SessionStart:
         store, record = self._context.store, self._record()
         first, self._input = self._input, None
         if first is not None and record.entries == 1:
             journal = [first]
         else:
             journal = ahead + read_journal(store, self._invocation, record.entries, len(ahead))
-        return SessionBegin(
+        return SessionStart(
             self._invocation,
             destination.protocol_version,
             journal,
@@ -191,7 +189,7 @@ class RunJournal:
         return self._known_record or self.read_record()
 
 
-def _payload_bytes(beginning: SessionBegin, ahead: _Ahead) -> int:
+def _payload_bytes(beginning: SessionStart, ahead: _Ahead) -> int:
     """The size of journal and state together. Large values are sent piece by piece."""
     size_bytes = ahead.size_bytes + len(beginning.state)
     has_large = ahead.has_large or MARK in beginning.state

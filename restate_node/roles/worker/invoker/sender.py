@@ -20,7 +20,7 @@ from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.services import Exchange
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.execution.large_values import MARK, PIECE_BYTES
-from restate_node.wire.service_pieces import frames_with_values
+from restate_node.wire.value_splitter import frames_with_values
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
 """Above it, the sender waits until the service has read most of this."""

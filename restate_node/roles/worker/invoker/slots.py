@@ -10,7 +10,7 @@ all slots, and each other call would wait for several of them.
 
 Invariant: no invoker waits for a service that may take a slot.
 
-Drives `protocol.invocation.slot_shares`.
+Drives `protocol.invocation.fair_share`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
-from restate_node.protocol.invocation.slot_shares import Holder, SlotShares
+from restate_node.protocol.invocation.fair_share import FairShareLimiter, SlotOwner
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
 
@@ -42,7 +42,7 @@ class Slots:
     ) -> None:
         """When a hold ends, the owner MUST call `release`."""
         self.is_held = is_held or Watch(False)
-        self.shares = SlotShares(running_max)
+        self.shares = FairShareLimiter(running_max)
         self.queued_count = 0
         self._queued_max = queued_max
         self._schema = schema
@@ -59,15 +59,15 @@ class Slots:
         self.shares.limit = running_max
         self.release(())
 
-    def holder(self, service: str) -> Holder:
+    def holder(self, service: str) -> SlotOwner:
         deployment = self._schema.value.latest_deployment(service)
-        return Holder(service, "" if deployment is None else deployment.id)
+        return SlotOwner(service, "" if deployment is None else deployment.id)
 
-    def is_free_for(self, holder: Holder) -> bool:
+    def is_free_for(self, holder: SlotOwner) -> bool:
         """Whether a new run may begin without overtaking others of its service."""
         return holder.service not in self._turns and self._may_take(holder)
 
-    def take(self, holder: Holder) -> None:
+    def take(self, holder: SlotOwner) -> None:
         """Take a slot that is free for this holder."""
         self.shares.take(holder)
         if self.shares.taken > PACED_ABOVE_RUNS:
@@ -86,7 +86,7 @@ class Slots:
             if not waiting:
                 del self._turns[service]
 
-    def release(self, holders: Iterable[Holder]) -> None:
+    def release(self, holders: Iterable[SlotOwner]) -> None:
         """Free slots, and offer them to the waiting invokers."""
         for holder in holders:
             self.shares.release(holder)
@@ -105,7 +105,7 @@ class Slots:
     def _next_service(self) -> str | None:
         return next((name for name in self._turns if self._may_take(self.holder(name))), None)
 
-    def _may_take(self, holder: Holder) -> bool:
+    def _may_take(self, holder: SlotOwner) -> bool:
         if self.is_held.value or self._paced_starts >= STARTS_PER_TURN_MAX:
             return False
         return self.shares.may_take(holder, is_only_service=self._schema.value.service_count <= 1)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.protocol.invocation.awaiting import (
-    Arrival,
+from restate_node.protocol.invocation.await_points import (
+    NotificationState,
     is_runnable,
     notifications,
     still_awaited,
@@ -27,7 +27,7 @@ from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.types.execution.invocations import Failure, RawInvocationId
 from restate_node.types.execution.journal import AwaitPoint, Entry
 from restate_node.types.execution.replays import Journal, LastWait
-from restate_node.types.messages.journals import JournalPart, ReadJournal
+from restate_node.types.messages.journals import JournalPage, ReadJournal
 from restate_node.wire import journal_codec
 
 ENTRIES_MAX: Final = 256
@@ -35,12 +35,12 @@ PART_BYTES: Final = 256 * 1024
 """A part ends with the entry that exceeds this size."""
 
 
-def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | None) -> JournalPart:
+def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | None) -> JournalPage:
     """The entries from `request.start` on. Raises CorruptTable."""
     invocation = request.invocation
     record = find_invocation(tables, invocation)
     if record is None or not record.entries:
-        return JournalPart(None)
+        return JournalPage(None)
     entries: list[Entry] = []
     size_bytes = 0
     for index in range(request.start, min(record.entries, request.start + ENTRIES_MAX)):
@@ -66,7 +66,7 @@ def read_part(tables: TableReader, request: ReadJournal, run: InvocationRun | No
         _last_wait(tables, invocation, record, run),
     )
     large = (large_value_in(tables, entry.payload) for entry in entries)
-    return JournalPart(journal, record.entries, tuple(filter(None, large)))
+    return JournalPage(journal, record.entries, tuple(filter(None, large)))
 
 
 def _awaited(
@@ -95,7 +95,7 @@ def _last_wait(
     if point is None:
         return None
     known = arrivals(tables, journal_codec, invocation, entries_read)
-    arrived = (one for one in notifications(point) if known(one) is not Arrival.PENDING)
+    arrived = (one for one in notifications(point) if known(one) is not NotificationState.PENDING)
     indexes = (read_notification(tables, invocation, one) for one in arrived)
     return LastWait(point, tuple(index for index in indexes if index is not None))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.protocol.partition.effects import Ended
+from restate_node.protocol.partition.effects import InvocationEnded
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.spans import InvocationSpans
@@ -65,7 +65,7 @@ class InvocationObserver:
         self._counts[metrics.INCIDENTS, service, incident.status] += 1
         self._incidents.add(incident, self._clock.unix_ms())
 
-    def ended(self, effect: Ended) -> None:
+    def ended(self, effect: InvocationEnded) -> None:
         """An invocation has its outcome."""
         if (record := effect.record) is None:
             return

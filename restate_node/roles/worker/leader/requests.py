@@ -21,12 +21,12 @@ from restate_node.bifrost.errors import AppendFailed
 from restate_node.fabric.router import Reply
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.effects import (
-    Accepted,
     ArgumentMissing,
-    Ended,
-    Operated,
+    InvocationAccepted,
+    InvocationEnded,
+    OperationApplied,
 )
-from restate_node.protocol.partition.invocations.kept_journal import preview
+from restate_node.protocol.partition.invocations.journal_prefix import preview
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.bookmark_table import read_last_record
 from restate_node.protocol.partition.rows.invocation_table import (
@@ -75,37 +75,41 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.ingestion import (
     IngestBatch,
-    Ingested,
+    IngestReply,
     LastRecords,
     ReadLastRecords,
 )
 from restate_node.types.messages.invocations import (
-    Attached,
     AttachInvocation,
+    AttachReply,
     AttachStatus,
-    Control,
+    ControlAction,
     ControlInBatch,
     ControlInvocation,
     ControlInvocationAs,
-    Controlled,
+    ControlReply,
     ControlStatus,
     NotifyInPieces,
     NotifyInvocation,
-    PieceRead,
     PreviewRestart,
     ReadPiece,
+    ReadPieceReply,
     RestartInvocation,
     SubmitInvocation,
     SubmitPiece,
-    Submitted,
+    SubmitReply,
 )
-from restate_node.types.messages.journals import MoveInvocation, ReadJournal, StrandInvocation
+from restate_node.types.messages.journals import (
+    MoveInvocation,
+    PauseStrandedInvocation,
+    ReadJournal,
+)
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.messages.streams import (
     ReadStatus,
     ReadStream,
     SubmitWrite,
-    WriteAnswer,
+    WriteReply,
     WriteStatus,
 )
 from restate_node.types.messages.workers import StepResultStored, StoreStepResult
@@ -156,15 +160,15 @@ class LeaderRequests:
 
     # ------------------------------------------------------------ effects that answer requests
 
-    def accepted(self, effect: Accepted) -> None:
+    def accepted(self, effect: InvocationAccepted) -> None:
         self._submissions.accepted(effect, self._loop.time())
 
-    def ended(self, effect: Ended) -> None:
+    def ended(self, effect: InvocationEnded) -> None:
         self._submissions.ended(effect, self._large(effect.outcome))
         if self.readers.waiting:
             self.readers.wake(effect.invocation, effect.record)
 
-    def operated(self, effect: Operated) -> None:
+    def operated(self, effect: OperationApplied) -> None:
         self._submissions.operated(effect)
 
     def argument_missing(self, effect: ArgumentMissing) -> None:
@@ -203,7 +207,7 @@ class LeaderRequests:
     def read_piece(self, request: ReadPiece, reply: Reply) -> None:
         """Read a piece of a large value. Raises RpcFailure."""
         try:
-            reply(PieceRead(read_piece(self._store, request.reference, request.number)))
+            reply(ReadPieceReply(read_piece(self._store, request.reference, request.number)))
         except ValueDeleted as error:
             raise RpcFailure(RpcCode.FORBIDDEN, str(error)) from None
 
@@ -213,11 +217,11 @@ class LeaderRequests:
         self._admit(key)
         command = self._backlogs.admit(request)
         if command is None:
-            reply(Ingested(is_backlog_full=True))
+            reply(IngestReply(is_backlog_full=True))
             return
 
         def committed(result: Lsn | AppendFailed) -> None:
-            reply(_failure_of(result) if isinstance(result, AppendFailed) else Ingested())
+            reply(_failure_of(result) if isinstance(result, AppendFailed) else IngestReply())
 
         self._take(key, command, committed)
 
@@ -272,14 +276,14 @@ class LeaderRequests:
     def _attach(self, request: AttachInvocation, reply: Reply) -> None:
         record = self._find(request)
         if record is None:
-            reply(Attached(AttachStatus.NOT_FOUND))
+            reply(AttachReply(AttachStatus.NOT_FOUND))
         elif record.stage is Stage.COMPLETED:
             reply(_ended(record, request.stored_bytes_max, self._large(record.outcome)))
         elif request.wait:
             self._submissions.wait(request.invocation, reply, None, self._loop.time())
         else:
             has_begun = record.stage not in (Stage.SCHEDULED, Stage.INBOXED)
-            reply(Attached(AttachStatus.NOT_READY, has_begun=has_begun))
+            reply(AttachReply(AttachStatus.NOT_READY, has_begun=has_begun))
 
     def notify(self, request: NotifyInvocation, reply: Reply) -> None:
         """Write a signal; reply when it is in the log. Raises RpcFailure."""
@@ -354,7 +358,7 @@ class LeaderRequests:
         """Write an operation on an invocation; reply when it is applied. Raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
-        if request.control is Control.PAUSE:
+        if request.control is ControlAction.PAUSE:
             self._invoker.prepare_pause(request.invocation)
         ticket, committed = self._ticket(reply)
         fields = (
@@ -370,7 +374,10 @@ class LeaderRequests:
             self._take(key, wal.Operate(*fields), committed)
             return
         command = wal.OperateAs(*fields, request.by)
-        if isinstance(request, RestartInvocation) and request.control is Control.RESTART_AS_NEW:
+        if (
+            isinstance(request, RestartInvocation)
+            and request.control is ControlAction.RESTART_AS_NEW
+        ):
             command = wal.Restart(*fields, request.by, request.key)
         if isinstance(request, ControlInBatch):
             command = wal.OperateInBatch(command, request.batch)
@@ -398,12 +405,12 @@ class LeaderRequests:
         is_working = attempt is not None and not attempt.is_idle
         has_moved = run is not None and run.deployment == change.deployment
         if (is_working or self._invoker.may_run_step(change.invocation)) and not has_moved:
-            reply(Controlled(ControlStatus.PIN_FIXED))
+            reply(ControlReply(ControlStatus.PIN_FIXED))
             return
         ticket, committed = self._ticket(reply)
         self._take(key, wal.Repin(ticket, change), committed)
 
-    def strand(self, request: StrandInvocation, reply: Reply) -> None:
+    def strand(self, request: PauseStrandedInvocation, reply: Reply) -> None:
         """Write the pause, with the hook; reply when it is applied. Raises RpcFailure."""
         invocation, context = request.change.invocation, self._context
         key = partition_key_of_id(invocation)
@@ -413,7 +420,7 @@ class LeaderRequests:
             invocation
         )
         if is_working and request.by == RECONCILER:
-            reply(Controlled(ControlStatus.PIN_FIXED))
+            reply(ControlReply(ControlStatus.PIN_FIXED))
             return
         hook = None if record is None else hook_of(record.target, context.services, context.rng)
         ticket, committed = self._ticket(reply)
@@ -429,7 +436,7 @@ class LeaderRequests:
         self._admit(partition_key_of_id(request.invocation))
 
         def answer(status: WriteStatus) -> None:
-            reply(WriteAnswer(WriteStatus.STALE if self._term.over.is_set() else status))
+            reply(WriteReply(WriteStatus.STALE if self._term.over.is_set() else status))
 
         if (run := self._invoker.find(request.invocation)) is None:
             answer(WriteStatus.STALE)
@@ -468,10 +475,10 @@ class LeaderRequests:
         """
         is_new = record.random_seed == call.random_seed
         if not wait or (not is_new and record.target.kind is TargetKind.WORKFLOW_RUN):
-            reply(Submitted(is_new, record.start_at_ms))
+            reply(SubmitReply(is_new, record.start_at_ms))
         elif record.stage is Stage.COMPLETED:
             reply(
-                Submitted(
+                SubmitReply(
                     is_new, None, record.outcome, record.expires_at_ms, self._large(record.outcome)
                 )
             )
@@ -538,7 +545,7 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
     ControlInvocationAs: LeaderRequests.control,
     ReadJournal: LeaderRequests.read_journal,
     MoveInvocation: LeaderRequests.move,
-    StrandInvocation: LeaderRequests.strand,
+    PauseStrandedInvocation: LeaderRequests.strand,
     RestartInvocation: LeaderRequests.control,
     ControlInBatch: LeaderRequests.control,
     PreviewRestart: LeaderRequests.preview_restart,
@@ -550,11 +557,11 @@ HANDLERS: Final[Mapping[type[msgspec.Struct], Callable[[LeaderRequests, Any, Rep
 """Each request has a field `partition`, by which the manager finds the leader."""
 
 
-def _ended(record: InvocationRecord, bytes_max: int, large: LargeValue | None) -> Attached:
+def _ended(record: InvocationRecord, bytes_max: int, large: LargeValue | None) -> AttachReply:
     outcome, large_bytes = record.outcome, 0
     if bytes_max and isinstance(outcome, Success) and len(outcome.value) > bytes_max:
         outcome, large_bytes = None, len(outcome.value)
-    return Attached(
+    return AttachReply(
         AttachStatus.ENDED,
         outcome,
         record.expires_at_ms,

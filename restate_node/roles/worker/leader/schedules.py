@@ -1,6 +1,6 @@
 """The leader's part in schedules: it decides their steps, and answers the admin role.
 
-    timer of a schedule ─▶ `protocol.schedules.timetable` ─▶ AdvanceSchedule ─┬─▶ log
+    timer of a schedule ─▶ `protocol.schedules.recurrence` ─▶ AdvanceSchedule ─┬─▶ log
     SubmitScheduleChange ───────────────────────────────────▶ ChangeSchedule ─┘
 
 There is no task here. `Timers` asks for a step when one is due.
@@ -18,7 +18,7 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.rows.schedule_table import schedule_at, schedules_from
 from restate_node.protocol.partition.rows.timer_table import Timer
-from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
+from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -57,7 +57,7 @@ class Schedules:
         assert record is not None and record.next is not None, "it has a timer"
         name, handler = record.schedule.name, self._handler(record)
         try:
-            step = Timetable(name, record.schedule.timing, ZoneInfo).step(record.next, now_ms)
+            step = Recurrence(name, record.schedule.timing, ZoneInfo).step(record.next, now_ms)
         except InvalidSchedule as error:  # the node that accepted it has newer zone data
             logger.warning("schedule paused", schedule=name, reason=str(error))
             return AdvanceSchedule(timer.key, None, record.next, *handler, str(error))

@@ -1,7 +1,7 @@
 """Answers the readers of streams at the leader of a partition.
 
     ReadStream ─▶ news? ─yes─▶ a page
-                    └─no─▶ StreamGrew, Ended, another activity, or `ROUND_S` ─▶ a page, maybe empty
+                    └─no─▶ StreamAppended, Ended, another activity, or `ROUND_S` ─▶ a page, maybe empty
 
 A reader has one request at a time, so a slow one costs the leader nothing.
 """
@@ -15,8 +15,8 @@ from hashlib import blake2s
 from typing import Final
 
 from restate_node.fabric.router import Reply
-from restate_node.protocol.invocation.stream_reading import MARK_BITS
-from restate_node.protocol.partition.effects import Effect, RunInvocation, StopRun, Stored
+from restate_node.protocol.invocation.stream_cursor import MARK_BITS
+from restate_node.protocol.partition.effects import Effect, EntriesStored, RunInvocation, StopRun
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocations.stages import Phase, Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
@@ -110,7 +110,7 @@ class StreamReaders:
     def applied(self, effects: list[Effect]) -> None:
         """Wake the readers whose invocation now has another activity."""
         for effect in effects:
-            if isinstance(effect, (Stored, RunInvocation, StopRun)):
+            if isinstance(effect, (EntriesStored, RunInvocation, StopRun)):
                 self._check_activity(effect.invocation)
 
     def close(self, reason: str) -> None:

@@ -1,8 +1,8 @@
 """The open requests of ingresses and operators at the leader of a partition.
 
-    SubmitInvocation ─▶ Accepted ─▶ answer, or wait on ─▶ Ended ─▶ answer
-    AttachInvocation ───────────────────────────────────▶ Ended ─▶ answer
-    ControlInvocation ─▶ Operated ─▶ answer
+    SubmitInvocation ─▶ InvocationAccepted ─▶ answer, or wait on ─▶ InvocationEnded ─▶ answer
+    AttachInvocation ───────────────────────────────────▶ InvocationEnded ─▶ answer
+    ControlInvocation ─▶ OperationApplied ─▶ answer
 
 They are kept in memory only. When the term ends, all waiting callers get the error that the outcome
 is unknown, and repeat the request with the same id at the next leader. A caller that has waited for
@@ -17,11 +17,20 @@ from typing import Final
 import msgspec
 
 from restate_node.fabric.router import Reply
-from restate_node.protocol.partition.effects import Accepted, Ended, Operated
+from restate_node.protocol.partition.effects import (
+    InvocationAccepted,
+    InvocationEnded,
+    OperationApplied,
+)
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.invocations import Attached, AttachStatus, Controlled, Submitted
+from restate_node.types.messages.invocations import (
+    AttachReply,
+    AttachStatus,
+    ControlReply,
+    SubmitReply,
+)
 
 QUESTIONS_MAX: Final = 100_000
 ROUND_S: Final = 20.0
@@ -43,13 +52,13 @@ class _Waiting(msgspec.Struct, frozen=True):
     is_new: bool | None
     until: float
 
-    def answer(self, ended: Ended, large: LargeValue | None) -> None:
+    def answer(self, ended: InvocationEnded, large: LargeValue | None) -> None:
         """Reply with the outcome."""
         if self.is_new is not None:
-            self.reply(Submitted(self.is_new, None, ended.outcome, ended.expires_at_ms, large))
+            self.reply(SubmitReply(self.is_new, None, ended.outcome, ended.expires_at_ms, large))
         else:
             status, expires = AttachStatus.ENDED, ended.expires_at_ms
-            self.reply(Attached(status, ended.outcome, expires, ended.target, large=large))
+            self.reply(AttachReply(status, ended.outcome, expires, ended.target, large=large))
 
 
 class Submissions:
@@ -95,25 +104,25 @@ class Submissions:
 
     # ------------------------------------------------------------ answers
 
-    def accepted(self, effect: Accepted, now: float) -> None:
+    def accepted(self, effect: InvocationAccepted, now: float) -> None:
         """The call is in the log."""
         submissions = self._submitted.pop((effect.invocation, effect.random_seed), ())
         for submission in submissions:
             if submission.wait and (effect.is_new or submission.joins):
                 self.wait(effect.invocation, submission.reply, effect.is_new, now)
             else:
-                submission.reply(Submitted(effect.is_new, effect.start_at_ms))
+                submission.reply(SubmitReply(effect.is_new, effect.start_at_ms))
 
-    def ended(self, effect: Ended, large: LargeValue | None) -> None:
+    def ended(self, effect: InvocationEnded, large: LargeValue | None) -> None:
         """The invocation has an outcome, which may refer to a large value."""
         for waiting in self._waiting.pop(effect.invocation, ()):
             waiting.answer(effect, large)
 
-    def operated(self, effect: Operated) -> None:
+    def operated(self, effect: OperationApplied) -> None:
         """The operation was applied."""
         reply = self._operations.pop(effect.ticket, None)
         if reply is not None:
-            reply(Controlled(effect.status, effect.new_invocation))
+            reply(ControlReply(effect.status, effect.new_invocation))
 
     def operation_failed(self, ticket: bytes, failure: RpcFailure) -> None:
         """The operation could not be written."""

@@ -14,9 +14,9 @@ from itertools import islice
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from restate_node.protocol.invocation.failure_tally import blame_of, shortened
-from restate_node.protocol.partition.flow.tree import Queue, Tree, read_ticket
-from restate_node.protocol.partition.invocation_groups import Group, Order, in_order
+from restate_node.protocol.invocation.failure_counter import blame_of, shortened
+from restate_node.protocol.partition.flow.tree import Queue, QueueTree, read_ticket
+from restate_node.protocol.partition.invocation_groups import InvocationGroup, SortOrder, in_order
 from restate_node.protocol.partition.invocations.journal_events import failure_of_pause
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.operations import paused_by
@@ -25,7 +25,7 @@ from restate_node.protocol.partition.rows.backlog_table import waiting_calls
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.rows.queue_table import first_waiting, read_lock
 from restate_node.protocol.partition.rows.schedule_table import read_schedule, schedules_from
-from restate_node.protocol.schedules.timetable import InvalidSchedule, Timetable
+from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
 from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.diagnosis.facts import Failing, HeldKey, MissedRuns, Undelivered, WorkFacts
@@ -46,7 +46,7 @@ _PAUSERS: Final[Mapping[str | None, str]] = {
     CHECK: CHECK,
     CHECK_OF_WAIT: CHECK,
 }
-_OLDEST_FIRST: Final = Order(newest_first=False, by_creation=False)
+_OLDEST_FIRST: Final = SortOrder(newest_first=False, by_creation=False)
 
 
 class WaitingWork:
@@ -129,7 +129,7 @@ class WaitingWork:
             read_ticket(store, invocation),
             read_invocation(store.summaries, invocation),
         )
-        if ticket and record and (queue := Tree(store).get(Queue, ticket.queue)).is_paused:
+        if ticket and record and (queue := QueueTree(store).get(Queue, ticket.queue)).is_paused:
             self._paused_queues.setdefault(queue_id_text(queue.id), self._age_ms(record))
 
     def _held_key(self, store: PartitionStore, holder: RawInvocationId) -> HeldKey | None:
@@ -172,7 +172,7 @@ def missed_runs(record: ScheduleRecord, now_ms: int) -> MissedRuns | None:
         return None
     if record.running is not None and record.last is not None:
         with suppress(InvalidSchedule):
-            timetable = Timetable(name, record.schedule.timing, ZoneInfo)
+            timetable = Recurrence(name, record.schedule.timing, ZoneInfo)
             first = timetable.after(record.last.at_ms)
             second = first and timetable.after(first.at_ms)
             if first and second and second.at_ms < due.at_ms:
@@ -180,8 +180,8 @@ def missed_runs(record: ScheduleRecord, now_ms: int) -> MissedRuns | None:
     return MissedRuns(name, late_ms) if late_ms > LATE_MS_MAX else None
 
 
-def _groups(store: PartitionStore, stage: Stage) -> list[tuple[str, list[Group]]]:
-    by_handler = defaultdict[str, list[Group]](list)
+def _groups(store: PartitionStore, stage: Stage) -> list[tuple[str, list[InvocationGroup]]]:
+    by_handler = defaultdict[str, list[InvocationGroup]](list)
     for traits, group in store.index.stored_groups.items():
         if traits.stage is stage and group.size:
             by_handler[f"{traits.service}/{traits.handler}"].append(group)
@@ -189,7 +189,7 @@ def _groups(store: PartitionStore, stage: Stage) -> list[tuple[str, list[Group]]
 
 
 def _oldest(
-    store: PartitionStore, groups: Sequence[Group], count: int = EXAMPLES_MAX
+    store: PartitionStore, groups: Sequence[InvocationGroup], count: int = EXAMPLES_MAX
 ) -> list[RawInvocationId]:
     found = in_order(store.summaries, groups, _OLDEST_FIRST)
     return [indexed.invocation for indexed in islice(found, count)]

@@ -19,27 +19,27 @@ from collections.abc import Callable
 from typing import Final, assert_never, cast
 
 from restate_node.protocol.partition.effects import (
-    Accepted,
     ArgumentMissing,
+    BacklogAppended,
     BacklogDrained,
-    BacklogGrew,
     ComparisonReached,
     DuplicatesDropped,
     DurabilityAdvanced,
     Effect,
-    Ended,
+    EntriesStored,
+    InvocationAccepted,
+    InvocationEnded,
     LeaderAnnounced,
     MessageSent,
-    Operated,
+    OperationApplied,
     PatchRejected,
     RareEffect,
+    RetryNow,
     RulesApplied,
-    RunAgainNow,
     RunInvocation,
     StatePatched,
     StopRun,
-    Stored,
-    StreamGrew,
+    StreamAppended,
     TimerSet,
 )
 from restate_node.roles.worker.context import WorkerContext
@@ -65,7 +65,7 @@ from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
-from restate_node.types.execution.large_values import Piece, SendingRun
+from restate_node.types.execution.large_values import Piece, ValueSender
 from restate_node.types.execution.schedules import ScheduleChanged
 from restate_node.types.messages.invocations import (
     ReadRows,
@@ -158,15 +158,15 @@ class LeaderWork:
         """React to the effects of applied records."""
         for effect in effects:
             # Each call has these effects, and a class pattern is much slower.
-            if type(effect) is Stored:
+            if type(effect) is EntriesStored:
                 self.invoker.stored(effect)
-            elif type(effect) is Accepted:
+            elif type(effect) is InvocationAccepted:
                 self.requests.accepted(effect)
             elif type(effect) is RunInvocation:
                 self.invoker.run(effect)
             elif type(effect) is TimerSet:
                 self._timers.set(effect.at_ms, effect.kind)
-            elif type(effect) is Ended:
+            elif type(effect) is InvocationEnded:
                 self.requests.ended(effect)
                 self._observer.ended(effect)
             else:
@@ -180,24 +180,24 @@ class LeaderWork:
 
     def _react(self, effect: RareEffect) -> None:
         match effect:
-            case StreamGrew():
+            case StreamAppended():
                 self.requests.readers.wake(effect.invocation)
             case MessageSent():
                 self.outbox.sent()
                 self._observer.message_sent()
             case StopRun(invocation):
                 self.invoker.stop(invocation)
-            case RunAgainNow(invocation, run):
+            case RetryNow(invocation, run):
                 self.invoker.go_on(invocation, run)
             case RulesApplied(version):
                 self.rules.applied.set(version)
             case DuplicatesDropped(count):
                 self._observer.duplicates_dropped(count)
-            case BacklogGrew():
+            case BacklogAppended():
                 self._backlogs.grew.set()
             case BacklogDrained():
                 self._backlogs.drained.set()
-            case Operated():
+            case OperationApplied():
                 self.requests.operated(effect)
             case ScheduleChanged():
                 self._schedules.changed(effect)
@@ -251,7 +251,7 @@ class LeaderWork:
         """See `RunLog`."""
         return self._context.cluster_format.has(Feature.PIECES)
 
-    async def write_piece(self, piece: Piece, run: SendingRun) -> None:
+    async def write_piece(self, piece: Piece, run: ValueSender) -> None:
         """See `RunLog`."""
         await self.room()
         if not self._term.over.is_set():

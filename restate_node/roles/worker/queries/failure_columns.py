@@ -7,7 +7,7 @@ from typing import Any
 
 from restate_node.roles.worker.invoker.events import describe_failure
 from restate_node.types.execution.attempts import AttemptFailure
-from restate_node.types.execution.failure_texts import failure_text
+from restate_node.types.execution.failure_messages import failure_text
 
 
 def columns_of(failure: AttemptFailure) -> Mapping[str, Any]:

@@ -16,20 +16,20 @@ from typing import Any, Final
 
 import msgspec
 
-from restate_node.protocol.partition.flow.reasons import Bottleneck, bottleneck_of, waits_for
 from restate_node.protocol.partition.flow.rule_table import find_rule
 from restate_node.protocol.partition.flow.tree import (
     Counter,
+    PhaseStatistics,
     Queue,
-    Tally,
-    Ticket,
-    Tree,
+    QueueEntry,
+    QueueTree,
     first_due,
     read_ticket,
 )
+from restate_node.protocol.partition.flow.wait_reasons import Bottleneck, bottleneck_of, waits_for
 from restate_node.protocol.partition.invocations.lifecycle import owner_of
 from restate_node.protocol.partition.invocations.stages import STAGES, Phase, Stage
-from restate_node.protocol.partition.invocations.stops import stop_of
+from restate_node.protocol.partition.invocations.termination import stop_of
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     decode_invocation,
@@ -146,9 +146,9 @@ def _entry_status(view: View, invocation: RawInvocationId, record: InvocationRec
             return "started"
 
 
-def _ticket_values(ticket: Ticket) -> dict[str, Any]:
+def _ticket_values(ticket: QueueEntry) -> dict[str, Any]:
     assert ticket.phase is not None, "a stored ticket has a phase"
-    tallies = defaultdict(Tally, ticket.tallies)
+    tallies = defaultdict(PhaseStatistics, ticket.tallies)
     values: dict[str, Any] = {
         "vqueue_id": queue_id_text(ticket.queue[KIND_BYTES:]),
         "sequence_number": ticket.number,
@@ -189,8 +189,8 @@ def lock_values(view: View, key: bytes, raw: bytes, _: Wanted) -> Values | None:
 
 def queue_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values:
     """A row of sys_vqueue_meta."""
-    queue = Tree(view.store).get(Queue, key)
-    tallies = defaultdict(Tally, queue.tallies)
+    queue = QueueTree(view.store).get(Queue, key)
+    tallies = defaultdict(PhaseStatistics, queue.tallies)
     running, finished = tallies[Phase.RUNNING], tallies[Phase.FINISHED]
     inbox_ms = sum(tallies[phase].spent_ms for phase in _INBOX)
     return {
@@ -224,7 +224,7 @@ def queue_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values:
 
 def scheduler_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values | None:
     """A row of sys_scheduler; None for a queue that has nothing to start."""
-    queue = Tree(view.store).get(Queue, key)
+    queue = QueueTree(view.store).get(Queue, key)
     if queue.is_paused or not _inbox_size(queue):
         return None
     head, values = _head(view, queue)
@@ -244,7 +244,7 @@ def _head(view: View, queue: Queue) -> tuple[RawInvocationId | None, Values]:
         bottleneck = bottleneck_of(view.store, queue)
         values = {"status": "ready"} if bottleneck is None else _limited(queue, bottleneck)
         return RawInvocationId(queue.first[KIND_BYTES:]), values
-    if queue.object_key is not None and queue.tallies.get(Phase.LOCKED_OUT, Tally()).size:
+    if queue.object_key is not None and queue.tallies.get(Phase.LOCKED_OUT, PhaseStatistics()).size:
         blocked = _blocked("lock", scope=queue.path[0], lock_name=_lock_name(queue))
         return _first_locked_out(view, queue, queue.object_key), blocked
     head = first_due(view.store, queue)
@@ -309,7 +309,7 @@ def _lock_name(queue: Queue) -> str | None:
 
 def counter_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values | None:
     """A row of sys_user_limits; None for a counter that only has queues that wait elsewhere."""
-    counter = Tree(view.store).get(Counter, key)
+    counter = QueueTree(view.store).get(Counter, key)
     pattern, limits = find_rule(view.store, counter.path)
     if not counter.running and counter.bucket is None:
         return None

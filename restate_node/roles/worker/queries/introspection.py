@@ -60,7 +60,7 @@ from restate_node.roles.worker.queries.invocation_rows import (
 from restate_node.roles.worker.queries.large_cells import LargeCell, cell_of
 from restate_node.runtime.steps import run_steps
 from restate_node.types import introspection as sql
-from restate_node.types.execution.failure_texts import failure_text
+from restate_node.types.execution.failure_messages import failure_text
 from restate_node.types.execution.invocations import (
     RAW_ID_BYTES,
     Failure,
@@ -76,8 +76,8 @@ from restate_node.types.partition_keys import partition_key_of_key, partition_ke
 from restate_node.types.sql_table import SqlTable
 from restate_node.types.texts.textual_ids import state_patch_id
 from restate_node.wire import journal_codec
-from restate_node.wire.journal_texts import Called, LargeText, call_of, describe
-from restate_node.wire.service_pieces import with_values
+from restate_node.wire.journal_rendering import CalleeInfo, LargeText, call_of, describe
+from restate_node.wire.value_splitter import with_values
 
 PAGE_BYTES_MAX: Final = 1024 * 1024
 PAGE_ROWS_MAX: Final = 256
@@ -300,19 +300,19 @@ def _start_of(view: View, value: bytes) -> Values:
     }
 
 
-def _called(view: View, invocation: RawInvocationId, entry: Entry) -> Called:
+def _called(view: View, invocation: RawInvocationId, entry: Entry) -> CalleeInfo:
     """Find the callee. Its id is in the notification after the call. The journal lacks the kind of
     its handler, so that comes from the current schema.
     """
     call = call_of(entry)
     if call is None:
-        return Called()
+        return CalleeInfo()
     index = read_notification(view.store, invocation, CompletionId(call.id_completion))
     notification = None if index is None else read_entry(view.store, invocation, index)
     callee = None if notification is None else journal_codec.invocation_id(notification)
     schema, defaults = view.services.schema.value, view.services.defaults.value
     handler = schema.accepted_handler(call.service, call.handler, defaults)
-    return Called(
+    return CalleeInfo(
         None if callee is None else RawInvocationId(callee),
         None if handler is None else handler.kind,
         None if handler is None else handler.retention(),

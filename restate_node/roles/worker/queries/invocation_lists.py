@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from restate_node.protocol.partition.invocation_groups import (
     ALWAYS,
-    Group,
-    Indexed,
+    GroupKey,
+    IndexedInvocation,
+    InvocationGroup,
     InvokedGroup,
-    Order,
     Period,
-    Traits,
+    SortOrder,
     in_order,
     index_entry_of,
     one_of_each_key,
@@ -58,12 +58,12 @@ POSITION: Final = b"\x00"
 beginning, and its answer shows that it did not use the index.
 """
 _TIME_BYTES: Final = 8
-_OLDEST_FIRST: Final = Order(newest_first=False)
+_OLDEST_FIRST: Final = SortOrder(newest_first=False)
 _ORDERS: Final = {
-    Reading.NEWEST_FIRST: Order(newest_first=True),
+    Reading.NEWEST_FIRST: SortOrder(newest_first=True),
     Reading.OLDEST_FIRST: _OLDEST_FIRST,
-    Reading.LAST_CHANGED_FIRST: Order(newest_first=True, by_creation=False),
-    Reading.FIRST_CHANGED_FIRST: Order(newest_first=False, by_creation=False),
+    Reading.LAST_CHANGED_FIRST: SortOrder(newest_first=True, by_creation=False),
+    Reading.FIRST_CHANGED_FIRST: SortOrder(newest_first=False, by_creation=False),
 }
 _OLDEST: Final = frozenset(["created_at", "id"])
 
@@ -107,12 +107,12 @@ def read_bound(index: InvocationIndex, request: ReadRows) -> int | None:
 
 
 def _fitting(
-    groups: Mapping[Traits, Group], table: SqlTable, request: ReadRows
-) -> dict[Traits, Group]:
+    groups: Mapping[GroupKey, InvocationGroup], table: SqlTable, request: ReadRows
+) -> dict[GroupKey, InvocationGroup]:
     return {t: g for t, g in groups.items() if g.size and _fits(t, g, table, request)}
 
 
-def _fits(traits: Traits, group: Group, table: SqlTable, request: ReadRows) -> bool:
+def _fits(traits: GroupKey, group: InvocationGroup, table: SqlTable, request: ReadRows) -> bool:
     """Whether invocations of this group may match the request."""
     if request.service is not None and traits.service != request.service:
         return False
@@ -140,14 +140,14 @@ def _statuses(table: SqlTable, stage: Stage) -> tuple[str, ...]:
     return STAGES[stage].statuses if table is SYS_INVOCATION else (STAGES[stage].text,)
 
 
-def _expected(group: Group, request: ReadRows) -> float:
+def _expected(group: InvocationGroup, request: ReadRows) -> float:
     """Estimate how many invocations match, assuming that they were created at a steady rate."""
     created, end_ms = _created(group, request), group.newest_ms + 1
     wanted_ms = min(created.before_ms, end_ms) - max(created.from_ms, group.oldest_ms)
     return group.size * wanted_ms / (end_ms - group.oldest_ms)
 
 
-def _created(group: Group, request: ReadRows) -> Period:
+def _created(group: InvocationGroup, request: ReadRows) -> Period:
     """The period in which the matching invocations of a group may have been created."""
     from_ms = request.created_from_ms
     if request.ended_from_ms is not None:
@@ -164,7 +164,7 @@ def _created(group: Group, request: ReadRows) -> Period:
 def _by_time(
     view: View,
     table: SqlTable,
-    groups: list[Group],
+    groups: list[InvocationGroup],
     request: ReadRows,
     wanted: Wanted,
     is_late: Callable[[], bool],
@@ -195,22 +195,22 @@ def _by_time(
     return Rows(rows, None, request.reading)
 
 
-def _position(indexed: Indexed) -> bytes:
+def _position(indexed: IndexedInvocation) -> bytes:
     return POSITION + indexed.at_ms.to_bytes(_TIME_BYTES, "big") + indexed.invocation
 
 
-def _indexed(after: bytes) -> Indexed | None:
+def _indexed(after: bytes) -> IndexedInvocation | None:
     if not after:
         return None
     end = len(POSITION) + _TIME_BYTES
     at_ms = int.from_bytes(after[len(POSITION) : end], "big")
-    return Indexed(at_ms, RawInvocationId(after[end:]))
+    return IndexedInvocation(at_ms, RawInvocationId(after[end:]))
 
 
 def _one_of_each_key(
     view: View,
     table: SqlTable,
-    groups: dict[Traits, Group],
+    groups: dict[GroupKey, InvocationGroup],
     request: ReadRows,
     wanted: Wanted,
     is_late: Callable[[], bool],
@@ -218,7 +218,7 @@ def _one_of_each_key(
     """Read group by group. `after` is the position in the first unfinished group."""
     values = invocation_values if table is SYS_INVOCATION else status_values
     rows: list[list[Any]] = []
-    last = _indexed(request.after) or Indexed(0, RawInvocationId(b""))
+    last = _indexed(request.after) or IndexedInvocation(0, RawInvocationId(b""))
     ended = [(g.number, t, g) for t, g in groups.items() if t.stage is Stage.COMPLETED]
     for number, traits, group in sorted(ended):
         if number < last.at_ms:
@@ -235,7 +235,7 @@ def _one_of_each_key(
                 len(rows) >= INVOCATIONS_MAX or is_late()
             )
             if len(rows) >= request.rows_max or is_due:
-                return Rows(rows, _position(Indexed(number, invocation)), request.reading)
+                return Rows(rows, _position(IndexedInvocation(number, invocation)), request.reading)
     return Rows(rows, None, request.reading)
 
 
@@ -247,13 +247,13 @@ Counted = list[tuple[dict[str, Any], int]]
 
 
 def _counted(
-    view: View, table: SqlTable, groups: dict[Traits, Group], wanted: Wanted
+    view: View, table: SqlTable, groups: dict[GroupKey, InvocationGroup], wanted: Wanted
 ) -> Counted | None:
     if not wanted <= COUNTED_COLUMNS | _OLDEST:
         return None
     runs = _runs(view, groups) if table is SYS_INVOCATION and "status" in wanted else {}
     counted: Counted = []
-    alike: dict[tuple[Any, ...], list[Group]] = {}
+    alike: dict[tuple[Any, ...], list[InvocationGroup]] = {}
     for traits, group in groups.items():
         if traits in runs:
             counted += _counted_runs(view, traits, group, runs[traits], wanted)
@@ -270,7 +270,11 @@ def _counted(
 
 
 def _counted_runs(
-    view: View, traits: Traits, group: Group, runs: dict[str, list[Indexed]], wanted: Wanted
+    view: View,
+    traits: GroupKey,
+    group: InvocationGroup,
+    runs: dict[str, list[IndexedInvocation]],
+    wanted: Wanted,
 ) -> Iterator[tuple[dict[str, Any], int]]:
     """Count an invoked group by status. Invocations that the invoker has not begun are ready."""
     for status, running in runs.items():
@@ -283,7 +287,7 @@ def _counted_runs(
 
 
 def _counted_but_invoked(
-    view: View, table: SqlTable, groups: dict[Traits, Group], wanted: Wanted
+    view: View, table: SqlTable, groups: dict[GroupKey, InvocationGroup], wanted: Wanted
 ) -> Counted | None:
     invoked = [(t, g) for t, g in groups.items() if t.stage is Stage.INVOKED]
     too_many = sum(group.size for _, group in invoked) > INVOKED_MAX
@@ -305,21 +309,26 @@ _COUNTING: Final = {
 }
 
 
-def _runs(view: View, groups: dict[Traits, Group]) -> dict[Traits, dict[str, list[Indexed]]]:
+def _runs(
+    view: View, groups: dict[GroupKey, InvocationGroup]
+) -> dict[GroupKey, dict[str, list[IndexedInvocation]]]:
     """The runs that the invoker has begun, by group and status."""
-    found: dict[Traits, dict[str, list[Indexed]]] = {}
+    found: dict[GroupKey, dict[str, list[IndexedInvocation]]] = {}
     runs = {run.invocation: run for run in view.invoker.begun()}
     for invocation, traits, created_at_ms in _creation_times(view, groups, set(runs)):
-        indexed, status = Indexed(created_at_ms, invocation), status_of_run(runs[invocation])
+        indexed, status = (
+            IndexedInvocation(created_at_ms, invocation),
+            status_of_run(runs[invocation]),
+        )
         found.setdefault(traits, {}).setdefault(status, []).append(indexed)
     return found
 
 
 def _creation_times(
-    view: View, groups: dict[Traits, Group], left: set[RawInvocationId]
-) -> Iterator[tuple[RawInvocationId, Traits, int]]:
+    view: View, groups: dict[GroupKey, InvocationGroup], left: set[RawInvocationId]
+) -> Iterator[tuple[RawInvocationId, GroupKey, int]]:
     """Those of `left` that are in an invoked group, with the group and their time of creation."""
-    with_rows: set[Traits] = set()
+    with_rows: set[GroupKey] = set()
     for traits, group in groups.items():
         if isinstance(group, InvokedGroup):
             for invocation in left & group.entries.keys():
@@ -340,7 +349,9 @@ def _status(table: SqlTable, stage: Stage) -> str:
     return _statuses(table, stage)[0]
 
 
-def _values(traits: Traits, status: str, indexed: Indexed | None, wanted: Wanted) -> dict[str, Any]:
+def _values(
+    traits: GroupKey, status: str, indexed: IndexedInvocation | None, wanted: Wanted
+) -> dict[str, Any]:
     result = "failure" if traits.has_failed else "success"
     values: dict[str, Any] = {
         "target_service_name": traits.service,

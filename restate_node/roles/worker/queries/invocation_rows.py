@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from restate_node.protocol.invocation.awaiting import is_runnable
+from restate_node.protocol.invocation.await_points import is_runnable
 from restate_node.protocol.partition.flow.scheduler import queue_of
 from restate_node.protocol.partition.flow.tree import read_ticket
 from restate_node.protocol.partition.invocation_groups import IndexReader
@@ -34,7 +34,7 @@ from restate_node.protocol.partition.invocations.operations import (
     restarted_as,
 )
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
-from restate_node.protocol.partition.invocations.stops import stop_of
+from restate_node.protocol.partition.invocations.termination import stop_of
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     decode_invocation,

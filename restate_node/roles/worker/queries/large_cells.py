@@ -12,9 +12,9 @@ import msgspec
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.protocol.partition.rows.value_table import ValueDeleted, large_value_in, pieces_of
 from restate_node.runtime.ports import StoreError
+from restate_node.types.cooperative import Steps
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.steps import Steps
-from restate_node.wire.service_pieces import Part, size_of_parts
+from restate_node.wire.value_splitter import Part, size_of_parts
 
 
 class LargeCell(msgspec.Struct, frozen=True):

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from operator import methodcaller
 from typing import Final
 
-from restate_node.protocol.partition.invocation_index import Change, InvocationIndex
+from restate_node.protocol.partition.invocation_index import IndexUpdate, InvocationIndex
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION
 from restate_node.protocol.partition.rows.large_results import (
@@ -38,7 +38,7 @@ from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
 from restate_node.roles.worker.replica.small_ranges import SmallRange, SmallRanges
 from restate_node.runtime.ports import Clock, Disk, KeyValueStore, StoreBusy, StoreOptions
 from restate_node.runtime.scrubbing import scrub
-from restate_node.types.data_format import Feature, NewerFormat, objection
+from restate_node.types.data_format import Feature, UnsupportedFormat, objection
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
 
@@ -96,7 +96,7 @@ class PartitionStore:
     ) -> None:
         """Read how far the store has applied its log. `cache_bytes` are for state and inboxes.
 
-        Raises StoreError, CorruptTable, NewerFormat.
+        Raises StoreError, CorruptTable, UnsupportedFormat.
         """
         self._store = store
         self._partition = partition
@@ -111,7 +111,7 @@ class PartitionStore:
         self.commit_listeners: list[Callable[[Transaction], None]] = []
         """Called after each commit, for readers that copy rows over several turns of the loop."""
         if (reason := objection(self.format)) is not None:
-            raise NewerFormat(f"the database of partition {partition} has {reason}")
+            raise UnsupportedFormat(f"the database of partition {partition} has {reason}")
         self.applied = tables.read_applied(self, partition)
         """The last record whose consequences are visible."""
         self._durable = self.applied
@@ -129,7 +129,9 @@ class PartitionStore:
     async def open(
         disk: Disk, partition: PartitionId, path: str | None = None, cache_bytes: int = CACHE_BYTES
     ) -> PartitionStore:
-        """Open or create; blocks for a few fsyncs. Raises StoreError, CorruptTable, NewerFormat."""
+        """Open or create; blocks for a few fsyncs. Raises StoreError, CorruptTable,
+        UnsupportedFormat.
+        """
         store = disk.open_store(path or store_path(partition), STORE_OPTIONS)
         try:
             return PartitionStore(partition, store, cache_bytes)
@@ -236,7 +238,7 @@ class PartitionStore:
         self._change_index(self._index.change(changed, self._as_indexed.get, self.applied))
         self._indexed, self._as_indexed = self.applied, {}
 
-    def _change_index(self, change: Change) -> None:
+    def _change_index(self, change: IndexUpdate) -> None:
         self._rows.change({row.key: row.value for row in change.mutations})
         self._index.written(change)
 

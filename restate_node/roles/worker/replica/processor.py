@@ -21,7 +21,7 @@ from typing import Final, cast
 
 import structlog
 
-from restate_node.protocol.comparison.verdict import Verdict
+from restate_node.protocol.comparison.verdict import ComparisonResult
 from restate_node.protocol.leadership import RunState
 from restate_node.protocol.log.durability import TrimQueue
 from restate_node.protocol.partition.effects import OF_EACH_CALL, DurabilityAdvanced, Effect
@@ -54,7 +54,7 @@ from restate_node.runtime.tasks import task_group
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import Backoff
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.diagnosis.facts import Obstacle
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import Lsn
@@ -229,7 +229,7 @@ class PartitionProcessor:
         """The copies of rows for the leader's comparison. Raises RpcFailure."""
         return self._caught_up_life().copies
 
-    async def compare(self) -> Verdict:
+    async def compare(self) -> ComparisonResult:
         """Compare the replicas on request. Raises RpcFailure."""
         return await self._caught_up_life().comparer.compare()
 
@@ -316,7 +316,7 @@ class PartitionProcessor:
                     raise  # Not a failure: an abandoned coroutine is unwound without its loop.
                 counts[metrics.PROCESSOR_STOPS, "failed"] += 1
                 cause = _first_cause(failure)
-                if isinstance(cause, NewerFormat):
+                if isinstance(cause, UnsupportedFormat):
                     self._context.tasks.request_shutdown(str(cause), cause)
                     return
                 if not isinstance(cause, RebuildOrder):

@@ -36,7 +36,7 @@ from restate_node.runtime.ports import StoreBusy, StoreError
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import jittered
-from restate_node.types.data_format import Format, NewerFormat
+from restate_node.types.data_format import Format, UnsupportedFormat
 from restate_node.types.log import records
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import ReplayStatus
@@ -194,7 +194,7 @@ class Replay:
                 self._format = written
             try:
                 effects += apply(partition, journal_codec, Lsn(lsn), envelope, transaction)
-            except (StoreError, NewerFormat):
+            except (StoreError, UnsupportedFormat):
                 raise
             except Exception as error:
                 raise RecordNotApplied(Lsn(lsn), envelope.command, error) from error
@@ -215,7 +215,7 @@ class Replay:
 
     def _unreadable(self, lsn: Lsn, found: Unreadable) -> Exception:
         if found.is_newer:
-            return NewerFormat(f"partition {self._partition.id}, LSN {lsn}: {found.reason}")
+            return UnsupportedFormat(f"partition {self._partition.id}, LSN {lsn}: {found.reason}")
         return UnreadableRecord(lsn, found.reason)
 
     # ------------------------------------------------------------ beside

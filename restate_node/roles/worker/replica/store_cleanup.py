@@ -6,7 +6,7 @@
 A store is first renamed into a directory that each start empties, so a crash leaves no half of it.
 One that cannot be read stays, because nothing shows that the replicas have all its rows.
 
-Drives `protocol.moved_stores`; `run` is one task per worker.
+Drives `protocol.store_cleanup`; `run` is one task per worker.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.protocol.moved_stores import has_moved_away, is_redundant
 from restate_node.protocol.partition.rows.tables import CorruptTable
+from restate_node.protocol.store_cleanup import has_moved_away, is_redundant
 from restate_node.roles.worker.context import Neighbours, WorkerContext
 from restate_node.roles.worker.replica.bootstrap import DAMAGED
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.snapshots.taking import DOWNLOADS
 from restate_node.runtime.ports import StoreDamaged, StoreError
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcFailure
@@ -87,7 +87,7 @@ class StoreCleanup:
                 return
             try:
                 store = await PartitionStore.open(self._context.disk, partition)
-            except (StoreDamaged, CorruptTable, NewerFormat) as error:
+            except (StoreDamaged, CorruptTable, UnsupportedFormat) as error:
                 self._applied[partition] = None
                 logger.warning(
                     "unused store unreadable",

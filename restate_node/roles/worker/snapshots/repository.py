@@ -84,7 +84,7 @@ from restate_node.types.archives.snapshots import (
     SnapshotOwner,
     parse_snapshot_path,
 )
-from restate_node.types.data_format import Format, NewerFormat, objection
+from restate_node.types.data_format import Format, UnsupportedFormat, objection
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.partitions import KeyRange
@@ -240,8 +240,8 @@ class SnapshotRepository:
     ) -> DownloadedSnapshot:
         """Fill `target` with the newest good snapshot that reaches `at_least`.
 
-        Raises NoSnapshot, SnapshotTooOld, SnapshotCorrupt, ForeignSnapshot, NewerFormat; then the
-        target is empty again.
+        Raises NoSnapshot, SnapshotTooOld, SnapshotCorrupt, ForeignSnapshot, UnsupportedFormat; then
+        the target is empty again.
         """
         needed = INVALID_LSN if at_least is None else at_least
         bad: tuple[BadSnapshot, ...] = ()
@@ -428,7 +428,9 @@ class SnapshotRepository:
         if isinstance(metadata, str):
             return metadata
         if (reason := objection(metadata.format)) is not None:
-            raise NewerFormat(f"the snapshot {snapshot.path} of partition {partition} has {reason}")
+            raise UnsupportedFormat(
+                f"the snapshot {snapshot.path} of partition {partition} has {reason}"
+            )
         directory = self._key(partition, snapshot.path)
         problems = await self._fetch(directory, metadata.files, target, to_the_end=False)
         return "; ".join(problems) if problems else metadata

@@ -35,7 +35,7 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.schema import HandlerDefaults
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.invocations import Controlled, ControlStatus
+from restate_node.types.messages.invocations import ControlReply, ControlStatus
 from tests.roles.admin.rest.described import check_exchange
 from tests.worlds import MemoryStore
 
@@ -161,13 +161,13 @@ class Controls:
     """Fake leaders that record requests and answer as the test specifies."""
 
     asked: list[ControlRequest] = field(default_factory=list[ControlRequest])
-    answer: Controlled = field(default_factory=lambda: Controlled(ControlStatus.DONE))
+    answer: ControlReply = field(default_factory=lambda: ControlReply(ControlStatus.DONE))
     standing: PinnedService | None = field(
         default_factory=lambda: PinnedService("Greeter", False, None, None)
     )
     error: Exception | None = None
 
-    async def control(self, request: ControlRequest) -> Controlled:
+    async def control(self, request: ControlRequest) -> ControlReply:
         if self.error is not None:
             raise self.error
         self.asked.append(request)

@@ -22,9 +22,9 @@ from restate_node.types.introspection import SYS_INVOCATION_STATUS
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.invocations import (
-    Control,
+    ControlAction,
     ControlInvocation,
-    Controlled,
+    ControlReply,
     ControlStatus,
     ReadRows,
     RestartInvocation,
@@ -47,15 +47,15 @@ def bench() -> Bench:
 @pytest.mark.parametrize(
     ("action", "control"),
     [
-        ("cancel", Control.CANCEL),
-        ("kill", Control.KILL),
-        ("pause", Control.PAUSE),
-        ("resume", Control.RESUME),
-        ("purge", Control.PURGE),
-        ("purge-journal", Control.PURGE_JOURNAL),
+        ("cancel", ControlAction.CANCEL),
+        ("kill", ControlAction.KILL),
+        ("pause", ControlAction.PAUSE),
+        ("resume", ControlAction.RESUME),
+        ("purge", ControlAction.PURGE),
+        ("purge-journal", ControlAction.PURGE_JOURNAL),
     ],
 )
-async def test_actions(bench: Bench, action: str, control: Control) -> None:
+async def test_actions(bench: Bench, action: str, control: ControlAction) -> None:
     """Goal: each action asks for its control."""
     assert (await bench.call("PATCH", f"{PATH}/{action}")).status == 200
     assert bench.controls.asked == [ControlRequest(control, ID, by=BY)]
@@ -80,7 +80,7 @@ async def test_actions(bench: Bench, action: str, control: Control) -> None:
 )
 async def test_answers(bench: Bench, status: ControlStatus, expected: int) -> None:
     """Goal: each outcome maps to an HTTP status, and refusals have a message. How: table."""
-    bench.controls.answer = Controlled(status)
+    bench.controls.answer = ControlReply(status)
     reply = await bench.call("PATCH", f"{PATH}/kill")
     assert reply.status == expected
     if expected >= 400:
@@ -91,7 +91,7 @@ async def test_restart_tells_the_new_id(bench: Bench) -> None:
     """Goal: the new invocation."""
     await bench.register("http://a/", service("Greeter"))
     bench.controls.standing = PinnedService("Greeter", True, "dp_gone", 6)
-    bench.controls.answer = Controlled(ControlStatus.DONE, raw_id(1, 9))
+    bench.controls.answer = ControlReply(ControlStatus.DONE, raw_id(1, 9))
     reply = await bench.call("PATCH", f"{PATH}/restart-as-new")
     assert reply.json == {"new_invocation_id": id_text(raw_id(1, 9))}
 
@@ -100,7 +100,7 @@ async def test_restart_under_a_new_key(bench: Bench) -> None:
     """Goal: the key reaches the partition with the newest deployment, unless it is malformed."""
     newest = await bench.register("http://a/", service("Greeter"))
     bench.controls.standing = PinnedService("Greeter", True, "dp_gone", 6)
-    bench.controls.answer = Controlled(ControlStatus.DONE, raw_id(1, 9))
+    bench.controls.answer = ControlReply(ControlStatus.DONE, raw_id(1, 9))
     assert (await bench.call("PATCH", f"{PATH}/restart-as-new?from=3&key=a%2Fb")).status == 200
     for key in ("", "k" * 20_000):
         assert "'key'" in (await bench.call("PATCH", f"{PATH}/restart-as-new?key={key}")).refused(
@@ -160,7 +160,7 @@ async def test_restart_where(
     version = None if pinned is None else 6
     at = None if pinned is None else names.get(pinned, UNKNOWN)
     bench.controls.standing = PinnedService("Greeter", True, at, version)
-    bench.controls.answer = Controlled(ControlStatus.DONE, raw_id(1, 9))
+    bench.controls.answer = ControlReply(ControlStatus.DONE, raw_id(1, 9))
     for name, deployment in names.items():
         query = query.replace(name, deployment)
     reply = await bench.call("PATCH", f"{PATH}/restart-as-new{query}")
@@ -172,7 +172,7 @@ async def test_restart_where(
     where, length, spoken = expected
     deployment = None if where is None else names[where]
     assert bench.controls.asked == [
-        ControlRequest(Control.RESTART_AS_NEW, ID, deployment, length, spoken, BY)
+        ControlRequest(ControlAction.RESTART_AS_NEW, ID, deployment, length, spoken, BY)
     ]
 
 
@@ -180,7 +180,7 @@ async def test_a_restart_too_early_is_the_leaders_to_refuse(bench: Bench) -> Non
     """Goal: 425, 409 and the like come from the partition, whatever the schema says. How: the
     service is not registered.
     """
-    bench.controls.answer = Controlled(ControlStatus.NOT_BEGUN)
+    bench.controls.answer = ControlReply(ControlStatus.NOT_BEGUN)
     reply = await bench.call("PATCH", f"{PATH}/restart-as-new?from=2&deployment=keep")
     assert "has not begun" in reply.refused(425)
     bench.controls.standing = None
@@ -196,13 +196,17 @@ async def test_resume_elsewhere(bench: Bench) -> None:
     bench.controls.standing = PinnedService("Greeter", False, first, 6)
     for wanted, expected in (("latest", second), (first, first), ("keep", None)):
         assert (await bench.call("PATCH", f"{PATH}/resume?deployment={wanted}")).status == 200
-        assert bench.controls.asked.pop() == ControlRequest(Control.RESUME, ID, expected, by=BY)
+        assert bench.controls.asked.pop() == ControlRequest(
+            ControlAction.RESUME, ID, expected, by=BY
+        )
     for wanted in (names["OTHER"], names["OLD"], UNKNOWN, "zzz"):
         (await bench.call("PATCH", f"{PATH}/resume?deployment={wanted}")).refused(400)
     bench.controls.standing = PinnedService("Greeter", False, None, None)
     for wanted, expected in (("latest", None), (first, first)):
         assert (await bench.call("PATCH", f"{PATH}/resume?deployment={wanted}")).status == 200
-        assert bench.controls.asked.pop() == ControlRequest(Control.RESUME, ID, expected, by=BY)
+        assert bench.controls.asked.pop() == ControlRequest(
+            ControlAction.RESUME, ID, expected, by=BY
+        )
     bench.controls.standing = None
     (await bench.call("PATCH", f"{PATH}/resume?deployment=latest")).refused(404)
     assert bench.controls.asked == []
@@ -210,12 +214,12 @@ async def test_resume_elsewhere(bench: Bench) -> None:
 
 async def test_old_form(bench: Bench) -> None:
     """Goal: always 202, whatever the leader says; an unknown mode is refused."""
-    bench.controls.answer = Controlled(ControlStatus.NOT_FOUND)
+    bench.controls.answer = ControlReply(ControlStatus.NOT_FOUND)
     for mode in ("cancel", "Kill", "purge"):
         assert (await bench.call("DELETE", f"{PATH}?mode={mode}")).status == 202
     assert (await bench.call("DELETE", PATH)).status == 202
     assert [asked.control for asked in bench.controls.asked] == [
-        Control.CANCEL, Control.KILL, Control.PURGE, Control.CANCEL,
+        ControlAction.CANCEL, ControlAction.KILL, ControlAction.PURGE, ControlAction.CANCEL,
     ]  # fmt: skip
     (await bench.call("DELETE", f"{PATH}?mode=zzz")).refused(400)
 
@@ -257,14 +261,14 @@ def test_control_goes_to_the_leader_of_its_partition() -> None:
     asked: list[ControlInvocation] = []
 
     async def scenario(world: World, control: InvocationControl) -> None:
-        async def answer(_: Peer, request: ControlInvocation) -> Controlled:
+        async def answer(_: Peer, request: ControlInvocation) -> ControlReply:
             asked.append(request)
             if len(asked) == 1:
                 raise RpcFailure(RpcCode.CONNECTION_LOST, "perhaps")
-            return Controlled(ControlStatus.DONE, request.new_invocation)
+            return ControlReply(ControlStatus.DONE, request.new_invocation)
 
         world.hosts[2].fabric.router.serve(RestartInvocation, answer)
-        done = await control.control(ControlRequest(Control.RESTART_AS_NEW, ID))
+        done = await control.control(ControlRequest(ControlAction.RESTART_AS_NEW, ID))
         first, second = asked
         assert first == second and first.partition == 1 and first.invocation == ID
         assert done.new_invocation is not None and done.new_invocation != ID
@@ -277,13 +281,15 @@ def test_a_new_key_needs_all_nodes_upgraded() -> None:
     """Goal: beside 0.3.0 a plain restart has its old form, and one with a key is refused."""
 
     async def scenario(world: World, control: InvocationControl) -> None:
-        async def answer(_: Peer, request: ControlInvocation) -> Controlled:
-            return Controlled(ControlStatus.DONE, request.new_invocation)
+        async def answer(_: Peer, request: ControlInvocation) -> ControlReply:
+            return ControlReply(ControlStatus.DONE, request.new_invocation)
 
         world.hosts[2].fabric.router.serve(ControlInvocation, answer)
-        assert (await control.control(ControlRequest(Control.RESTART_AS_NEW, ID))).new_invocation
+        assert (
+            await control.control(ControlRequest(ControlAction.RESTART_AS_NEW, ID))
+        ).new_invocation
         with pytest.raises(Unanswered, match="all nodes of the cluster are upgraded"):
-            await control.control(ControlRequest(Control.RESTART_AS_NEW, ID, key="new"))
+            await control.control(ControlRequest(ControlAction.RESTART_AS_NEW, ID, key="new"))
 
     control_world(scenario, Format.THIRD)
 

@@ -16,8 +16,13 @@ from restate_node.protocol.partition.invocations.stages import STAGES
 from restate_node.roles.admin.rest.batches import _HANDLED_CALLEES, _needed
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import BatchAction, BatchRequest
+from restate_node.types.execution.invocation_filters import (
+    SelectedRow,
+    Selection,
+    Status,
+    stopped_sql,
+)
 from restate_node.types.execution.invocations import STOP_TEXTS
-from restate_node.types.execution.selections import SelectedRow, Selection, Status, stopped_sql
 
 OPEN = sorted({one for stage in STAGES.values() for one in stage.statuses} - {"completed"})
 FAILURES = ["[500] it's full", "[409] taken", *(f"[409] {text}" for text in STOP_TEXTS)]

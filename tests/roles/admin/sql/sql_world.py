@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from restate_node.protocol.memory_shares import QUERY_BYTES_USUAL
+from restate_node.protocol.memory_quotas import QUERY_BYTES_USUAL
 from restate_node.roles.admin.sql.engine import QueryEngine, QueryResources
 from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.query_process import (

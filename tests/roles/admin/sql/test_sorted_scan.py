@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from restate_node.protocol.partition.invocation_groups import Order
+from restate_node.protocol.partition.invocation_groups import SortOrder
 from restate_node.roles.admin.sql.partition_scans import SortedScan
 from restate_node.roles.worker.queries.invocation_lists import INVOCATIONS_MAX
 from restate_node.types.introspection import SYS_INVOCATION
@@ -41,7 +41,7 @@ class Leaders:
         times, start = self._times[read.partition], int(read.after or 0)
         stop = start + read.rows_max
         if read.through_ms is not None:
-            order = Order(read.reading is Reading.NEWEST_FIRST)
+            order = SortOrder(read.reading is Reading.NEWEST_FIRST)
             stop = max(stop, sum(not order.is_beyond(at, read.through_ms) for at in times) + 1)
         stop = min(stop, start + INVOCATIONS_MAX)
         after = b"%d" % stop if stop <= len(times) else None

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from restate_node.protocol.sticky_keys import Distance
+from restate_node.protocol.sticky_keys import Locality
 from restate_node.roles.worker.invoker.commands import CommandRefused, check, look_up
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.invocations import partition_key_of_id
@@ -31,8 +31,8 @@ WRITE: Final = MessageType.SET_STATE_COMMAND
 PROMISE: Final = MessageType.PEEK_PROMISE_COMMAND
 
 
-def everywhere(_: int) -> Distance:
-    return Distance.REMOTE
+def everywhere(_: int) -> Locality:
+    return Locality.REMOTE
 
 
 def schema() -> Schema:
@@ -110,8 +110,8 @@ def test_calls_that_cannot_be(
 def test_calls_avoid_a_stuck_partition(idempotency_key: str | None, stuck_too: bool) -> None:
     """Goal: only calls that need it go there. How: the lower half of all keys is stuck."""
 
-    def distance(key: int) -> Distance:
-        return Distance.UNAVAILABLE if key < 2**63 else Distance.REMOTE
+    def distance(key: int) -> Locality:
+        return Locality.UNAVAILABLE if key < 2**63 else Locality.REMOTE
 
     rng, keys = Random(1), set()
     for number in range(50):
@@ -119,7 +119,7 @@ def test_calls_avoid_a_stuck_partition(idempotency_key: str | None, stuck_too: b
         call = Call("service", "SERVICE", "", b"", (), own_key, 1, 2)
         keys.add(partition_key_of_id(look_up(call, schema(), DEFAULTS, distance, rng).invocation))
     assert len(keys) > 30
-    assert (Distance.UNAVAILABLE in map(distance, keys)) is stuck_too
+    assert (Locality.UNAVAILABLE in map(distance, keys)) is stuck_too
 
 
 def test_an_object_may_have_an_empty_key() -> None:

@@ -13,7 +13,7 @@ from restate_node.protocol.invocation.interruptions import (
     UNSHOWN_MAX,
     obeys_request_to_suspend,
 )
-from restate_node.protocol.invocation.own_steps import suspended_too_soon
+from restate_node.protocol.invocation.run_steps import suspended_too_soon
 from restate_node.runtime.services import FailureCause
 from restate_node.sim.workloads.attempt_ends import Hangs, Suspends
 from restate_node.sim.workloads.tiny_sdk import Conversation

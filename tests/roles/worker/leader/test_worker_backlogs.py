@@ -16,7 +16,11 @@ from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Invocation, Success, raw_id
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.invocations import Control, ControlInvocation, SubmitInvocation
+from restate_node.types.messages.invocations import (
+    ControlAction,
+    ControlInvocation,
+    SubmitInvocation,
+)
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partitions import PartitionTable
@@ -138,7 +142,7 @@ def test_a_full_queue_refuses_only_calls_that_would_join_it() -> None:
             await gate.send(worker, "A3")
         assert refused.value.code is RpcCode.OVERLOADED
         await submit(worker, kept, wait=False)
-        await worker.ask(ControlInvocation(P0, killed.id, Control.KILL))
+        await worker.ask(ControlInvocation(P0, killed.id, ControlAction.KILL))
         await gate.send(worker, "A4")
         await gate.send(worker, "B0")
         gate.open.set()

@@ -25,7 +25,7 @@ from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.invocations import (
     AttachInvocation,
     AttachStatus,
-    Control,
+    ControlAction,
     ControlInvocation,
     ControlStatus,
     ReadRows,
@@ -317,7 +317,7 @@ def test_failed_attempts_are_repeated_then_paused(seed: int) -> None:
         assert "not yet" in rows.rows[0][5]
         assert "not yet" in str(await column(worker, call.id, "last_failure"))
         works = True
-        resumed = await worker.ask(ControlInvocation(P0, call.id, Control.RESUME))
+        resumed = await worker.ask(ControlInvocation(P0, call.id, ControlAction.RESUME))
         assert resumed.status is ControlStatus.DONE
         assert (await ended(worker, call.id)).outcome == Success(b"done")
 
@@ -354,8 +354,8 @@ def test_a_service_that_is_away_is_waited_for(seed: int) -> None:
     run(main, seed)
 
 
-@pytest.mark.parametrize("control", [Control.KILL, Control.CANCEL])
-def test_operators_end_a_handler(seed: int, control: Control) -> None:
+@pytest.mark.parametrize("control", [ControlAction.KILL, ControlAction.CANCEL])
+def test_operators_end_a_handler(seed: int, control: ControlAction) -> None:
     """Goal: killed or cancelled, it ends and its key is free. How: a handler that sleeps without
     end holds a key that another call wants.
     """
@@ -409,7 +409,7 @@ def test_a_restart_goes_on_from_the_middle(seed: int) -> None:
         call = play.call("Greeter", "work")
         assert (await submit(worker, call)).outcome == Success(b"first1 called2 second3")
         new = raw_id(7, 900)
-        control = Control.RESTART_AS_NEW
+        control = ControlAction.RESTART_AS_NEW
         restart = ControlInvocation(P0, call.id, control, "dp_1", new, copy_entries=5)
         assert (await worker.ask(restart)).status is ControlStatus.DONE
         assert (await ended(worker, new)).outcome == Success(b"first1 called2 second4")
@@ -529,7 +529,7 @@ def test_a_stopped_run_makes_room_for_the_next(seed: int) -> None:
         await becomes(worker, hanging.id, "running")
         asked = asyncio.ensure_future(submit(worker, waits))
         await becomes(worker, waits.id, "ready")
-        await worker.ask(ControlInvocation(P0, hanging.id, Control.KILL))
+        await worker.ask(ControlInvocation(P0, hanging.id, ControlAction.KILL))
         assert (await asked).outcome == Success(b"free")
 
     run(main, seed, WorkerOptions(invoker=InvokerOptions(concurrent_invocations_limit=1)))

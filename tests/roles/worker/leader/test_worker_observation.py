@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.cluster.rule_store import RuleStore
-from restate_node.protocol.rule_book import NewLimits, PutRule, put_rules
+from restate_node.protocol.rule_book import LimitsUpdate, PutRule, put_rules
 from restate_node.runtime.simulated.tracing import SimTracer
 from restate_node.runtime.tracing import Step
 from restate_node.sim.workloads.attempt_ends import Stumbles
@@ -17,7 +17,7 @@ from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.rules import Rate, SyncRules
 from restate_node.types.execution.trace_context import InvocationTrace, SpanContext
-from restate_node.types.messages.invocations import Control, ControlInvocation
+from restate_node.types.messages.invocations import ControlAction, ControlInvocation
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
@@ -109,8 +109,10 @@ def test_queues_have_a_length_and_an_age() -> None:
     run(main, options=WorkerOptions(invoker=InvokerOptions(concurrent_invocations_limit=1)))
 
 
-@pytest.mark.parametrize("limits", [NewLimits(concurrency=1), NewLimits(rate=Rate(6, "minute"))])
-def test_calls_that_wait_for_a_limit_are_in_the_queue(limits: NewLimits) -> None:
+@pytest.mark.parametrize(
+    "limits", [LimitsUpdate(concurrency=1), LimitsUpdate(rate=Rate(6, "minute"))]
+)
+def test_calls_that_wait_for_a_limit_are_in_the_queue(limits: LimitsUpdate) -> None:
     """Goal: flow control shows in the metrics. How: three keys, and a start every 10 s."""
 
     async def main(world: World) -> None:
@@ -214,7 +216,7 @@ def test_a_killed_invocation_has_one_start_and_an_end() -> None:
         for call in calls:
             await submit(leader, call, wait=False)
         for call in reversed(calls):
-            await leader.ask(ControlInvocation(P0, call.id, Control.KILL))
+            await leader.ask(ControlInvocation(P0, call.id, ControlAction.KILL))
             own = [s for s in tracer.spans if s.invocation == call.id and s.step != Step.ATTEMPT]
             assert [(s.step, s.error) for s in own] == [(Step.START, None), (Step.END, "killed")]
 

@@ -12,7 +12,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore, st
 from restate_node.roles.worker.replica.replay import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.medium import DiskFaults
-from restate_node.types.data_format import Format, NewerFormat
+from restate_node.types.data_format import Format, UnsupportedFormat
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
 from restate_node.types.messages.fabric import RpcFailure
@@ -148,7 +148,7 @@ def test_a_record_of_a_newer_format_stops_the_node() -> None:
         world.log.append(pack([*(record("k", n) for n in range(3)), b"\x09newer"]))
         await world.order(None)
         cause = await one.tasks.shutdown_requested()
-        assert isinstance(cause.error, NewerFormat)
+        assert isinstance(cause.error, UnsupportedFormat)
         assert str(cause.error).startswith(
             "partition 0, LSN 4: the record has format 9, written by"
         )

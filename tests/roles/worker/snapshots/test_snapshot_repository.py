@@ -25,7 +25,7 @@ from restate_node.runtime.ports import (
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.objects import ObjectFaults, ObjectHabits, SimObjects
 from restate_node.types.archives.snapshots import SnapshotId, parse_snapshot_path, snapshot_path
-from restate_node.types.data_format import NewerFormat
+from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.log.offsets import Lsn
 from tests.roles.worker.snapshots.snapshot_world import (
     DAMAGE,
@@ -245,7 +245,7 @@ def test_a_snapshot_of_a_newer_format_is_left_alone() -> None:
         await publish(nodes.node(retained=2), 7)
         latest = await publish(nodes.node(retained=2), 9, written=9)
         target = Files()
-        with pytest.raises(NewerFormat, match="partition 0 has format 9, written by a newer"):
+        with pytest.raises(UnsupportedFormat, match="partition 0 has format 9, written by a newer"):
             await nodes.node(2).download(P0, target)
         assert target.contents == {}
         [newest, _] = await nodes.node(2).list_snapshots(P0)

@@ -9,7 +9,7 @@ export const shortId = (id) => `${id.slice(0, 8)}…${id.slice(-5)}`;
 export const firstLine = (text = "") =>
   withDifferences(text).match(/^(?:\[500(?: Internal)?\] )?(.{0,300})/)[1];
 
-/** A mismatch begins with its list of differences, as in `failure_texts.py`. */
+/** A mismatch begins with its list of differences, as in `failure_messages.py`. */
 function withDifferences(text) {
   const [, label, list] = text.match(/^(\[570\b.*?\] )[^]*?(\n ?- .*(?:\n[ -].*)*)/) ?? [];
   if (!list) return text;

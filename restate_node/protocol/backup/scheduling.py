@@ -1,0 +1,74 @@
+"""Decides when a full backup or a verification is due. Driven by `roles.worker.backup`."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Final
+
+from restate_node.protocol.backup.clock_steps import is_in_future, running_ms
+from restate_node.protocol.backup.recovery_windows import Catalog
+from restate_node.protocol.backup.restore_time import restore_time
+from restate_node.types.messages.backups import VerificationRecord
+from restate_node.types.options.backup import BackupOptions
+
+FIRST_VERIFICATION_MS: Final = 10 * 60_000
+"""After the start of an uploader, if the backup was never verified."""
+
+
+class BackupReason(Enum):
+    """Why a full backup is taken."""
+
+    BEGINNING = "the series has none"
+    DAMAGE = "the newest one cannot be restored"
+    UNREAD = "the rows of the newest one were not read"
+    AGE = "backup.full-interval"
+    LOAD = "backup.max-replay-time"
+    ORDER = "an operator has ordered it"
+
+
+def occasion_for_full(
+    catalog: Catalog,
+    proof: VerificationRecord,
+    options: BackupOptions,
+    now_ms: int,
+    *,
+    reads_rows: bool,
+) -> BackupReason | None:
+    """`reads_rows`: all leaders read the rows of their copies.
+
+    For the load, it begins at half of the bound: the replay grows until it is complete.
+    """
+    if (base := catalog.current) is None:
+        return BackupReason.BEGINNING
+    if damage_of(catalog, proof) is not None:
+        return BackupReason.DAMAGE
+    if reads_rows and not base.full.is_read:
+        return BackupReason.UNREAD
+    series = [one.full for one in catalog.bases if one.series == base.series]
+    regular = next((full for full in reversed(series) if not full.is_extra), series[0])
+    at_ms = running_ms(regular.at_ms, regular.last, base.end.steps)
+    if now_ms - at_ms >= options.full_interval_ms or is_in_future(regular.at_ms, now_ms):
+        return BackupReason.AGE
+    time = restore_time(base)
+    if time is not None and 0 < options.replay_ms_max <= 2 * time.replay_ms:
+        return BackupReason.LOAD
+    return None
+
+
+def damage_of(catalog: Catalog, proof: VerificationRecord) -> str | None:
+    """The known damage, until a newer full backup has made the damaged files needless."""
+    if proof.damage is None or not catalog.bases:
+        return None
+    return proof.damage.reason if proof.damage.full_backup == catalog.bases[-1].full.name else None
+
+
+def is_verification_due(
+    catalog: Catalog, proof: VerificationRecord, interval_ms: int, now_ms: int, uploading_ms: int
+) -> bool:
+    """One that has failed is repeated with the next full backup."""
+    if not interval_ms or catalog.current is None or damage_of(catalog, proof) is not None:
+        return False
+    if (last := proof.verified) is None:
+        return uploading_ms >= min(interval_ms, FIRST_VERIFICATION_MS)
+    is_old = now_ms - last.at_ms >= interval_ms or is_in_future(last.at_ms, now_ms)
+    return is_old or not last.is_restorable

@@ -1,0 +1,225 @@
+"""Decides which node founds the cluster: at most one, in any order of addresses and starts.
+
+A configured address does not identify a node: a name may resolve to all nodes, the first address
+may be this node's own, and any of them may be down. So a node asks all addresses, and decides by
+the nodes that answer.
+
+    LOOKING ──all are here──▶ CANDIDATE ──asked all again, no node has precedence──▶ found
+       │  ▲                       │
+       │  └───a node is missing───┘
+       └──a node belongs to a cluster──▶ join it
+
+Why there is one founder: of two nodes, at least one knows the other's address, or both know a third
+node, and questions make both known to each other. A node founds only after a round of questions
+that it asked as a candidate. If both are candidates by then, each has heard of the other, and both
+compare them in the same way. If one becomes a candidate later, it asks the other first, which has
+precedence or gives way.
+
+A node that does not answer may have founded a cluster before it went down. A candidate waits for it
+
+    without limit     if its address comes before the candidate's own in the configured list
+    ABSENT_AFTER_S    if it comes after it: the first node of the list may start alone
+    ABSENT_AFTER_S    if it was a candidate when it was last heard of
+    without limit     if it was founding a cluster then, or belonged to one
+
+So nodes that have the same list never make two clusters. Nodes that each have their own address
+first can, if they cannot reach each other for ABSENT_AFTER_S.
+
+A node that has an operator's order waits for no configured address longer than ABSENT_AFTER_S: the
+operator knows which nodes there are. Without an order, a node that is not in its own list founds no
+cluster: the list says where its cluster is.
+
+Driven by `restate_node/cluster/forming.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+import msgspec
+
+from restate_node.types.messages.formation import FormationState, PeerInfo
+
+ABSENT_AFTER_S: Final = 10.0
+"""A node that is silent for so long counts as nonexistent. Longer than a start takes."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProbedAddress:
+    """An address that this node asked in this round."""
+
+    address: str
+    seed: int | None
+    """Position of its address in the configured list. None for a node that introduced itself."""
+    answer: PeerInfo | None = None
+    problem: str = ""
+    """Why there is no answer."""
+    silent_since: float = 0.0
+    is_foreign: bool = False
+    """A node of another cluster has refused to talk."""
+    is_name: bool = False
+    """Found through a name that may resolve to more nodes later."""
+
+
+class KnownProcess(msgspec.Struct, frozen=True):
+    """The latest information about another process."""
+
+    who: PeerInfo
+    at: float
+    in_person: bool
+    """True if the process itself gave it, False if a third node did."""
+
+
+@dataclass(frozen=True, slots=True)
+class PollResult:
+    """The result of one round of questions. All times are seconds of one monotonic clock."""
+
+    me: PeerInfo
+    """The introduction that this node sent in this round."""
+    goal: FormationState
+    """The standing that this node wants: LOOKING, CANDIDATE or ORDERED."""
+    asked: Sequence[ProbedAddress]
+    known: Sequence[KnownProcess]
+    looking_since: float
+    """When this node began to look for its cluster."""
+    started: float
+    now: float
+
+
+class JoinCluster(msgspec.Struct, frozen=True):
+    """A cluster exists. These addresses serve its metadata."""
+
+    servers: tuple[str, ...]
+
+
+class ClaimBootstrap(msgspec.Struct, frozen=True):
+    """Ask all addresses again at once, with this standing."""
+
+    standing: FormationState
+
+
+@dataclass(frozen=True, slots=True)
+class BootstrapCluster:
+    """Found the cluster now, before answering any other message."""
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Ask again later, with this standing. `reason` is for operators."""
+
+    reason: str
+    standing: FormationState
+
+
+class WrongCluster(msgspec.Struct, frozen=True):
+    """Every configured address belongs to another cluster: waiting does not help."""
+
+    reason: str
+
+
+Verdict: TypeAlias = JoinCluster | ClaimBootstrap | BootstrapCluster | Wait | WrongCluster
+
+
+def decide(poll: PollResult) -> Verdict:
+    """Decide what to do after a round."""
+    answers = [each.answer for each in poll.asked if each.answer is not None]
+    nodes = [who for who in answers if who.standing is FormationState.JOINED]
+    if nodes or poll.me.standing is FormationState.JOINED:
+        servers = [address for who in nodes for address in who.servers or (who.address,)]
+        return JoinCluster(tuple(dict.fromkeys(servers)))
+    if poll.asked and all(each.is_foreign for each in poll.asked):
+        return WrongCluster(f"{poll.asked[0].address}: {poll.asked[0].problem}")
+    if poll.goal is FormationState.LOOKING:
+        return Wait(_rival(poll) or _not_provisioned(poll), FormationState.LOOKING)
+    missing = _missing(poll)
+    if missing is not None:
+        return Wait(missing, FormationState.LOOKING)
+    if poll.me.standing is not poll.goal:
+        return ClaimBootstrap(poll.goal)
+    rival = _rival(poll)
+    return BootstrapCluster() if rival is None else Wait(rival, poll.goal)
+
+
+def contact_of(me: PeerInfo, asked: Sequence[ProbedAddress]) -> str | None:
+    """An address at which another process has answered that belongs to a cluster."""
+    for each in asked:
+        who = each.answer
+        if who is not None and who.standing is FormationState.JOINED and who.process != me.process:
+            return each.address
+    return None
+
+
+def _rival(poll: PollResult) -> str | None:
+    """Describe another node that founds the cluster, or may be about to."""
+    for known in poll.known:
+        who = known.who
+        if who.standing is FormationState.LOOKING:
+            continue
+        if known.in_person and known.at >= poll.started:
+            if _precedence(who) < _precedence(poll.me):
+                return f"{who.address} provisions the cluster"
+        elif who.standing >= FormationState.FOUNDING:
+            return f"{who.address} has the cluster's metadata and does not answer: start it"
+        elif poll.now - known.at < ABSENT_AFTER_S:
+            return f"{who.address} was about to provision the cluster and does not answer now"
+    return None
+
+
+def _precedence(who: PeerInfo) -> tuple[int, str, int]:
+    """The node with the lowest value founds the cluster."""
+    return -who.standing, who.name, who.process
+
+
+def _missing(poll: PollResult) -> str | None:
+    """Describe a configured address that may belong to a cluster, but does not answer now."""
+    mine = [each for each in poll.asked if each.seed is not None and _is_me(poll, each)]
+    is_ordered = poll.goal is FormationState.ORDERED
+    if not mine and not is_ordered:
+        return _not_provisioned(poll)
+    own = -1 if is_ordered else min(each.seed or 0 for each in mine)
+    for each in _silent(poll):
+        if (each.seed or 0) <= own:
+            return (
+                f"{each.address} may have the cluster's metadata and does not answer "
+                f"({each.problem}): start it, remove it from metadata-client.addresses, or run "
+                "`restatectl provision`"
+            )
+        if poll.now - each.silent_since < ABSENT_AFTER_S:
+            return (
+                f"{each.address} does not answer yet ({each.problem}): the cluster is "
+                f"provisioned without it in {ABSENT_AFTER_S:.0f} s"
+            )
+    is_alone = len(mine) == len(poll.asked) and any(each.is_name for each in mine)
+    if is_alone and poll.now - poll.looking_since < ABSENT_AFTER_S:
+        return "metadata-client.addresses name only this node so far"
+    return None
+
+
+def _not_provisioned(poll: PollResult) -> str:
+    text = "the cluster is not provisioned yet"
+    for each in poll.asked:
+        if each.is_foreign:
+            return f"{text}, and {each.address} is of another cluster: {each.problem}"
+    for each in _silent(poll):
+        return f"{text}, or {each.address} has its metadata and does not answer ({each.problem})"
+    return f"{text}: run `restatectl provision`, or set auto-provision on one node"
+
+
+def _silent(poll: PollResult) -> list[ProbedAddress]:
+    """Configured addresses without an answer. A name may have addresses of both IP families, while
+    its nodes listen on only one. Then the other family does not count.
+    """
+    configured = [each for each in poll.asked if each.seed is not None]
+    silent = [each for each in configured if each.answer is None and not each.is_foreign]
+    families = {(each.seed, _is_ipv6(each)) for each in configured}
+    reached = families - {(each.seed, _is_ipv6(each)) for each in silent}
+    return [each for each in silent if (each.seed, not _is_ipv6(each)) not in reached]
+
+
+def _is_ipv6(each: ProbedAddress) -> bool:
+    return "[" in each.address
+
+
+def _is_me(poll: PollResult, each: ProbedAddress) -> bool:
+    return each.answer is not None and each.answer.process == poll.me.process

@@ -1,0 +1,135 @@
+"""Counts the invocations whose attempts fail, by handler and cause. So a diagnosis need not read
+the invocations, however many there are.
+
+An invocation counts from a failed attempt until it recovers or its run ends. In a scope, a
+run also ends for the pause before a retry. So entries expire by themselves, too.
+
+Driven by `roles.worker.invoker.run`, and read by `roles.worker.facts`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from restate_node.types.diagnosis.facts import Blame, Failing
+from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
+from restate_node.types.execution.failure_messages import differences
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+
+INVOCATIONS_MAX: Final = 30_000
+MESSAGE_CHARACTERS_MAX: Final = 200
+GRACE_MS: Final = 60_000
+"""An invocation whose retry has run for so long no longer counts."""
+
+_BLAMES: Final[dict[str, Blame]] = {
+    ErrorCode.UNREACHABLE: Blame.DEPLOYMENT,
+    ErrorCode.BUSY: Blame.DEPLOYMENT,
+    ErrorCode.PROTOCOL_VIOLATION: Blame.DEPLOYMENT,
+    ErrorCode.VERSION_REFUSED: Blame.DEPLOYMENT,
+    ErrorCode.JOURNAL_MISMATCH: Blame.JOURNAL,
+}
+
+
+def blame_of(error_code: str) -> Blame:
+    """What a failure with this code comes from."""
+    return _BLAMES.get(error_code, Blame.HANDLER)
+
+
+def shortened(error_code: str, message: str) -> str:
+    """The beginning of a failure's message, or of a mismatch's differences, on one line."""
+    if error_code == ErrorCode.JOURNAL_MISMATCH:
+        message = differences(message)
+    return " ".join(message[:MESSAGE_CHARACTERS_MAX].split())
+
+
+class _CounterKey(NamedTuple):
+    blame: Blame
+    deployment: str
+    handler: str
+
+
+class _CounterEntry(NamedTuple):
+    since_ms: int
+    expires_ms: int
+
+
+@dataclass(slots=True)
+class _FailureGroup:
+    last: AttemptFailure
+    entries: dict[RawInvocationId, _CounterEntry] = field(
+        default_factory=dict[RawInvocationId, _CounterEntry]
+    )
+    """In the order of their first failures."""
+    is_reached: bool = False
+    """Another attempt has reached the handler since the last failure."""
+
+
+class FailureCounter:
+    """Counts the failing invocations of a worker by their cause."""
+
+    def __init__(self) -> None:
+        self.causes: dict[RawInvocationId, _CounterKey] = {}
+        """While this is empty, callers may leave out `reached` and `forget`."""
+        self._groups: dict[_CounterKey, _FailureGroup] = {}
+
+    def failed(
+        self,
+        invocation: RawInvocationId,
+        called: tuple[str, str],
+        failure: AttemptFailure,
+        now_ms: int,
+        delay_ms: int,
+    ) -> None:
+        """An attempt has failed, and the next one follows after the delay. `called` are the
+        deployment and the handler.
+        """
+        cause = _CounterKey(blame_of(failure.error_code), *called)
+        if self.causes.get(invocation) != cause:
+            self.forget(invocation)
+            self._expire(cause, now_ms)
+            if len(self.causes) >= INVOCATIONS_MAX:
+                return
+        group = self._groups.setdefault(cause, _FailureGroup(failure))
+        group.last, group.is_reached = failure, False
+        since_ms, _ = group.entries.get(invocation, (now_ms, 0))
+        group.entries[invocation] = _CounterEntry(since_ms, now_ms + delay_ms + GRACE_MS)
+        self.causes[invocation] = cause
+
+    def reached(self, called: tuple[str, str]) -> None:
+        """An attempt has added to the journal, so its deployment works."""
+        if (group := self._groups.get(_CounterKey(Blame.DEPLOYMENT, *called))) is not None:
+            group.is_reached = True
+
+    def forget(self, invocation: RawInvocationId) -> None:
+        """The invocation has recovered, or is not retried here any more."""
+        if (cause := self.causes.pop(invocation, None)) is not None:
+            del self._groups[cause].entries[invocation]
+            if not self._groups[cause].entries:
+                del self._groups[cause]
+
+    def examples(self, now_ms: int) -> dict[RawInvocationId, Failing]:
+        """Each group, by the invocation that has failed for the longest time."""
+        for cause in list(self._groups):
+            self._expire(cause, now_ms)
+        found: dict[RawInvocationId, Failing] = {}
+        for cause, group in self._groups.items():
+            oldest, entry = next(iter(group.entries.items()))
+            found[oldest] = Failing(
+                Blame.HANDLER if group.is_reached else cause.blame,
+                cause.handler,
+                len(group.entries),
+                id_text(oldest),
+                now_ms - entry.since_ms,
+                group.last.error_code.value,
+                shortened(group.last.error_code, group.last.message),
+                cause.deployment,
+            )
+        return found
+
+    def _expire(self, cause: _CounterKey, now_ms: int) -> None:
+        while cause in self._groups:
+            oldest, entry = next(iter(self._groups[cause].entries.items()))
+            if entry.expires_ms > now_ms:
+                return
+            self.forget(oldest)

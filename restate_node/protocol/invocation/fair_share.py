@@ -1,0 +1,72 @@
+"""Decides whether a service may start another run, so that none takes the last slots of a node.
+
+A service may hold seven slots for each one that is free, and a deployment fifteen:
+
+    alone          7/8 of the slots
+    a second one   7/8 of the rest, until runs of the first one end; then both get the same share
+
+This is the dynamic threshold by which switches share their buffers (Choudhury and Hahne, 1998). It
+needs no list of services, and leaves few slots unused.
+
+Driven by `roles.worker.invoker.slots`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+PER_FREE_SLOT_OF_SERVICE: Final = 7
+PER_FREE_SLOT_OF_DEPLOYMENT: Final = 15
+ALWAYS_SHARED_FROM: Final = 1000
+"""A node with this many slots keeps some free for services that are not registered yet."""
+
+
+class SlotOwner(msgspec.Struct, frozen=True, gc=False):
+    """The service of a run, and the deployment that gets its new calls."""
+
+    service: str
+    deployment: str
+
+
+class FairShareLimiter:
+    """The slots of a node, counted by their holders."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.taken = 0
+        self._services: dict[str, int] = {}
+        self._deployments: dict[str, int] = {}
+
+    def held_by(self, service: str) -> int:
+        return self._services.get(service, 0)
+
+    def may_take(self, holder: SlotOwner, *, is_only_service: bool) -> bool:
+        """A service without a run may take any free slot."""
+        free = self.limit - self.taken
+        if free > 1 and free > self.taken:  # Below half of the limit, no share is used up.
+            return True
+        held = self.held_by(holder.service)
+        if not held or (is_only_service and self.limit < ALWAYS_SHARED_FROM):
+            return free > 0
+        return (
+            free > 1
+            and held < free * PER_FREE_SLOT_OF_SERVICE
+            and self._deployments.get(holder.deployment, 0) < free * PER_FREE_SLOT_OF_DEPLOYMENT
+        )
+
+    def take(self, holder: SlotOwner) -> None:
+        self.taken += 1
+        self._services[holder.service] = self._services.get(holder.service, 0) + 1
+        self._deployments[holder.deployment] = self._deployments.get(holder.deployment, 0) + 1
+
+    def release(self, holder: SlotOwner) -> None:
+        self.taken -= 1
+        _count_down(self._services, holder.service)
+        _count_down(self._deployments, holder.deployment)
+
+
+def _count_down(counts: dict[str, int], name: str) -> None:
+    if (left := counts.pop(name) - 1) > 0:
+        counts[name] = left

@@ -1,0 +1,136 @@
+"""Decides whether code that has replayed all entries then does what the invocation does now.
+
+Awakeables and signals have no command, so a journal does not show that a handler waits for one.
+The partition knows it while the invocation waits. Otherwise a replay against the code of its own
+deployment tells. If that code is gone, the journal is checked as it was at its last wait.
+
+    the invocation    the code: waits     goes on      ends         raises
+    waits             for the same: fits  not proven   misfit       misfit
+    goes on           not proven          fits         not proven   misfit
+    ends              not proven          fits         fits         misfit
+    raises            not proven          fits         fits         fits
+
+Driven by `roles.admin.replay.replayer`, with the results of `replay`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from restate_node.protocol.invocation.await_points import notifications
+from restate_node.types.execution.journal import (
+    CANCEL_SIGNAL,
+    AwaitPoint,
+    MessageType,
+    NotificationId,
+    SignalIndex,
+)
+from restate_node.types.execution.replays import (
+    InconclusiveReason,
+    Journal,
+    Mismatch,
+    MismatchCause,
+    not_proven,
+)
+
+
+class Continuation(Enum):
+    """Where code goes after the last entry."""
+
+    ON = auto()
+    """It issues a further command."""
+    OUT = auto()
+    """It returns, or raises a terminal error. SDKs do not say which."""
+    INTO_STEP = auto()
+    """It waits for a recorded step that has no result."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetryableFailure:
+    """The code raises an error that is not terminal."""
+
+    misfit: Mismatch
+
+
+Ending: TypeAlias = Continuation | RetryableFailure | AwaitPoint
+
+OTHER_WAIT: Final = Mismatch(
+    MismatchCause.WAITS, "the code waits for something else than the invocation does"
+)
+_ENDS: Final = Mismatch(MismatchCause.DIFFERS, "the code ends where the invocation waits")
+_MAY_END: Final = not_proven(
+    InconclusiveReason.END, "the code ends after the last entry, and the old may not"
+)
+_MAY_WAIT: Final = not_proven(
+    InconclusiveReason.WAIT, "the code waits, and the old may wait for something else"
+)
+_MAY_GO_ON: Final = not_proven(
+    InconclusiveReason.WAIT, "the code goes on, and the old may wait there"
+)
+
+
+def by_record(journal: Journal, new: Ending) -> Mismatch | None:
+    """The verdict from what the partition knows. None if the code fits."""
+    old = journal.awaiting
+    if old is not None:
+        if isinstance(new, AwaitPoint) and _awaited(old).isdisjoint(_awaited(new)):
+            # Tasks of one handler wait apart, and the SDK reports any one of them.
+            return None if _shape(old) == _shape(new) else _MAY_WAIT
+        return compared(old, new)
+    if isinstance(new, RetryableFailure):
+        if journal.is_failing or journal.paused_by is not None:
+            text = "the code raises an error after the last entry, as the old may do"
+            return not_proven(InconclusiveReason.END, text, new.misfit.detail)
+        return new.misfit
+    if isinstance(new, AwaitPoint):
+        return _MAY_WAIT
+    return {Continuation.ON: _MAY_GO_ON, Continuation.OUT: _MAY_END, Continuation.INTO_STEP: None}[
+        new
+    ]
+
+
+def at_last_wait(journal: Journal) -> Journal | None:
+    """The journal before the notifications that its handler has last waited for. The handler has
+    recorded nothing since, so code that could have taken over then can do so now.
+    """
+    if (wait := journal.last_wait) is None:
+        return None
+    entries = tuple(entry for at, entry in enumerate(journal.entries) if at not in wait.arrived)
+    was_in_step = any(journal.entries[at].kind == MessageType.RUN_COMPLETION for at in wait.arrived)
+    awaiting = None if was_in_step else wait.point
+    return replace(journal, entries=entries, awaiting=awaiting, last_wait=None)
+
+
+def compared(old: Ending, new: Ending) -> Mismatch | None:
+    """The verdict if both endings are known. None if the code fits."""
+    if isinstance(new, RetryableFailure):
+        return None if isinstance(old, RetryableFailure) else new.misfit
+    if isinstance(new, AwaitPoint):
+        if not isinstance(old, AwaitPoint):
+            return _MAY_WAIT
+        if _awaited(old) != _awaited(new):
+            return OTHER_WAIT
+        return None if _shape(old) == _shape(new) else _MAY_WAIT
+    if old is new or isinstance(old, RetryableFailure):
+        return None
+    if new is Continuation.OUT:
+        return _MAY_END if old is Continuation.ON else _ENDS
+    return _MAY_GO_ON if isinstance(old, AwaitPoint) or old is Continuation.INTO_STEP else None
+
+
+def _awaited(point: AwaitPoint) -> set[NotificationId]:
+    """Without the cancellation, which SDKs add to each wait."""
+    return set(notifications(point)) - {SignalIndex(CANCEL_SIGNAL)}
+
+
+def _shape(point: AwaitPoint) -> object:
+    """The tree without its order, and without combinators that have one child or none."""
+    own = AwaitPoint(point.completions, point.signals, point.named_signals)
+    children: set[object] = {*_awaited(own), *map(_shape, point.nested)} - {None}
+    if len(children) > 1:
+        return point.combinator, frozenset(children)
+    return next(iter(children), None)

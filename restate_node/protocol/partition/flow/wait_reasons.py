@@ -1,0 +1,89 @@
+"""Why an invocation waits, for SQL and for `restatectl why invocation`. Only reads rows."""
+
+from __future__ import annotations
+
+import msgspec
+
+from restate_node.protocol.partition.flow.rule_table import RuleMatch, find_rule
+from restate_node.protocol.partition.flow.tree import TICKET, Counter, Queue, QueueEntry, QueueTree
+from restate_node.protocol.partition.invocations.lifecycle import owner_of
+from restate_node.protocol.partition.invocations.stages import Phase, Stage
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
+from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.tables import TableReader
+from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.execution.rules import queue_id_text
+
+
+class Bottleneck(msgspec.Struct, frozen=True):
+    """A counter without a free slot or without a token, and its rule."""
+
+    counter: Counter
+    rule: RuleMatch
+
+    @property
+    def is_full(self) -> bool:
+        return self.counter.is_full(self.rule.limits)
+
+    def __str__(self) -> str:
+        name, limits = "/".join(self.counter.path), self.rule.limits
+        if self.is_full or limits.rate is None:
+            return f"limit `{name}`: {self.counter.running} of {limits.concurrency} run"
+        return f"rate limit `{name}`: {limits.rate.count} per {limits.rate.per}"
+
+
+def bottleneck_of(tables: TableReader, queue: Queue) -> Bottleneck | None:
+    """The highest level whose limit blocks the queue."""
+    for counter in QueueTree(tables).counters(queue):
+        rule = find_rule(tables, counter.path)
+        if counter.is_full(rule.limits) or (counter.is_throttled and rule.limits.rate):
+            return Bottleneck(counter, rule)
+    return None
+
+
+def waits_for(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> str | None:
+    """The words that follow "waits for". None if the invocation runs or has ended."""
+    match record.stage:
+        case Stage.SCHEDULED:
+            return "its start time"
+        case Stage.SUSPENDED:
+            return "a timer, a call or a signal"
+        case Stage.PAUSED:
+            return "an operator to resume it"
+        case Stage.INBOXED if record.inbox_number is not None:
+            owner = owner_of(invocation, record)
+            holder = read_lock(tables, owner)
+            assert holder is not None, "an inbox is empty while its key is free"
+            return f"object `{owner.service}/{owner.key}`: {id_text(holder)} holds it"
+        case Stage.INBOXED | Stage.READY:
+            return _in_queue(tables, invocation)
+        case Stage.INVOKED | Stage.COMPLETED:
+            return None
+
+
+def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
+    tree = QueueTree(tables)
+    ticket = tree.get(QueueEntry, TICKET + invocation)
+    if ticket.phase is Phase.BACKING_OFF:
+        return "its next attempt"
+    queue = tree.get(Queue, ticket.queue)
+    if queue.is_paused:
+        cause = f"paused queue {queue_id_text(queue.id)}"
+    else:
+        cause = bottleneck_of(tables, queue) or "its turn"
+    return f"{cause}, {_ahead(tree, queue, ticket)} before it"
+
+
+def _ahead(tree: QueueTree, queue: Queue, ticket: QueueEntry) -> str:
+    """How many tickets are ahead, by their numbers. Only a bound if some have left the middle."""
+    if ticket.has_returned:
+        first, last, front, size = queue.first, queue.last_returned, 0, queue.returned.size
+    else:
+        first, last = tree.following(queue, queue.last_returned), queue.last
+        front, size = queue.returned.size, queue.tallies[Phase.IN_LINE].size
+    assert first is not None and last is not None, "the ticket is in this part of the line"
+    most = min(size - 1, front + ticket.number - tree.get(QueueEntry, first).number)
+    fewest = max(front, size - 1 - (tree.get(QueueEntry, last).number - ticket.number))
+    return str(most) if most == fewest else f"at most {most}"

@@ -1,0 +1,239 @@
+"""Decides what a restart keeps of a journal, and whether the handler can continue from there.
+
+    0 Input  1 Run  2 →Run  3 Call  4 →Id  5 Sleep  6 →Call  7 Run  8 →Run  9 Output
+    └───────────── from=4 ───────────┘           └ kept as well: it answers 3
+    The sleep and everything after it are executed again.
+
+A kept command without any result is *open*: a timeout that did not fire, or a call that had not
+returned. The new invocation waits for it again.
+
+The handler of an object continues with the state that its kept entries have read and written. If
+the object has another state now, the handler would write old values over newer ones. So that
+restart is refused.
+
+These functions only read. `commands.restart` applies their result, and the leader answers
+`PreviewRestart` with `preview`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+from restate_node.protocol.partition.apply_context import JournalCodec
+from restate_node.protocol.partition.invocations.lifecycle import owner_of
+from restate_node.protocol.partition.invocations.operations import is_restarted
+from restate_node.protocol.partition.invocations.stages import Stage
+from restate_node.protocol.partition.rows import tables
+from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
+from restate_node.protocol.partition.rows.journal_table import JournalRow, journal_of
+from restate_node.protocol.partition.rows.queue_table import read_lock
+from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
+from restate_node.protocol.partition.rows.value_table import whole
+from restate_node.types.execution import journal_commands as does
+from restate_node.types.execution.invocations import RawInvocationId, Success
+from restate_node.types.execution.journal import (
+    FIRST_CUSTOM,
+    CompletionId,
+    Entry,
+    MessageType,
+    is_command,
+    is_notification,
+)
+from restate_node.types.messages.invocations import ControlStatus, PreviewRestart, RestartPreview
+
+LATER_STEPS_MAX: Final = 5
+_NAME_CHARACTERS_MAX: Final = 100
+_WITH_EFFECTS: Final = (
+    MessageType.RUN_COMMAND,
+    MessageType.CALL_COMMAND,
+    MessageType.ONE_WAY_CALL_COMMAND,
+)
+
+
+def kept_entries(
+    rows: TableReader,
+    codec: JournalCodec,
+    invocation: RawInvocationId,
+    record: InvocationRecord,
+    last_entry: int,
+) -> list[JournalRow] | ControlStatus:
+    """The entries up to `last_entry` and their completions, or why there are none."""
+    rest = journal_of(rows, invocation)
+    kept = list(islice(rest, max(0, min(last_entry, record.entries)) + 1))
+    if not kept:
+        return ControlStatus.JOURNAL_MISSING
+    if last_entry and record.pinned is None:
+        return ControlStatus.UNSUPPORTED
+    if len(kept) <= last_entry:
+        return ControlStatus.PREFIX_OPEN
+    open_ids = set(open_commands(codec, kept))
+    for row in rest:
+        if not open_ids:
+            break
+        if (number := _completion_id(codec, row.entry)) in open_ids:
+            open_ids.discard(number)
+            kept.append(row)
+    return kept
+
+
+def open_commands(codec: JournalCodec, journal: Iterable[JournalRow]) -> dict[int, Entry]:
+    """The commands that lack a completion, by the id of that completion."""
+    found: dict[int, Entry] = {}
+    for row in journal:
+        if is_command(row.entry.kind):
+            found |= dict.fromkeys(codec.completions(row.entry), row.entry)
+        elif (number := _completion_id(codec, row.entry)) is not None:
+            found.pop(number, None)
+    return found
+
+
+def completions_in(codec: JournalCodec, journal: Iterable[JournalRow]) -> dict[int, Entry]:
+    """The completions, by their ids."""
+    numbered = ((_completion_id(codec, row.entry), row.entry) for row in journal)
+    return {number: entry for number, entry in numbered if number is not None}
+
+
+def _completion_id(codec: JournalCodec, entry: Entry) -> int | None:
+    identity = codec.notification_id(entry) if is_notification(entry.kind) else None
+    return identity.number if isinstance(identity, CompletionId) else None
+
+
+# ---------------------------------------------------------------- state
+
+
+@dataclass(slots=True)
+class ObservedState:
+    """What a handler knows of the state of its object. The value None means that there is none."""
+
+    values: dict[str, bytes | None] = field(default_factory=dict[str, bytes | None])
+    names: set[str] | None = None
+    """All names, if the handler has listed or cleared them."""
+
+    def __bool__(self) -> bool:
+        return bool(self.values) or self.names is not None
+
+    def write(self, name: str, value: bytes | None) -> None:
+        self.values[name] = value
+        if self.names is not None and value is None:
+            self.names.discard(name)
+        elif self.names is not None:
+            self.names.add(name)
+
+
+def seen_state(
+    codec: JournalCodec, record: InvocationRecord, kept: list[JournalRow]
+) -> ObservedState:
+    """What the kept entries have read and written. Empty unless the handler writes to an object."""
+    seen = ObservedState()
+    if not record.target.kind.is_exclusive:
+        return seen
+    answers = completions_in(codec, kept)
+    for entry in (row.entry for row in kept if is_command(row.entry.kind)):
+        match codec.meaning(entry):
+            case does.SetState(name, value):
+                seen.write(name, value)
+            case does.ClearState(name):
+                seen.write(name, None)
+            case does.ClearAllState():
+                seen = ObservedState(names=set())
+            case does.GetState(name, completion):
+                found = codec.outcome(answers[completion])
+                seen.values[name] = found.value if isinstance(found, Success) else None
+            case does.GetStateKeys(completion):
+                seen.names = set(codec.state_names(answers[completion]))
+            case _ if entry.kind == MessageType.GET_EAGER_STATE_COMMAND:
+                seen.values[codec.state_name(entry)] = codec.state_value(entry)
+            case _ if entry.kind == MessageType.GET_EAGER_STATE_KEYS_COMMAND:
+                # SDKs still list a name that the handler has just cleared.
+                gone = {name for name, value in seen.values.items() if value is None}
+                seen.names = set(codec.state_names(entry)) - gone
+            case _:
+                pass
+    return seen
+
+
+def state_objection(
+    rows: TableReader, owner: StateOwner, seen: ObservedState
+) -> ControlStatus | None:
+    """Why a handler must not continue with what it has seen. None if it may."""
+    if not seen:
+        return None
+    if read_lock(rows, owner) is not None:
+        return ControlStatus.KEY_BUSY
+    if seen.names is not None and seen.names != {one.name for one in tables.state_of(rows, owner)}:
+        return ControlStatus.STATE_CHANGED
+    for name, value in seen.values.items():
+        if not _is_same(rows, value, tables.read_state(rows, owner, name)):
+            return ControlStatus.STATE_CHANGED
+    return None
+
+
+def _is_same(rows: TableReader, one: bytes | None, other: bytes | None) -> bool:
+    if one is None or other is None:
+        return one is other
+    return one == other or whole(rows, one) == whole(rows, other)
+
+
+# ---------------------------------------------------------------- previews
+
+
+def preview(rows: TableReader, codec: JournalCodec, request: PreviewRestart) -> RestartPreview:
+    """What the partition would answer to that restart now, whatever the new key is."""
+    invocation, last_entry = request.invocation, request.last_entry
+    record = find_invocation(rows, invocation)
+    if record is None:
+        return RestartPreview(ControlStatus.NOT_FOUND)
+    if record.stage is not Stage.COMPLETED:
+        status = ControlStatus.NOT_COMPLETED if record.has_begun else ControlStatus.NOT_BEGUN
+        return RestartPreview(status)
+    if request.step is not None and record.entries:
+        index = _index_of_step(codec, _commands(rows, invocation), request.step)
+        if index is None:
+            return RestartPreview(ControlStatus.NO_SUCH_STEP)
+        last_entry = max(0, index - 1)
+    kept = kept_entries(rows, codec, invocation, record, last_entry)
+    if isinstance(kept, ControlStatus):
+        return RestartPreview(kept)
+    seen = seen_state(codec, record, kept)
+    if (objection := state_objection(rows, owner_of(invocation, record), seen)) is not None:
+        return RestartPreview(objection)
+    later = _later_steps(codec, _commands(rows, invocation), last_entry) if last_entry else ()
+    facts = is_restarted(record), bool(seen), later
+    return RestartPreview(ControlStatus.DONE, record.target, last_entry, *facts)
+
+
+def _commands(rows: TableReader, invocation: RawInvocationId) -> Iterator[JournalRow]:
+    return (row for row in journal_of(rows, invocation) if is_command(row.entry.kind))
+
+
+def _index_of_step(codec: JournalCodec, commands: Iterator[JournalRow], step: str) -> int | None:
+    """Commands are numbered from 0, as on the page."""
+    found = [
+        row.index
+        for number, row in enumerate(commands)
+        if (step == str(number) if step.isdecimal() else step in _names(codec, row.entry))
+    ]
+    return found[-1] if found else None
+
+
+def _names(codec: JournalCodec, command: Entry) -> list[str]:
+    """The name that the handler gave to a command, and `Service/handler` for a call."""
+    if command.kind >= FIRST_CUSTOM:
+        return []
+    names = [codec.command_name(command)]
+    if isinstance(meaning := codec.meaning(command), does.Call):
+        names.append(f"{meaning.service}/{meaning.handler}")
+    return list(filter(None, names))
+
+
+def _later_steps(
+    codec: JournalCodec, commands: Iterator[JournalRow], last_entry: int
+) -> tuple[str, ...]:
+    """A handler that caught the failure may have undone the kept steps with these."""
+    dropped = (row.entry for row in commands if row.index > last_entry)
+    later = (entry for entry in islice(dropped, 1, None) if entry.kind in _WITH_EFFECTS)
+    names = (next(iter(_names(codec, entry)), "(unnamed)") for entry in later)
+    return tuple(name[:_NAME_CHARACTERS_MAX] for name in islice(names, LATER_STEPS_MAX))

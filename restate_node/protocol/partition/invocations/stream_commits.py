@@ -1,0 +1,238 @@
+"""Decides which text of a stream counts (P17).
+
+    draft ─ its last write ─▶ whole ─ the result of its step ─▶ kept
+      └─────────────────────────┴─ the next attempt, or an end without output ─▶ taken back
+
+The leader writes chunks and results to the log in one order, and a writer ends before its step
+does. So a step with a result has its whole passage, and that passage is kept in the same record.
+
+A passage has the number of its step. If its writer does not know that, the next result keeps it.
+That may be the result of another step, while its own may still fail. When that step writes to its
+part again, it replaces the passage.
+
+A session has no steps. Its next attempt continues from its last commit, so a commit keeps its text.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from restate_node.protocol.partition.apply_context import ApplyContext
+from restate_node.protocol.partition.effects import StreamAppended
+from restate_node.protocol.partition.invocations.termination import marked
+from restate_node.protocol.partition.rows import stream_table as table
+from restate_node.protocol.partition.rows.invocation_table import (
+    InvocationRecord,
+    read_invocation,
+    write_invocation,
+)
+from restate_node.protocol.partition.rows.journal_table import JournalRow, read_entry
+from restate_node.protocol.partition.rows.stream_table import STREAM, Passage, StreamHead
+from restate_node.protocol.partition.rows.tables import Mutation, TableReader
+from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.journal import CompletionId, Entry, MessageType
+from restate_node.types.execution.stream_rows import Chunks, Reset, StreamWrite, size_of
+from restate_node.types.execution.workflow_transfer import KeptText
+
+KEPT_TEXT_BYTES_MAX: Final = 256 * 1024
+"""A restart sends rows together until they have this size."""
+
+
+def add(machine: ApplyContext, invocation: RawInvocationId, write: StreamWrite) -> None:
+    """Add a write to the draft of its writer."""
+    head, key = table.read_head(machine.rows, invocation), table.draft_key(invocation, write.writer)
+    draft = table.read_passage(machine.rows, key) or Passage(
+        write.part, write.step, head.length, step_number=write.step_number
+    )
+    if write.chunks:
+        if not head.length:
+            _mark(machine, invocation)
+        draft = replace(draft, size_bytes=draft.size_bytes + size_of(write.chunks))
+        machine.put(
+            table.write_row(invocation, head.length, Chunks(draft.part, draft.first, write.chunks)),
+            table.write_head(invocation, replace(head, length=head.length + 1)),
+            table.write_passage(key, draft),
+        )
+        machine.effects.append(StreamAppended(invocation))
+    if write.is_last and draft.size_bytes and not write.is_replayed:
+        whole = table.write_passage(table.whole_key(invocation, draft), draft)
+        machine.put(table.write_passage(key, None), whole)
+
+
+def keep_whole_drafts(
+    machine: ApplyContext, invocation: RawInvocationId, result: Entry, entry: int
+) -> None:
+    """A step gets this result, at this index of the journal."""
+    drafts = table.whole_drafts(machine.rows, invocation)
+    has_numbers = any(draft.step_number is not None for draft in drafts.values())
+    number = _number_of_step(machine, invocation, result, entry) if has_numbers else None
+    for key, draft in drafts.items():
+        if draft.step_number in (None, number):
+            _keep(machine, invocation, key, replace(draft, entry=entry))
+
+
+def keep_uncommitted_drafts(machine: ApplyContext, invocation: RawInvocationId, entry: int) -> None:
+    """The invocation changes its state, at this index of the journal."""
+    for key, draft in table.uncommitted_drafts(machine.rows, invocation).items():
+        _keep(machine, invocation, key, replace(draft, entry=entry))
+
+
+def has_commit(rows: TableReader, invocation: RawInvocationId, indexes: range) -> bool:
+    """Whether one of these entries of the journal changes the state."""
+    entries = (read_entry(rows, invocation, index) for index in indexes)
+    return any(one is not None and one.kind == MessageType.SET_STATE_COMMAND for one in entries)
+
+
+def _keep(machine: ApplyContext, invocation: RawInvocationId, key: bytes, draft: Passage) -> None:
+    head = table.read_head(machine.rows, invocation)
+    machine.put(
+        table.write_passage(key, None),
+        table.write_passage(table.kept_key(invocation, draft), draft),
+        table.write_head(invocation, replace(head, kept_bytes=head.kept_bytes + draft.size_bytes)),
+    )
+
+
+def mark_incomplete(machine: ApplyContext, invocation: RawInvocationId) -> None:
+    """Text is missing. This uses up the number of a row, so that it is news to readers."""
+    head = table.read_head(machine.rows, invocation)
+    _mark(machine, invocation)
+    machine.put(
+        table.write_incomplete(invocation),
+        table.write_head(invocation, replace(head, length=head.length + 1)),
+    )
+    machine.effects.append(StreamAppended(invocation))
+
+
+def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) -> int:
+    """How many steps begin within so many entries of the journal."""
+    head = table.read_head(rows, invocation)
+    later = sum(1 for _ in _steps(rows, invocation, range(head.entries, entries)))
+    excess = sum(1 for _ in _steps(rows, invocation, range(entries, head.entries)))
+    return head.steps + later - excess
+
+
+def _number_of_step(
+    machine: ApplyContext, invocation: RawInvocationId, result: Entry, entries: int
+) -> int | None:
+    """How many steps precede that of the result, in a journal with so many entries."""
+    head, codec = table.read_head(machine.rows, invocation), machine.codec
+    steps = count_steps(machine.rows, invocation, entries)
+    machine.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
+    identity = codec.notification_id(result)
+    for count, step in enumerate(_steps(machine.rows, invocation, reversed(range(entries))), 1):
+        if identity in [CompletionId(one) for one in codec.completions(step)]:
+            return steps - count
+    return None
+
+
+def _steps(
+    rows: TableReader, invocation: RawInvocationId, indexes: Iterable[int]
+) -> Iterator[Entry]:
+    entries = (read_entry(rows, invocation, index) for index in indexes)
+    return (one for one in entries if one is not None and one.kind == MessageType.RUN_COMMAND)
+
+
+def take_back(
+    machine: ApplyContext, invocation: RawInvocationId, gone: dict[bytes, Passage]
+) -> None:
+    """Delete these passages, and add a reset for each of their parts."""
+    if not gone:
+        return
+    rows, firsts = machine.rows, {passage.first for passage in gone.values()}
+    machine.put(*(table.write_passage(key, None) for key in gone))
+    for number, row in table.rows_from(rows, invocation, min(firsts)):
+        if isinstance(row, Chunks) and row.passage in firsts:
+            machine.put(table.write_row(invocation, number, None))
+    kept = table.kept_passages(rows, invocation).values()
+    rests: dict[str, int] = {}
+    for other in (*kept, *table.drafts(rows, invocation).values()):
+        rests[other.part] = min(other.first, rests.get(other.part, other.first))
+    head = table.read_head(rows, invocation)
+    length = head.length
+    for part in dict.fromkeys(passage.part for passage in gone.values()):
+        machine.put(table.write_row(invocation, length, Reset(part, rests.get(part))))
+        length += 1
+    head = replace(head, length=length, kept_bytes=_size_of(kept))
+    machine.put(table.write_head(invocation, head))
+    machine.effects.append(StreamAppended(invocation))
+
+
+def end_stream(
+    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+) -> bool:
+    """The invocation ends. Its last attempt counts if it has an output. False without a stream."""
+    if record.outcome is None:
+        take_back(machine, invocation, table.drafts(machine.rows, invocation))
+    return table.read_head(machine.rows, invocation).length > 0
+
+
+# ---------------------------------------------------------------- restarts
+
+
+def kept_text(
+    rows: TableReader, invocation: RawInvocationId, journal: list[JournalRow]
+) -> Iterator[KeptText]:
+    """The stream of a restart that keeps these entries."""
+    prefix_bytes, size_bytes = len(STREAM + invocation), 0
+    portion: list[tuple[bytes, bytes]] = []
+    for row in _kept_rows(rows, invocation, journal):
+        assert row.value is not None, "a copy deletes nothing"
+        if size_bytes >= KEPT_TEXT_BYTES_MAX:
+            yield KeptText(tuple(portion))
+            portion, size_bytes = [], 0
+        portion.append((row.key[prefix_bytes:], row.value))
+        size_bytes += len(row.key) + len(row.value)
+    if portion:
+        yield KeptText(tuple(portion))
+
+
+def restore_text(
+    machine: ApplyContext, invocation: RawInvocationId, text: Iterable[KeptText]
+) -> None:
+    """Give `kept_text` to an invocation that has just begun."""
+    for portion in text:
+        _mark(machine, invocation)
+        machine.put(*(Mutation(STREAM + invocation + key, row) for key, row in portion.rows))
+
+
+def _kept_rows(
+    rows: TableReader, invocation: RawInvocationId, journal: list[JournalRow]
+) -> Iterator[Mutation]:
+    """A passage belongs to the result that has kept it. Without a number, maybe to a later one."""
+    results = [
+        (row.index, new_index)
+        for new_index, row in enumerate(journal)
+        if row.entry.kind == MessageType.RUN_COMPLETION
+    ]
+    kept = {
+        passage.first: replace(passage, entry=results[position][1])
+        for passage in table.kept_passages(rows, invocation).values()
+        if (position := bisect_left(results, (passage.entry, 0))) < len(results)
+        and (passage.step_number is None or results[position][0] == passage.entry)
+    }
+    if results and table.is_incomplete(rows, invocation):
+        yield table.write_incomplete(invocation)
+    elif not kept:
+        return
+    length = table.read_head(rows, invocation).length
+    yield table.write_head(invocation, StreamHead(length, _size_of(kept.values())))
+    for passage in kept.values():
+        yield table.write_passage(table.kept_key(invocation, passage), passage)
+    for number, row in table.rows_from(rows, invocation, 0):
+        if isinstance(row, Chunks) and row.passage in kept:
+            yield table.write_row(invocation, number, row)
+
+
+def _mark(machine: ApplyContext, invocation: RawInvocationId) -> None:
+    """This is no change of the invocation: SDKs limit retries by the time since the last one."""
+    record = read_invocation(machine.rows, invocation)
+    assert record is not None, "only an invocation has a stream"
+    machine.put(write_invocation(invocation, marked(machine.rows, invocation, record)))
+
+
+def _size_of(passages: Iterable[Passage]) -> int:
+    return sum(passage.size_bytes for passage in passages)
