@@ -29,7 +29,7 @@ from restate_node.types.options.snapshots import SnapshotOptions
 
 PREFIX = "plain-copy"
 PIECE_BYTES = 1 << 18
-"""Of a mebibyte it costs a third more: see `restate_node.runtime.real.file_pieces`."""
+"""Of a mebibyte it costs a third more: see `restate_node.runtime.real.file_writes`."""
 
 
 @dataclass(frozen=True, slots=True)

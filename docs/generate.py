@@ -24,8 +24,8 @@ from typer.main import get_command
 from restate_node.ctl.app import build_app
 from restate_node.node.config.values import render
 from restate_node.protocol.diagnosis.catalog import Code
+from restate_node.runtime.log_buffer import LINES_MAX
 from restate_node.runtime.meters import NAMES_MAX, OTHER
-from restate_node.runtime.recent_lines import LINES_MAX
 from restate_node.runtime.summary import PENDING_MAX, STRIDE, WINDOW_S
 from restate_node.sim.checkers.catalog import CHECKERS
 from restate_node.sim.checkers.checker import Checker

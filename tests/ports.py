@@ -14,7 +14,7 @@ from random import SystemRandom
 from threading import Lock
 from typing import Final
 
-from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
 
 HOST: Final = "127.0.0.1"
 BLOCK_PORTS: Final = 100
@@ -42,7 +42,7 @@ def _claim_ports() -> Iterator[int]:
                 continue
             claim.detach()
         for port in range(first, first + BLOCK_PORTS):
-            with suppress(AddressUnusable):
+            with suppress(BindError):
                 ListenAddress(HOST, port).check_free()
                 yield port
 

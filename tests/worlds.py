@@ -11,8 +11,8 @@ from typing import Any
 from restate_node.cluster.metadata_client import AsyncEdit
 from restate_node.cluster.metadata_errors import MetadataUnavailable, PreconditionNotMet
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import DiskOptions, SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.volume import DiskOptions, SimVolume
 from restate_node.types.cluster.metadata_kv import (
     DoesNotExist,
     MatchesVersion,
@@ -49,7 +49,7 @@ class SimWorld:
         self.loop = loop
         self.network = SimNetwork(loop, loop.streams.stream("network"))
         self._disk = disk
-        self._media: dict[str, SimMedium] = {}
+        self._media: dict[str, SimVolume] = {}
 
     @classmethod
     def tell(cls, story: Callable[[Any], Awaitable[None]], seeds: Iterable[int] = range(3)) -> None:
@@ -61,10 +61,10 @@ class SimWorld:
         for seed in seeds:
             simulate(seed, main)
 
-    def medium(self, host: str) -> SimMedium:
+    def medium(self, host: str) -> SimVolume:
         if host not in self._media:
             stream = self.loop.streams.stream(f"disk {host}")
-            self._media[host] = SimMedium(host, stream, self._disk)
+            self._media[host] = SimVolume(host, stream, self._disk)
         return self._media[host]
 
 

@@ -25,8 +25,8 @@ from restate_node.roles.log_server.service import LogServer
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.sockets.data_plane import DataPlane
-from restate_node.runtime.real.sockets.front import Front
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.port_multiplexer import PortMultiplexer
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import MetadataKind
@@ -85,7 +85,7 @@ class BarePlane:
         store = LogStore.open(RealDisk(directory))
         self._log_server = LogServer(store, self.fabric, self.tasks)
         address = ListenAddress(HOST, ports[node - 1])
-        self._front = Front(address, data_plane.accept_connection, refuse)
+        self._front = PortMultiplexer(address, data_plane.accept_connection, refuse)
 
     async def start(self) -> None:
         """Listen and serve."""

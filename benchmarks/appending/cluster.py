@@ -37,9 +37,9 @@ from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.host.huge_pages import keep_in_huge_pages
 from restate_node.runtime.real.services.transport import open_services
 from restate_node.runtime.real.sockets.data_plane import DataPlane
-from restate_node.runtime.real.sockets.front import Front
-from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.runtime.request_identity import Unsigned
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.port_multiplexer import PortMultiplexer
+from restate_node.runtime.request_identity import NullSigner
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.telemetry import LineFormat, configure
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId
@@ -133,10 +133,12 @@ class ClusterWorld:
         data_plane = DataPlane()
         home = self.directory / place.name
         clock, rng = RealClock(), Random(os.urandom(16))
-        services = open_services(loaded.options, Unsigned())
+        services = open_services(loaded.options, NullSigner())
         ports = Ports(clock, data_plane, RealDisk(home), rng, services=services)
         node = Node(loaded.options, ports, str(home))
-        front = Front(ListenAddress(HOST, place.fabric_port), data_plane.accept_connection, refuse)
+        front = PortMultiplexer(
+            ListenAddress(HOST, place.fabric_port), data_plane.accept_connection, refuse
+        )
         node.tasks.spawn(TaskKind.CONTROL_PLANE, "fabric port", front.run())
         node.tasks.spawn(TaskKind.BACKGROUND, "huge pages", keep_in_huge_pages(front.started))
         await front.started.wait()

@@ -13,7 +13,7 @@ from time import monotonic
 
 import psutil
 
-from restate_node.runtime.real.sockets.front_address import free_port
+from restate_node.runtime.real.sockets.listen_address import free_port
 
 STOP_WITHIN_S = 8.0
 

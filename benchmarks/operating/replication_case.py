@@ -17,7 +17,7 @@ from time import perf_counter
 from benchmarks.appending.cluster import BENCHMARK_LOG, cluster_world
 from benchmarks.calling.failover import SERVICE, key_of
 from benchmarks.operating.figures import ReplicationFigures
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.node.node import Node
 from restate_node.roles.admin.grpc.configuration_message import configuration_message
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
@@ -38,7 +38,7 @@ READY_WITHIN_S = 120.0
 class _Writer:
     """Patches the state of one partition, and notes the longest time without an answer."""
 
-    def __init__(self, calls: PartitionCalls, key: str) -> None:
+    def __init__(self, calls: PartitionClient, key: str) -> None:
         self._calls = calls
         self._key = key
         self._answered_at = perf_counter()

@@ -10,7 +10,7 @@ from typing import Any, Final
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.runtime.simulated.connection import SimConnection
-from restate_node.runtime.simulated.substitution import Original, Substitution, around
+from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.types.cluster.metadata_kv import VersionedValue
 from restate_node.wire.frames import FrameKind, MalformedFrame, decode_frame
 from restate_node.wire.rpc_catalog import METHODS
@@ -42,7 +42,7 @@ class Tally:
         """The size of each object in the metadata store, by its key."""
         self._asked: dict[tuple[SimConnection, int], str] = {}
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         return [
             around(SimConnection, "send", self._send),
             around(MetadataClient, "put", self._put),

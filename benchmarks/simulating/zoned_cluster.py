@@ -18,10 +18,10 @@ from benchmarks.simulating.tally import Counts, Tally
 from restate_node.bifrost import auto_improvement
 from restate_node.bifrost.log import SegmentRequest
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import Original, around, substituted
+from restate_node.runtime.simulated.patching import Original, around, substituted
 from restate_node.sim.formation import Formation
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
@@ -159,7 +159,7 @@ class ZonedCluster:
 
     async def _lose(self, hosts: Sequence[str]) -> None:
         for host in hosts:
-            self.world.crash(host, Death.POWER_LOST)
+            self.world.crash(host, CrashKind.POWER_LOST)
         await self._settle(QUIET_S)
 
     # ------------------------------------------------------------ the state of the cluster

@@ -34,7 +34,7 @@ from restate_node.node.embedded.process import run_embedded
 from restate_node.node.log_setup import configure_log
 from restate_node.node.serving import admin_api as admin_api  # once for all cases
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.simulated.substitution import replaced, substituted
+from restate_node.runtime.simulated.patching import replaced, substituted
 
 EMBEDDED: Final = "embedded"
 NAMES: Final = ("steps", "object", "workflow", "delayed", EMBEDDED)

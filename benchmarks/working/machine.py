@@ -21,7 +21,7 @@ from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
-from restate_node.runtime.simulated.substitution import Substitution, replaced
+from restate_node.runtime.simulated.patching import Patch, replaced
 
 INSTRUCTION_S: Final = 25e-9
 """With the share of C code, system calls and cache misses that an instruction has on average."""
@@ -90,7 +90,7 @@ class Machine:
     def now_s(self) -> float:
         return self._passed_s + self._counter.instructions * INSTRUCTION_S
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         """Replace real time, chance and the threads of a node."""
         return [
             replaced(RealClock, "monotonic", staticmethod(self.now_s)),

@@ -36,7 +36,7 @@ def address_of(scope: Scope) -> str:
 
 
 @dataclass(slots=True)
-class Change:
+class AuditRecord:
     """What a caller has asked for. The code that serves the request completes it."""
 
     who: str
@@ -50,7 +50,7 @@ class Change:
 
 
 @contextmanager
-def audited(change: Change) -> Generator[Change]:
+def audited(change: AuditRecord) -> Generator[AuditRecord]:
     """Log the change when its request ends, also if that is cancelled."""
     try:
         yield change
@@ -67,7 +67,7 @@ def audited(change: Change) -> Generator[Change]:
         )
 
 
-class Refusals:
+class DenialLog:
     """Counts all refusals of one port, and logs some."""
 
     def __init__(self, port: str, clock: Clock, meters: Meters) -> None:

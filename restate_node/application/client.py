@@ -124,7 +124,7 @@ async def sdk_client(ingress: LinkedIngress, application: object) -> RestateClie
         client = await python_sdk.new_client(
             ingress, application, ingress.calling, ConfigurationError
         )
-    except python_sdk.UnusableSdk as error:
+    except python_sdk.UnsupportedSdkError as error:
         raise ConfigurationError(str(error)) from error
     sdk_post = client.post
 

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias, cast
 from urllib.parse import quote, urlsplit
 
 from restate_node.application.errors import ConfigurationError
-from restate_node.runtime.trust import client_context
+from restate_node.runtime.trust_store import client_context
 
 PORTS: Final = {"http": 80, "https": 443}
 TOKEN_CHARACTERS_MAX: Final = 16 * 1024

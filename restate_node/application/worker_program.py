@@ -31,8 +31,8 @@ from restate_node.application.node_log import logger
 from restate_node.application.program_end import reset_in_forks
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.real.host.applications import (
-    NamedApplication,
-    NoApplication,
+    AppImportError,
+    ImportTarget,
     load_application,
     parse_target,
 )
@@ -62,7 +62,7 @@ def main(arguments: Sequence[str]) -> int:
             raise ConfigurationError(OUTDATED_WORKER)
         _configure_log()
         asyncio.run(_serve(block, given))
-    except (NoApplication, EmbeddingError) as error:
+    except (AppImportError, EmbeddingError) as error:
         print(f"{PROGRAM}: {visible(_with_flags(str(error)))}", file=sys.stderr)
         return EXIT_FAILED
     except (asyncio.CancelledError, KeyboardInterrupt):
@@ -81,7 +81,7 @@ def _configure_log() -> None:
 
 
 def _block(given: argparse.Namespace) -> Embedding:
-    target: NamedApplication = given.application
+    target: ImportTarget = given.application
     application = load_application(target)
     ClusterDialer.first_patience_s = math.inf  # This program has nothing else to do.
     return connect(
@@ -176,10 +176,10 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _target(text: str) -> NamedApplication:
+def _target(text: str) -> ImportTarget:
     try:
         return parse_target(text)
-    except NoApplication as error:
+    except AppImportError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 

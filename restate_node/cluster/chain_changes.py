@@ -22,7 +22,7 @@ from restate_node.types.log.chains import Chain, Logs
 from restate_node.wire.logs import decode_logs, encode_logs
 
 
-class ChainChanges:
+class ChainChangeTracker:
     """Follows the versions of the logs object that one node installs."""
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ from restate_node.protocol.invocation.retry import BUSY, wait_asked_for_ms
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
-    Dispatch,
+    DispatchInfo,
     Headers,
     RequestHead,
     ResponseHead,
@@ -89,7 +89,7 @@ class Destination:
         invocation: RawInvocationId,
         key: str = "",
         trace: Headers = (),
-        dispatch: Dispatch | None = None,
+        dispatch: DispatchInfo | None = None,
     ) -> RequestHead:
         """The request. The key lets proxies route all calls of an object to one instance; the
         signature covers it. SDKs continue the trace in the spans of their handlers.
@@ -141,7 +141,7 @@ class Destination:
         )
 
 
-class Destinations:
+class DestinationResolver:
     """Finds the destination of an attempt in the current schema."""
 
     def __init__(self, schema: Watch[Schema], defaults: Watch[HandlerDefaults]) -> None:

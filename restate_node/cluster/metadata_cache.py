@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from restate_node.cluster.chain_changes import ChainChanges
+from restate_node.cluster.chain_changes import ChainChangeTracker
 from restate_node.protocol.handshake import Identity
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
@@ -35,7 +35,7 @@ from restate_node.wire.schema import ServiceCache, decode_schema_in_steps, encod
 from restate_node.wire.storage_codec import CodecError, decode_version
 
 
-class ForeignCluster(Exception):
+class ClusterMismatchError(Exception):
     """The metadata belongs to another cluster and was rejected."""
 
 
@@ -56,7 +56,7 @@ _DECODE: Final[dict[MetadataKind, Callable[[bytes], MetadataValue]]] = {
 }
 
 
-class Newer(NamedTuple):
+class VersionAnnouncement(NamedTuple):
     """A node that has announced at least this version."""
 
     version: Version
@@ -72,10 +72,10 @@ class MetadataCache:
             NodesConfiguration(INVALID_VERSION, cluster_name)
         )
         self.logs: Watch[Logs] = Watch(Logs(INVALID_VERSION))
-        self.chains = ChainChanges()
+        self.chains = ChainChangeTracker()
         self.partition_table: Watch[PartitionTable] = Watch(PartitionTable(INVALID_VERSION))
         self.schema: Watch[Schema] = Watch(Schema(INVALID_VERSION))
-        self.newer: Watch[dict[MetadataKind, Newer]] = Watch({})
+        self.newer: Watch[dict[MetadataKind, VersionAnnouncement]] = Watch({})
         """Newer versions that other nodes have announced."""
         self.is_held = Watch(False)
         """Whether the cluster is on hold."""
@@ -107,11 +107,11 @@ class MetadataCache:
         self._identity = Identity(self.cluster_name, self.fingerprint, me)
 
     def bind_fingerprint(self, fingerprint: int) -> None:
-        """Bind this node permanently to a cluster. Raises ForeignCluster if it belongs to another
-        one.
+        """Bind this node permanently to a cluster. Raises ClusterMismatchError if it belongs to
+        another one.
         """
         if self.fingerprint and fingerprint != self.fingerprint:
-            raise ForeignCluster(
+            raise ClusterMismatchError(
                 f"cluster fingerprint mismatch: '{self.cluster_name}' is a different cluster of "
                 "the same name; check metadata-client.addresses and the data directory"
             )
@@ -128,7 +128,7 @@ class MetadataCache:
         return self._versions.of(kind)
 
     def install(self, kind: MetadataKind, value: MetadataValue, blob: bytes | None = None) -> bool:
-        """Install an object. Returns False if it is not newer. Raises ForeignCluster."""
+        """Install an object. Returns False if it is not newer. Raises ClusterMismatchError."""
         if isinstance(value, NodesConfiguration):
             self.check_cluster(value)
         if value.version <= self.version_of(kind):
@@ -139,7 +139,7 @@ class MetadataCache:
         return True
 
     def install_blob(self, kind: MetadataKind, blob: bytes) -> bool:
-        """Install an object from its encoding. Raises CodecError, ForeignCluster."""
+        """Install an object from its encoding. Raises CodecError, ClusterMismatchError."""
         return at_once(self.install_in_steps(kind, blob))
 
     def install_in_steps(self, kind: MetadataKind, blob: bytes) -> Steps[bool]:
@@ -200,7 +200,7 @@ class MetadataCache:
             known = self.newer.value.get(kind)
             best = max(self.version_of(kind), known.version if known is not None else 0)
             if versions.of(kind) > best:
-                self.newer.value[kind] = Newer(versions.of(kind), peer)
+                self.newer.value[kind] = VersionAnnouncement(versions.of(kind), peer)
                 found = True
         if found:
             self.newer.touch()
@@ -208,13 +208,13 @@ class MetadataCache:
     # ------------------------------------------------------------ details
 
     def check_cluster(self, configuration: NodesConfiguration) -> None:
-        """Raise ForeignCluster if the object belongs to another cluster. The first one binds this
-        node to its fingerprint.
+        """Raise ClusterMismatchError if the object belongs to another cluster. The first one binds
+        this node to its fingerprint.
         """
         if configuration.version == INVALID_VERSION:
             return
         if configuration.cluster_name != self.cluster_name:
-            raise ForeignCluster(
+            raise ClusterMismatchError(
                 f"cluster name mismatch: this node belongs to '{self.cluster_name}', "
                 f"the metadata to '{configuration.cluster_name}'; correct cluster-name"
             )

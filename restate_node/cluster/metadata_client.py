@@ -1,7 +1,8 @@
 """The client of the metadata store: linearizable reads, and writes with preconditions. Each node
 has one.
 
-    get, put, delete, update --> Candidates, Inquiry --> fabric --> the leader among the servers
+    get, put, delete, update --> Candidates, RequestState --> fabric --> the leader among the
+    servers
 
 A write carries a `RequestId`. If the client gets no answer, it sends the same request to the next
 server. If the store has already applied it, it answers from memory. So a write is applied once,
@@ -22,18 +23,18 @@ from typing import Final
 
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_errors import (
-    AllRefused,
+    AllServersRejected,
     MetadataError,
     MetadataRejected,
     MetadataUnavailable,
     NotProvisioned,
     PreconditionNotMet,
 )
-from restate_node.cluster.metadata_inquiry import (
-    Answered,
-    Candidates,
-    Inquiry,
-    Round,
+from restate_node.cluster.metadata_failover import (
+    CandidateServers,
+    FailoverRound,
+    RequestState,
+    ServerResponse,
     Target,
     authority,
 )
@@ -70,7 +71,7 @@ from restate_node.types.options.metadata_client import MetadataClientOptions
 from restate_node.wire.storage_codec import decode_version
 
 __all__ = [
-    "AllRefused",
+    "AllServersRejected",
     "MetadataClient",
     "MetadataError",
     "MetadataRejected",
@@ -109,7 +110,7 @@ class MetadataClient:
     ) -> None:
         """`client_id` MUST be unique for every process of every node: choose 63 random bits."""
         self._fabric = fabric
-        self._candidates = Candidates(cache, addresses)
+        self._candidates = CandidateServers(cache, addresses)
         self._retry = options.backoff_policy
         self._clock = clock
         self._rng = rng
@@ -232,13 +233,13 @@ class MetadataClient:
 
     # ------------------------------------------------------------ requests to servers
 
-    async def _ask(self, operation: Operation, timeout_s: float) -> Answered:
+    async def _ask(self, operation: Operation, timeout_s: float) -> ServerResponse:
         is_write = not isinstance(operation, ReadValue | ReadVersion)
-        inquiry = Inquiry()
+        inquiry = RequestState()
         deadline = self._clock.monotonic() + timeout_s
         for attempt in range(self._retry.attempts_max or 1_000_000):
             patience_s = ATTEMPT_TIMEOUT_FIRST_S * 2 ** min(attempt, 10)
-            round_ = Round(self._candidates.all(), self._candidates.name_of)
+            round_ = FailoverRound(self._candidates.all(), self._candidates.name_of)
             answered = await self._go_round(round_, operation, inquiry, deadline, patience_s)
             if answered is not None:
                 return answered
@@ -250,12 +251,12 @@ class MetadataClient:
 
     async def _go_round(
         self,
-        round_: Round,
+        round_: FailoverRound,
         operation: Operation,
-        inquiry: Inquiry,
+        inquiry: RequestState,
         deadline: float,
         patience_s: float,
-    ) -> Answered | None:
+    ) -> ServerResponse | None:
         while (target := round_.next()) is not None:
             now = self._clock.monotonic()
             if now >= deadline:
@@ -263,7 +264,7 @@ class MetadataClient:
             until = min(deadline, now + patience_s)
             name = self._candidates.name_of(target)  # Its address may change during the attempt.
             heard = await self._attempt(target, operation, inquiry, until)
-            if isinstance(heard, Answered):
+            if isinstance(heard, ServerResponse):
                 self._candidates.answered(target)
                 return heard
             round_.findings[authority(name)] = inquiry.finding(name)
@@ -273,8 +274,8 @@ class MetadataClient:
         return None
 
     async def _attempt(
-        self, target: Target, operation: Operation, inquiry: Inquiry, until: float
-    ) -> Answered | LeaderHint | None:
+        self, target: Target, operation: Operation, inquiry: RequestState, until: float
+    ) -> ServerResponse | LeaderHint | None:
         """Ask one server. The timeout is set here, because a call that waits for a connection has
         none.
         """

@@ -43,7 +43,7 @@ class MetadataUnavailable(MetadataError):
         self.maybe_executed = maybe_executed
 
 
-class AllRefused(MetadataUnavailable):
+class AllServersRejected(MetadataUnavailable):
     """Every server belongs to another cluster, or rejects this node."""
 
 

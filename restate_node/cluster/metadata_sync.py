@@ -19,10 +19,15 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.chain_changes import checksum
-from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache, Newer
+from restate_node.cluster.metadata_cache import (
+    KEY_OF,
+    ClusterMismatchError,
+    MetadataCache,
+    VersionAnnouncement,
+)
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
-from restate_node.runtime.steps import run_steps
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.cluster.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.types.ids import PlainNodeId
@@ -39,7 +44,7 @@ ReadVersion = Callable[[str], Awaitable[int | None]]
 """The same for only the version of a key."""
 
 
-class Superseded(Exception):
+class NodeSupersededError(Exception):
     """This process must end: its node was removed, or runs in another process."""
 
 
@@ -67,8 +72,8 @@ class MetadataSync:
         fabric.router.on(GetMetadata, self._serve)
 
     async def run(self) -> None:
-        """Run until cancelled. Raises Superseded. Cancellation is safe, because objects are
-        installed as a whole.
+        """Run until cancelled. Raises NodeSupersededError. Cancellation is safe, because objects
+        are installed as a whole.
         """
         loop = asyncio.get_running_loop()
         next_round = loop.time() + self._interval_s
@@ -106,13 +111,13 @@ class MetadataSync:
             return False
         return stored not in (None, self._cache.version_of(kind))
 
-    def _wanted(self) -> dict[MetadataKind, Newer]:
+    def _wanted(self) -> dict[MetadataKind, VersionAnnouncement]:
         newer = self._cache.newer.value
         for kind in [kind for kind in newer if newer[kind].version <= self._cache.version_of(kind)]:
             del newer[kind]
         return dict(newer)
 
-    async def _fetch(self, kind: MetadataKind, newer: Newer) -> bool:
+    async def _fetch(self, kind: MetadataKind, newer: VersionAnnouncement) -> bool:
         """Fetch an announced version. Returns True if the cache has it, or if it is no longer
         needed.
         """
@@ -132,7 +137,7 @@ class MetadataSync:
             del self._cache.newer.value[kind]
         return True
 
-    async def _fetch_from_peer(self, kind: MetadataKind, newer: Newer) -> bool:
+    async def _fetch_from_peer(self, kind: MetadataKind, newer: VersionAnnouncement) -> bool:
         node = newer.peer.node
         if node is None or self._cache.address_of(node.id) is None:
             return False
@@ -144,7 +149,7 @@ class MetadataSync:
                     return self._cache.install(kind, logs, logs.origin)
                 answer = await self._ask(node.id, GetMetadata(kind, newer.version))
             return bool(answer.blob) and await self._install(kind, answer.blob)
-        except (RpcFailure, CodecError, ForeignCluster) as error:
+        except (RpcFailure, CodecError, ClusterMismatchError) as error:
             logger.debug(
                 "metadata fetch from peer failed", kind=kind.name, peer=str(node), reason=str(error)
             )
@@ -164,7 +169,7 @@ class MetadataSync:
             if blob is not None:
                 await self._install(kind, blob)
             return True
-        except (CodecError, ForeignCluster) as error:
+        except (CodecError, ClusterMismatchError) as error:
             logger.warning("metadata rejected", kind=kind.name, reason=str(error))
             return False
 
@@ -177,9 +182,11 @@ class MetadataSync:
         if me is None:
             return
         if nodes.is_tombstone(me.id):
-            raise Superseded(f"{me} was removed from the cluster; wipe its data to join again")
+            raise NodeSupersededError(
+                f"{me} was removed from the cluster; wipe its data to join again"
+            )
         if (known := self._cache.generation_of(me.id)) > me.generation:
-            raise Superseded(
+            raise NodeSupersededError(
                 f"another process runs as N{me.id} (generation {known}, this is {me.generation}); "
                 "give one of them another node-name and data directory"
             )

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.protocol.invocation.stream_cursor import StreamCursor
 from restate_node.types.execution.invocations import partition_key_of_id
 from restate_node.types.execution.streams import HEARTBEAT
@@ -17,8 +17,8 @@ OPENING: Final = b"retry: 1000\n\n"
 """A browser connects again after a second."""
 
 
-async def next_events(calls: PartitionCalls, reading: StreamCursor) -> bytes:
-    """The next server-sent events, or a comment. Raises StreamUnavailable, Unanswered.
+async def next_events(calls: PartitionClient, reading: StreamCursor) -> bytes:
+    """The next server-sent events, or a comment. Raises StreamUnavailable, LeaderTimeout.
     Cancellation-safe.
     """
     key = partition_key_of_id(reading.invocation)

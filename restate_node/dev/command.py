@@ -18,8 +18,8 @@ from restate_node.dev.node_setup import node_setup
 from restate_node.dev.saves import Saves
 from restate_node.dev.services import command_service, python_service
 from restate_node.dev.session import Session
-from restate_node.runtime.real.host.applications import NoApplication, parse_target
-from restate_node.runtime.real.sockets.front_address import ListenAddress, loopback_host
+from restate_node.runtime.real.host.applications import AppImportError, parse_target
+from restate_node.runtime.real.sockets.listen_address import ListenAddress, loopback_host
 from restate_node.runtime.terminal import print_any_text, visible
 
 EXIT_FAILED: Final = 1
@@ -138,7 +138,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 def _target(text: str) -> str:
     try:
         return str(parse_target(text))
-    except NoApplication as error:
+    except AppImportError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 

@@ -18,11 +18,7 @@ from restate_node.dev.process_group import Program
 from restate_node.node.config.loading import ConfigError, LoadedConfig, load_config
 from restate_node.node.config.sources import read_text
 from restate_node.node.config.variables import PREFIX
-from restate_node.runtime.real.sockets.front_address import (
-    AddressUnusable,
-    ListenAddress,
-    free_port,
-)
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
 
 DEFAULTS: Final = {
     "default-num-partitions": "4",
@@ -94,7 +90,7 @@ def is_free(host: str, port: int) -> bool:
     """Whether a program could listen there now."""
     try:
         ListenAddress(host, port).check_free()
-    except AddressUnusable:
+    except BindError:
         return False
     return True
 

@@ -14,7 +14,7 @@ from typing import Final
 from restate_node.dev.console import DevError
 from restate_node.dev.node_setup import is_free
 from restate_node.dev.process_group import Program
-from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
 
 GRACE_S: Final = 2.0
 POLL_S: Final = 0.05
@@ -67,7 +67,7 @@ def python_service(target: str, address: ListenAddress) -> Generator[Service]:
         raise DevError(f"{sys.executable} lacks the SDK for Python: pip install restate-sdk")
     try:
         (listening,) = address.bind()
-    except AddressUnusable as error:
+    except BindError as error:
         raise DevError(f"{error}; pass another --port") from None
     with listening:
         listening.listen()

@@ -29,7 +29,7 @@ def load(target: str) -> AsgiApplication:
     """Import the application, or exit with the reason."""
     try:
         return applications.load_application(applications.parse_target(target))
-    except applications.NoApplication as error:
+    except applications.AppImportError as error:
         sys.exit(str(error))
     except Exception as error:
         frames, ours = error.__traceback__, (__file__, applications.__file__, "<frozen ")

@@ -23,7 +23,7 @@ from restate_node.fabric.incoming import IncomingConnection
 from restate_node.fabric.loopback import Loopback
 from restate_node.fabric.outgoing import OPENING_TIMEOUT_S, OnReply, PendingCall
 from restate_node.fabric.pool import LanePool
-from restate_node.fabric.relay import Relays
+from restate_node.fabric.relay import RelayRegistry
 from restate_node.fabric.router import Router
 from restate_node.protocol.challenge_response import AuthResponder
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Route, Transport
@@ -65,7 +65,7 @@ class Fabric:
         self._loopback = Loopback(self.router)
         self._loop = asyncio.get_running_loop()
         self._incoming: dict[IncomingConnection, None] = {}
-        self._relays = Relays(transport, directory, tasks)
+        self._relays = RelayRegistry(transport, directory, tasks)
         self.detours: Mapping[PlainNodeId, PlainNodeId] = {}
         """The third node for each peer whose link is broken. `reroute` sets it."""
         self.router.on(Ping, lambda _peer, _ping, reply: reply(Pong()))

@@ -28,15 +28,15 @@ def ask_each(
     reply_type: type[ReplyType],
     *,
     timeout_s: float,
-) -> Answers[Asked, ReplyType]:
+) -> ResponseIterator[Asked, ReplyType]:
     """The answers in order of arrival. The caller may stop at any time: nothing keeps running."""
-    answers: Answers[Asked, ReplyType] = Answers(reply_type)
+    answers: ResponseIterator[Asked, ReplyType] = ResponseIterator(reply_type)
     for node in nodes:
         answers.expect(fabric, node, request, timeout_s)
     return answers
 
 
-class Answers(Generic[Asked, ReplyType]):
+class ResponseIterator(Generic[Asked, ReplyType]):
     """An asynchronous iterator; a generator would need a task of its own to be left early."""
 
     def __init__(self, reply_type: type[ReplyType]) -> None:
@@ -52,7 +52,7 @@ class Answers(Generic[Asked, ReplyType]):
         self._outstanding += 1
         fabric.submit(node, request, lambda reply: self._add(node, reply), timeout_s=timeout_s)
 
-    def __aiter__(self) -> Answers[Asked, ReplyType]:
+    def __aiter__(self) -> ResponseIterator[Asked, ReplyType]:
         return self
 
     async def __anext__(self) -> tuple[Asked, ReplyType | RpcFailure]:

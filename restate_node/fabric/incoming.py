@@ -73,7 +73,7 @@ class IncomingConnection:
         connection: FrameConnection,
         directory: Directory,
         router: Router,
-        relays: Relays,
+        relays: RelayRegistry,
         on_closed: Callable[[IncomingConnection], None],
         proofs: AuthResponder,
     ) -> None:

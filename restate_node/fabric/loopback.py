@@ -19,9 +19,9 @@ from typing import Final
 
 import msgspec
 
+from restate_node.fabric.deadline_timer import DeadlineTimer
 from restate_node.fabric.outgoing import OnReply
 from restate_node.fabric.router import Router
-from restate_node.fabric.sweep import Sweep
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 
@@ -47,7 +47,7 @@ class Loopback:
         self._queue: deque[Callable[[], None]] = deque()
         self._scheduled = False
         self._pending: dict[_LocalCall, None] = {}
-        self._sweep = Sweep(self._expire)
+        self._sweep = DeadlineTimer(self._expire)
 
     def submit(
         self, me: GenerationalNodeId, request: msgspec.Struct, on_reply: OnReply, deadline: float

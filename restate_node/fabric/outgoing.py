@@ -1,7 +1,7 @@
 """The connecting side of a connection. It shakes hands, sends requests, and matches the replies.
 
-Each pending call knows its deadline, and `fabric.sweep` expires it. A call ends exactly once:
-answered, expired, or lost with the connection.
+Each pending call knows its deadline, and `fabric.deadline_timer` expires it. A call ends exactly
+once: answered, expired, or lost with the connection.
 """
 
 from __future__ import annotations
@@ -14,16 +14,17 @@ from typing import Final
 
 import msgspec
 
+from restate_node.fabric.deadline_timer import DeadlineTimer
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.handshake_timer import HandshakeTimer
 from restate_node.fabric.sweep import Sweep
 from restate_node.protocol.challenge_response import WRONG, AuthInitiator
 from restate_node.protocol.handshake import hello, objection
 from restate_node.runtime.ports import (
+    ConnectionRefused,
     FrameConnection,
     FrameLimits,
     FrameReceiver,
-    NoListener,
     Unreachable,
 )
 from restate_node.types.cluster.cluster_secret import ClusterSecret
@@ -101,7 +102,7 @@ class OutgoingConnection:
         self._peer_versions = b""
         self._my_versions: MetadataVersions | None = None
         self._my_versions_bytes = b""
-        self._sweep = Sweep(self._expire)
+        self._sweep = DeadlineTimer(self._expire)
         self._closed_because: str | None = None
         self._successor: FrameReceiver | None = None
         self._has_answered = True  # The handshake is the first answer.
@@ -122,7 +123,7 @@ class OutgoingConnection:
                 self.peer = await self._welcomed
                 self.is_open = self._closed_because is None
         except Unreachable as error:
-            kind = NodeDown if isinstance(error, NoListener) else RpcFailure
+            kind = NodeDown if isinstance(error, ConnectionRefused) else RpcFailure
             raise kind(RpcCode.UNREACHABLE, f"{address}: {error}") from None
         except TimeoutError:
             raise RpcFailure(RpcCode.UNREACHABLE, f"{address}: no reply to the handshake") from None

@@ -26,9 +26,9 @@ from typing import Final
 
 import msgspec
 
+from restate_node.fabric.deadline_timer import SWEEP_INTERVAL_S
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.outgoing import Connect, OnReply, OutgoingConnection, PendingCall
-from restate_node.fabric.sweep import SWEEP_INTERVAL_S
 from restate_node.runtime.ports import FrameConnection, FrameReceiver, Transport, Unreachable
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff

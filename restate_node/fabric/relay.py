@@ -81,7 +81,7 @@ class Relay:
             receiver.send(frame)
 
 
-class Relays:
+class RelayRegistry:
     """The relays of this node."""
 
     def __init__(self, transport: Transport, directory: Directory, tasks: TaskCenter) -> None:

@@ -33,7 +33,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     from restate_node.node.config.loading import ConfigError, load_config
     from restate_node.node.config.sources import read_text
     from restate_node.node.stored_name import stored_name
-    from restate_node.runtime.real.sockets.front_address import free_port, loopback_host
+    from restate_node.runtime.real.sockets.listen_address import free_port, loopback_host
     from restate_node.runtime.terminal import print_any_text, save_documents_as_utf8
 
     print_any_text()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import AsyncExitStack
 
-from restate_node.cluster.forming import Forming, Starter
+from restate_node.cluster.formation import ClusterFormation, StartingNode
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient, MetadataRejected
 from restate_node.cluster.metadata_sync import MetadataSync
@@ -167,12 +167,14 @@ class BareNode:
             meters=self.ports.meters,
         )
 
-    def _build_forming(self) -> Forming:
+    def _build_forming(self) -> ClusterFormation:
         name = self.options.node_name
         configured = self.options.metadata_client.addresses
         goal = boot.goal(self.options)
-        starter = Starter(name, self.address.fabric, configured, goal, self.belongs_to_cluster)
-        return Forming(starter, self.fabric, self.cache, self.ports.clock, self.ports.stream())
+        starter = StartingNode(name, self.address.fabric, configured, goal, self.belongs_to_cluster)
+        return ClusterFormation(
+            starter, self.fabric, self.cache, self.ports.clock, self.ports.stream()
+        )
 
     def _plan_stop(self) -> None:
         for port in (self.ports.tracer, self.ports.objects, self.workers):

@@ -18,11 +18,11 @@ from typing import Final
 
 import structlog
 
-from restate_node.cluster.forming import Forming, Origin
+from restate_node.cluster.formation import ClusterFormation, RestoreOrigin
 from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import (
-    AllRefused,
+    AllServersRejected,
     MetadataUnavailable,
     NotProvisioned,
     PreconditionNotMet,
@@ -86,7 +86,7 @@ class BootContext:
     client: MetadataClient
     clock: Clock
     rng: Random
-    forming: Forming
+    forming: ClusterFormation
     server: MetadataServer | None
     reachability: Reachability
 
@@ -106,7 +106,7 @@ def default_configuration(options: NodeOptions) -> ClusterConfiguration:
 
 
 async def provision(
-    context: BootContext, wanted: ClusterConfiguration, origin: Origin | None = None
+    context: BootContext, wanted: ClusterConfiguration, origin: RestoreOrigin | None = None
 ) -> None:
     """Provision the cluster on this node's own metadata server. Raises BootError, StoreError. If
     the node crashes before it is done, `complete` writes the missing objects after the next start.
@@ -168,7 +168,9 @@ async def write_first(client: MetadataClient, key: str, blob: bytes) -> bool:
 
 
 async def enter_cluster(context: BootContext) -> GenerationalNodeId:
-    """Find or provision the cluster, and join it. Raises BootError, ForeignCluster, StoreError."""
+    """Find or provision the cluster, and join it. Raises BootError, ClusterMismatchError,
+    StoreError.
+    """
     limit_ms = context.options.initialization_timeout_ms
     limit = asyncio.timeout(None if limit_ms is None else limit_ms / 1000)
     try:
@@ -203,7 +205,7 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
                 await context.reachability.announce(servers)
                 try:
                     return await _join_once(context)
-                except AllRefused as error:
+                except AllServersRejected as error:
                     raise BootError(str(error)) from None
                 except MetadataUnavailable as error:
                     # The majority may need this node's vote, and fail to reach it.

@@ -26,7 +26,7 @@ from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.ports import ObjectStoreDenied
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
-from restate_node.runtime.real.host.core_limit import usable_cores
+from restate_node.runtime.real.host.cpu_limit import usable_cores
 from restate_node.runtime.real.objects.store import open_url
 from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.messages.backups import BackupListing, DrillResult, VerificationReport

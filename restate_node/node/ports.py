@@ -11,7 +11,7 @@ from restate_node.roles.worker.store_jobs import processes_for
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, ObjectStore, OpenObjects, Transport
 from restate_node.runtime.processes import Coprocess
-from restate_node.runtime.request_identity import RequestSigner, Unsigned
+from restate_node.runtime.request_identity import NullSigner, RequestSigner
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tracing import Tracer
 
@@ -29,7 +29,7 @@ class Ports:
     services: ServiceTransport | None = None
     """How services are called; None: this node calls none."""
 
-    signer: RequestSigner = field(default_factory=Unsigned)
+    signer: RequestSigner = field(default_factory=NullSigner)
     """Signs the requests to workers. `services` signs its own."""
     memory_bytes: int = 4 * 1024**3
     """Free memory at the start, divided by `protocol.memory_quotas`."""

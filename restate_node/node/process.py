@@ -1,7 +1,7 @@
 """Runs a node as a process: with real ports, servers and signals. It logs one line when the node is
 ready, and prints one line if it fails.
 
-    TCP port ─▶ Front ─┬─ frames ─▶ DataPlane ─▶ Node.fabric            admin port ───▶ REST
+    TCP port ─▶ PortMultiplexer ─┬─ frames ─▶ DataPlane ─▶ Node.fabric            admin port ───▶ REST
                        └─ HTTP ───▶ ControlPlane (gRPC, /health …)      ingress port ─▶ Ingress
 
 The process finds mistakes such as a port in use or a locked directory before it writes anything.
@@ -24,9 +24,9 @@ from typing import Any, Final
 
 import structlog
 
-from restate_node.access.audit import Refusals
-from restate_node.cluster.metadata_cache import ForeignCluster
-from restate_node.cluster.metadata_sync import Superseded
+from restate_node.access.audit import DenialLog
+from restate_node.cluster.metadata_cache import ClusterMismatchError
+from restate_node.cluster.metadata_sync import NodeSupersededError
 from restate_node.installation import Extra
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
@@ -66,13 +66,13 @@ from restate_node.runtime.real.control_plane.application import GRPC_MODULE
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
 from restate_node.runtime.real.disk import RealDisk
-from restate_node.runtime.real.host.core_limit import usable_cores
+from restate_node.runtime.real.host.cpu_limit import usable_cores
+from restate_node.runtime.real.host.cpu_load import CpuLoad
 from restate_node.runtime.real.host.open_files import open_files_max
-from restate_node.runtime.real.host.processor_load import ProcessorLoad
-from restate_node.runtime.real.host.service_manager import ServiceManager
-from restate_node.runtime.real.http.http2_clients import HTTP2_MODULE
+from restate_node.runtime.real.host.systemd import SystemdNotifier
+from restate_node.runtime.real.http.http2_manager import HTTP2_MODULE
 from restate_node.runtime.real.http.server import HttpServer
-from restate_node.runtime.real.late import import_in_thread
+from restate_node.runtime.real.lazy import import_in_thread
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.objects.store import open_objects, open_url
 from restate_node.runtime.real.processes import RealCoprocess, RealProcesses
@@ -81,10 +81,10 @@ from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.services.transport import open_services, request_signer
 from restate_node.runtime.real.sockets.certificates import CertificateError
 from restate_node.runtime.real.sockets.data_plane import DataPlane
-from restate_node.runtime.real.sockets.front import Front, FrontOptions
-from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
+from restate_node.runtime.real.sockets.port_multiplexer import MultiplexerOptions, PortMultiplexer
 from restate_node.runtime.real.sockets.unix_socket import SOCKET_PATH_BYTES_MAX
-from restate_node.runtime.request_identity import Unsigned
+from restate_node.runtime.request_identity import NullSigner
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.types.archives.snapshots import DirectoryDestination, parse_destination
 from restate_node.types.data_format import UnsupportedFormat
@@ -106,10 +106,10 @@ EXPECTED: Final = (
     CorruptMetadata,
     WrongStorage,
     UnsupportedFormat,
-    ForeignCluster,
-    Superseded,
+    ClusterMismatchError,
+    NodeSupersededError,
     StoreError,
-    AddressUnusable,
+    BindError,
 )
 """Failures that operators can correct. Their messages say how, so the log needs no stack."""
 CANNOT_BUILD: Final = (CertificateError, ConfigError, IdentityKeyError, StoreError, MarkerError)
@@ -179,7 +179,7 @@ async def host_node(node: Node, hosting: Hosting) -> ShutdownCause:
     """Run the node with its servers and signals, until it stops. Raises StartError."""
     security, addresses, meters = hosting.security, hosting.addresses, node.ports.meters
     has_keys = _keep_reloading(node, hosting.file, hosting.ends_with_terminal)
-    report_readiness(ServiceManager(os.environ), node.tasks, hosting.listening)
+    report_readiness(SystemdNotifier(os.environ), node.tasks, hosting.listening)
     watchdog = watch_process(
         node.tasks, meters, node.live, security, node.ports.memory_bytes, hosting.serving
     )
@@ -216,7 +216,7 @@ def build_node(
     # Workers call services, and admins discover them.
     calls_services = Role.WORKER in options.roles or Role.ADMIN in options.roles
     signs = calls_services or options.workers.bind_port is not None
-    signer = request_signer(options, RealClock()) if signs else Unsigned()
+    signer = request_signer(options, RealClock()) if signs else NullSigner()
     services = open_services(options, signer, meters) if calls_services else None
     ports = Ports(
         clock=RealClock(),
@@ -278,7 +278,7 @@ async def serve_fabric_port(
     stops.
     """
     handlers = node_ctl(node, _bound(addresses, sockets))
-    refusals = Refusals("fabric", node.ports.clock, node.ports.meters)
+    refusals = DenialLog("fabric", node.ports.clock, node.ports.meters)
     admission = security.admission(lambda: node.clock.unix_ms() / 1000, refusals)
     audit = ControlAudit(security.name_of, node.ports.clock)
     slots_max = max(1, open_files_max() // 16)
@@ -295,11 +295,11 @@ async def serve_fabric_port(
         limits,
         is_admitted=admission,
     )
-    front = Front(
+    front = PortMultiplexer(
         addresses.get("fabric"),
         data_plane.accept_connection,
         control_plane.accept,
-        FrontOptions(unidentified_max=min(FrontOptions().unidentified_max, slots_max)),
+        MultiplexerOptions(unidentified_max=min(MultiplexerOptions().unidentified_max, slots_max)),
         tls=security.nodes_port(),
     )
     tasks = [
@@ -389,7 +389,7 @@ def keep_diagnosing(
     watchdog: LoopWatchdog,
 ) -> None:
     """Give the diagnosis the facts that only a real process has, and run it on an admin node."""
-    node.doctor.own.load = ProcessorLoad().read
+    node.doctor.own.load = CpuLoad().read
     node.doctor.own.paused_share = watchdog.paused_share
     node.doctor.own.security = lambda: security.facts(addresses, node.live.options)
     if node.has_role(Role.ADMIN):
@@ -493,7 +493,7 @@ def _check_free(name: str, address: ListenAddress) -> None:
     key = "bind-port" if name == "fabric" else f"{name}.bind-port"
     try:
         address.check_free()
-    except AddressUnusable as error:
+    except BindError as error:
         raise StartError(f"{error}; stop what uses it, or change {key}") from None
 
 

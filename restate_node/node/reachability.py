@@ -20,7 +20,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.cluster.forming import Forming
+from restate_node.cluster.formation import ClusterFormation
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
@@ -65,7 +65,7 @@ class Reachability:
         fabric: Fabric,
         cache: MetadataCache,
         client: MetadataClient,
-        forming: Forming,
+        forming: ClusterFormation,
     ) -> None:
         self.own = own
         self._name = options.node_name

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from restate_node.cluster.forming import Origin
+from restate_node.cluster.formation import RestoreOrigin
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.bare_node import BareNode
 from restate_node.node.boot import BootError, default_configuration, write_first
@@ -232,7 +232,7 @@ class Restorer:
         stores = {store.partition.id: store.path for store in restored.stores}
         plan = Founding(fingerprint, stores, self._objects(restored, wanted, summary))
         node.ports.disk.write_file(PLAN_FILE, msgspec.msgpack.encode(plan))
-        origin = Origin(fingerprint, restored.base.full.fingerprint, summary.held_since_ms)
+        origin = RestoreOrigin(fingerprint, restored.base.full.fingerprint, summary.held_since_ms)
         try:
             if not await node.forming.found(wanted, origin):
                 raise HasCluster(HAS_CLUSTER)

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from restate_node.bifrost.auto_improvement import AutoImprovement
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
-from restate_node.cluster.contact import Contact
+from restate_node.cluster.isolation_monitor import IsolationMonitor
 from restate_node.cluster.membership import Membership
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.node.disk_monitor import DiskMonitor
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
@@ -72,8 +72,8 @@ class RunningNode:
     """The parts of a node of the cluster."""
 
     membership: Membership
-    calls: PartitionCalls
-    contact: Contact
+    calls: PartitionClient
+    contact: IsolationMonitor
     disk: DiskMonitor
     log: LogParts
     log_server: LogServerParts | None

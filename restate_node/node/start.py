@@ -22,9 +22,9 @@ from restate_node.bifrost.failover import Failover, alive_in
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.bifrost.segment_mover import SegmentMover
-from restate_node.cluster.contact import Contact
+from restate_node.cluster.isolation_monitor import IsolationMonitor
 from restate_node.cluster.membership import Membership
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.node import failing_disk, start_roles
 from restate_node.node.bare_node import BareNode
 from restate_node.node.boot import BootContext, complete, default_configuration, enter_cluster
@@ -59,9 +59,9 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
     me = await _join(node, restorer)
     membership = _start_membership(node, me)
     node.workers.join_cluster(me, node.fabric, membership.alive, node.ports.disk)
-    calls = PartitionCalls(node.cache, membership, node.fabric)
+    calls = PartitionClient(node.cache, membership, node.fabric)
     calls.start(node.tasks)
-    contact = Contact(node.cache, membership)
+    contact = IsolationMonitor(node.cache, membership)
     node.tasks.spawn(TaskKind.MEMBERSHIP, "contact", contact.run())
     opened = await start_roles.open_log_server(node)
     await membership.compare_clocks()

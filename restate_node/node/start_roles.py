@@ -14,7 +14,7 @@ import structlog
 from restate_node.bifrost.failover import alive_in
 from restate_node.bifrost.server_repair import ServerRepair
 from restate_node.cluster.membership import Membership
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.fabric.router import Reply
 from restate_node.node.bare_node import BareNode
 from restate_node.node.disk_monitor import DiskMonitor
@@ -138,7 +138,7 @@ def start_worker(
     node: BareNode,
     me: GenerationalNodeId,
     membership: Membership,
-    calls: PartitionCalls,
+    calls: PartitionClient,
     log: LogParts,
     opened: OpenLogServer | None,
     disk: DiskMonitor,
@@ -193,7 +193,7 @@ def _backup_agent(
     node: BareNode,
     worker: WorkerContext,
     membership: Membership,
-    calls: PartitionCalls,
+    calls: PartitionClient,
     log: LogParts,
 ) -> BackupAgent | None:
     options, open_backup = node.options.backup, node.ports.open_backup
@@ -226,7 +226,7 @@ def _stop_leading(
     membership.withdraw_leadership(partition)
 
 
-def services_of(node: BareNode, calls: PartitionCalls) -> Services:
+def services_of(node: BareNode, calls: PartitionClient) -> Services:
     """What workers need to call services."""
     assert node.ports.services is not None, "a worker can call services"
     if node.options.worker.disable_scheduler:

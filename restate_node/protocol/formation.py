@@ -29,7 +29,7 @@ A node that has an operator's order waits for no configured address longer than 
 operator knows which nodes there are. Without an order, a node that is not in its own list founds no
 cluster: the list says where its cluster is.
 
-Driven by `restate_node/cluster/forming.py`.
+Driven by `restate_node/cluster/formation.py`.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ class LogLine(NamedTuple):
     is_audit: bool = False
 
 
-class _Lines:
+class _LineBuffer:
     """A queue that knows its size."""
 
     def __init__(self) -> None:
@@ -75,8 +75,8 @@ class LogQueue(io.StringIO):
         super().__init__()
         self._report = report
         self._changed = threading.Condition()
-        self._newest = _Lines()
-        self._reserve = _Lines()
+        self._newest = _LineBuffer()
+        self._reserve = _LineBuffer()
         self._reported = 0
         self.dropped = 0
         self.dropped_audit_records = 0
@@ -111,7 +111,7 @@ class LogQueue(io.StringIO):
             self._report(self.dropped, self.dropped_audit_records)
 
     @property
-    def _oldest(self) -> _Lines:
+    def _oldest(self) -> _LineBuffer:
         return self._reserve if self._reserve.lines else self._newest
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final, Self
 
-from restate_node.runtime.piece_window import PieceWindow
+from restate_node.runtime.transfer_limiter import TransferLimiter
 
 COPIES: Final = 5
 SMALL_BYTES: Final = 64 * 1024
@@ -29,21 +29,21 @@ class MemoryBudget:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self.pieces = PieceWindow()
+        self.pieces = TransferLimiter()
         self._taken_bytes = self._lent_bytes = 0
-        self._exempt: Share | None = None
+        self._exempt: Reservation | None = None
         """May exceed the budget, until it has given everything back."""
-        self._waiting: dict[asyncio.Future[None], tuple[Share, int]] = {}
+        self._waiting: dict[asyncio.Future[None], tuple[Reservation, int]] = {}
 
     @property
     def taken_bytes(self) -> int:
         return self._taken_bytes
 
-    def share(self) -> Share:
+    def share(self) -> Reservation:
         """A new share, which holds nothing yet."""
-        return Share(self)
+        return Reservation(self)
 
-    def take_now(self, share: Share, size_bytes: int) -> bool:
+    def take_now(self, share: Reservation, size_bytes: int) -> bool:
         """False if the share has to wait for its turn."""
         is_turn = not self._waiting and self._fits(size_bytes)
         if is_turn or self._may_exceed(share):
@@ -51,7 +51,7 @@ class MemoryBudget:
             return True
         return False
 
-    async def take(self, share: Share, size_bytes: int) -> None:
+    async def take(self, share: Reservation, size_bytes: int) -> None:
         """Waits for the share's turn. Cancellation-safe."""
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting[granted] = (share, size_bytes)
@@ -64,7 +64,7 @@ class MemoryBudget:
                 self._serve()
             raise
 
-    def give_back(self, share: Share, size_bytes: int) -> None:
+    def give_back(self, share: Reservation, size_bytes: int) -> None:
         """Return memory of a share to the budget."""
         self._taken_bytes -= size_bytes
         share.size_bytes -= size_bytes
@@ -104,18 +104,18 @@ class MemoryBudget:
     def _fits(self, size_bytes: int) -> bool:
         return self._taken_bytes + size_bytes <= self._bytes_max
 
-    def _may_exceed(self, share: Share) -> bool:
+    def _may_exceed(self, share: Reservation) -> bool:
         """True for one share at a time: the first that asks when the budget is used up."""
         if self._exempt is None:
             self._exempt = share
         return self._exempt is share
 
-    def _add(self, share: Share, size_bytes: int) -> None:
+    def _add(self, share: Reservation, size_bytes: int) -> None:
         self._taken_bytes += size_bytes
         share.size_bytes += size_bytes
 
 
-class Share:
+class Reservation:
     """What one request or run holds."""
 
     __slots__ = ("_budget", "is_waiting", "payload_bytes", "size_bytes")

@@ -45,7 +45,7 @@ class Unreachable(Exception):
     """
 
 
-class NoListener(Unreachable):
+class ConnectionRefused(Unreachable):
     """The machine answers, but no process listens at the address."""
 
 
@@ -158,7 +158,7 @@ class StoreLocked(StoreError):
     """Another process has this store open."""
 
 
-class StoreDamaged(StoreError):
+class StoreCorrupted(StoreError):
     """The files of the store do not hold what was written to them."""
 
 

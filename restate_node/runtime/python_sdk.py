@@ -42,7 +42,7 @@ Patch: TypeAlias = tuple[object, str, Callable[[Any], Any]]
 """An owner, the name of its attribute, and what makes the replacement from the attribute."""
 
 
-class UnusableSdk(Exception):
+class UnsupportedSdkError(Exception):
     """The SDK is missing, incomplete or too old. The message is one line with the remedy."""
 
 
@@ -70,7 +70,7 @@ class Serdes:
 
 
 @dataclass(frozen=True, slots=True)
-class _Escaping:
+class _EscapingClient:
     """Older releases leave it to their HTTP library to escape the keys in a path."""
 
     http: Any
@@ -97,28 +97,31 @@ async def new_client(
     http: object,
     application: object,
     calling: Callable[[], AbstractAsyncContextManager[None]],
-    refusal: Callable[[str], Exception] = UnusableSdk,
+    refusal: Callable[[str], Exception] = UnsupportedSdkError,
 ) -> Any:
     """The SDK's `RestateClient`, with the application's codec for values. It calls
     `http.post(path, headers=…, content=…)`, and does so within `calling` unless that is a send.
-    A call raises `refusal` if middleware may hide a codec. Includes `prepare`. Raises UnusableSdk.
+    A call raises `refusal` if middleware may hide a codec. Includes `prepare`. Raises
+    UnsupportedSdkError.
     """
     try:
         import_module("restate")
         if (reason := prepare()) is not None:
-            raise UnusableSdk(reason)
+            raise UnsupportedSdkError(reason)
         client = import_module("restate.client").Client
     except ImportError as error:
-        raise UnusableSdk(
+        raise UnsupportedSdkError(
             "the client of the SDK is not installed: pip install 'restate-sdk[client]'"
         ) from error
     endpoint = endpoint_of(application)
     codec = getattr(endpoint, "journal_value_codec", None)
     if codec is None:
-        made = client(_Escaping(http))  # Before 1.0.5 there are no codecs, and no argument for one.
+        made = client(
+            _EscapingClient(http)
+        )  # Before 1.0.5 there are no codecs, and no argument for one.
     else:
         codec = codec if hasattr(codec, "encode") else await codec()
-        made = client(_Escaping(http), journal_codec=codec)
+        made = client(_EscapingClient(http), journal_codec=codec)
     plain_post = made.post
 
     async def post(*arguments: object, **named: object) -> Any:

@@ -44,7 +44,7 @@ class RequestSigner(Protocol):
         ...
 
 
-class Unsigned:
+class NullSigner:
     """Marks requests as unsigned, so that a service that requires a key can report the reason."""
 
     public_key = None

@@ -31,7 +31,7 @@ async def scrub(
     clock: Clock,
     check: Callable[[bytes, bytes], object] = lambda _key, _value: None,
 ) -> None:
-    """Pass each row of a family to `check`. Raises StoreDamaged, StoreError."""
+    """Pass each row of a family to `check`. Raises StoreCorrupted, StoreError."""
     await store.drop_cache()
     start = b""
     while True:

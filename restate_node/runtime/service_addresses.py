@@ -9,7 +9,7 @@ Loopback and private networks are allowed: services live there.
 
 An operator may have requests sent to a proxy instead, except for some hosts.
 
-Pure. Driven by `runtime.real.services.connecting`.
+Pure. Driven by `runtime.real.services.connector`.
 """
 
 from __future__ import annotations

@@ -18,7 +18,8 @@ Two errors, because the caller must know one thing: may the service have begun t
     ExchangeBroken       it may have been processed, in part or whole
 
 A port with two implementations that pass one contract suite: `runtime.real.services.transport`,
-with `runtime.real.services.functions` behind it for functions, and `runtime.simulated.services`.
+with `runtime.real.services.lambda_transport` behind it for functions, and
+`runtime.simulated.services`.
 
 Invariants
     1. Memory is bounded: what a service sends ahead of `receive` stays within its flow-control
@@ -79,7 +80,7 @@ def address_of(deployment: registered.Deployment) -> EndpointAddress:
     return EndpointAddress(deployment.uri, version, deployment.assume_role_arn, unpacks_zstd)
 
 
-class Dispatch(msgspec.Struct, frozen=True):
+class DispatchInfo(msgspec.Struct, frozen=True):
     """What the pool of workers must know of an attempt whose steps may outlive it."""
 
     partition: int
@@ -104,7 +105,7 @@ class RequestHead(msgspec.Struct, frozen=True):
     headers: Headers = ()
     key: str = ""
     """The key of the called object, if there is one. The signature covers it."""
-    dispatch: Dispatch | None = None
+    dispatch: DispatchInfo | None = None
 
 
 class ResponseHead(msgspec.Struct, frozen=True):
@@ -250,7 +251,7 @@ class ServiceTransport(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Fetched:
+class BufferedResponse:
     """A response that was read to its end."""
 
     head: ResponseHead
@@ -264,7 +265,7 @@ async def fetch(
     body: bytes = b"",
     *,
     body_bytes_max: int,
-) -> Fetched:
+) -> BufferedResponse:
     """One request and its whole response, for small things such as discovery.
 
     Raises ServiceUnreachable, and ExchangeBroken also for a body above `body_bytes_max`. No timeout
@@ -284,6 +285,6 @@ async def fetch(
                 detail = f"response is larger than the {body_bytes_max} bytes allowed"
                 raise ExchangeBroken(address, FailureCause.TOO_LARGE, detail)
             pieces.append(piece)
-        return Fetched(response, b"".join(pieces))
+        return BufferedResponse(response, b"".join(pieces))
     finally:
         exchange.abort()

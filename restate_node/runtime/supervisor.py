@@ -35,7 +35,7 @@ class ChildState(Enum):
     SERVING = auto()
 
 
-class Supervised(Protocol):
+class SupervisedProcess(Protocol):
     """One process, from its start to its end."""
 
     async def run(self) -> str | None:
@@ -62,7 +62,7 @@ class Supervisor:
         self._rng = rng
         self._failed_starts = 0
 
-    async def keep(self, start: Callable[[], Awaitable[Supervised | None]]) -> None:
+    async def keep(self, start: Callable[[], Awaitable[SupervisedProcess | None]]) -> None:
         """Run one child after another, until `start` returns None. It may raise OSError."""
         while True:
             self._failed_starts += 1  # until the child serves
@@ -76,7 +76,7 @@ class Supervisor:
                 await self._run(child)
             await asyncio.sleep(RESTART.pause_s(self._failed_starts, self._rng))
 
-    async def _run(self, child: Supervised) -> None:
+    async def _run(self, child: SupervisedProcess) -> None:
         async with asyncio.TaskGroup() as group:
             watching = group.create_task(self._watch(child))
             reason = await child.run()
@@ -84,7 +84,7 @@ class Supervisor:
         if reason is not None:
             self._logger.warning(f"{self._noun} ended", reason=reason)
 
-    async def _watch(self, child: Supervised) -> None:
+    async def _watch(self, child: SupervisedProcess) -> None:
         now, silent_s = asyncio.get_running_loop().time, 0.0
         while silent_s < SILENT_S_MAX:
             began_s = now()

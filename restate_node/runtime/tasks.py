@@ -34,7 +34,7 @@ STAGE_SECONDS_MIN: Final = 0.2
 """What a stage gets even if a former one used up the time."""
 
 
-class OnFailure(Enum):
+class FailurePolicy(Enum):
     """What an exception that leaves a task means."""
 
     SHUT_DOWN = "shut down"
@@ -46,23 +46,23 @@ class OnFailure(Enum):
 class TaskKind(Enum):
     """(stage of the shutdown, policy). Stages are stopped in ascending order."""
 
-    BOOT = (-1, OnFailure.SHUT_DOWN)
-    INGRESS = (0, OnFailure.SHUT_DOWN)
+    BOOT = (-1, FailurePolicy.SHUT_DOWN)
+    INGRESS = (0, FailurePolicy.SHUT_DOWN)
     """The ports for clients, also that of the admin API."""
-    ADMIN = (1, OnFailure.SHUT_DOWN)
-    PARTITION_PROCESSOR = (2, OnFailure.REPORT)
-    WORKER = (3, OnFailure.SHUT_DOWN)
-    BIFROST = (4, OnFailure.SHUT_DOWN)
-    LOG_SERVER = (5, OnFailure.SHUT_DOWN)
-    MEMBERSHIP = (6, OnFailure.SHUT_DOWN)
-    METADATA_SYNC = (7, OnFailure.SHUT_DOWN)
-    METADATA_SERVER = (8, OnFailure.SHUT_DOWN)
-    REQUEST = (9, OnFailure.REPORT)
-    CONNECTION = (10, OnFailure.REPORT)
-    CONTROL_PLANE = (11, OnFailure.SHUT_DOWN)
-    BACKGROUND = (12, OnFailure.REPORT)
+    ADMIN = (1, FailurePolicy.SHUT_DOWN)
+    PARTITION_PROCESSOR = (2, FailurePolicy.REPORT)
+    WORKER = (3, FailurePolicy.SHUT_DOWN)
+    BIFROST = (4, FailurePolicy.SHUT_DOWN)
+    LOG_SERVER = (5, FailurePolicy.SHUT_DOWN)
+    MEMBERSHIP = (6, FailurePolicy.SHUT_DOWN)
+    METADATA_SYNC = (7, FailurePolicy.SHUT_DOWN)
+    METADATA_SERVER = (8, FailurePolicy.SHUT_DOWN)
+    REQUEST = (9, FailurePolicy.REPORT)
+    CONNECTION = (10, FailurePolicy.REPORT)
+    CONTROL_PLANE = (11, FailurePolicy.SHUT_DOWN)
+    BACKGROUND = (12, FailurePolicy.REPORT)
 
-    def __init__(self, stage: int, on_failure: OnFailure) -> None:
+    def __init__(self, stage: int, on_failure: FailurePolicy) -> None:
         self.stage = stage
         self.on_failure = on_failure
 
@@ -80,7 +80,7 @@ class ShutdownCause:
     """Which task failed, counted from 1 in the order of their start; 0 for none."""
 
 
-class _Started(msgspec.Struct, frozen=True):
+class _TaskInfo(msgspec.Struct, frozen=True):
     """What the center knows about a task."""
 
     kind: TaskKind
@@ -92,7 +92,7 @@ class TaskCenter:
     """Owns the tasks of one node."""
 
     def __init__(self, *, tasks_max: int = 20_000) -> None:
-        self._tasks: dict[asyncio.Task[Any], _Started] = {}
+        self._tasks: dict[asyncio.Task[Any], _TaskInfo] = {}
         self._tasks_max = tasks_max
         """Limits only tasks of the kind REQUEST, whose callers get an error and retry. Other
         tasks must run, so their owners limit their number."""
@@ -124,7 +124,7 @@ class TaskCenter:
         loop = self._loop = self._loop or asyncio.get_running_loop()
         task = loop.create_task(activity, name=name)
         self._started += 1
-        self._tasks[task] = _Started(kind, self._started, on_done)
+        self._tasks[task] = _TaskInfo(kind, self._started, on_done)
         task.add_done_callback(self._finished)
         self._request_count += kind is TaskKind.REQUEST
         if kind.stage <= self._stopping_stage:
@@ -178,8 +178,8 @@ class TaskCenter:
         if started.on_done is not None:
             started.on_done(task)
 
-    def _failed(self, task: asyncio.Task[Any], started: _Started, error: BaseException) -> None:
-        if started.kind.on_failure is OnFailure.SHUT_DOWN:
+    def _failed(self, task: asyncio.Task[Any], started: _TaskInfo, error: BaseException) -> None:
+        if started.kind.on_failure is FailurePolicy.SHUT_DOWN:
             reason = f"task {task.get_name()} failed with {type(error).__name__}: {error}"
             self.request_shutdown(reason, error, started.number)
         else:

@@ -23,9 +23,9 @@ from typing import Any, Final, TextIO
 import structlog
 from structlog.typing import EventDict
 
+from restate_node.runtime.log_buffer import RECENT_LINES
 from restate_node.runtime.log_filter import LogFilter
 from restate_node.runtime.log_queue import LogLine, LogQueue
-from restate_node.runtime.recent_lines import RECENT_LINES
 from restate_node.runtime.terminal import visible
 
 AUDIT_LOGGER: Final = "restate_node.access.audit"
@@ -74,7 +74,7 @@ def configure(
         if line_format is LineFormat.JSON
         else _LineRenderer(colours=colours and line_format is LineFormat.PRETTY)
     )
-    admission = _Admission(admitted)
+    admission = _FilterProcessor(admitted)
     structlog.configure(
         processors=[
             admission,
@@ -87,11 +87,11 @@ def configure(
             renderer,
         ],
         wrapper_class=_logger_class(admission),
-        logger_factory=partial(_Output, stream),
+        logger_factory=partial(_OutputLogger, stream),
         cache_logger_on_first_use=True,
     )
     logging.captureWarnings(True)
-    logging.basicConfig(handlers=[_Libraries()], level=logging.ERROR, force=True)
+    logging.basicConfig(handlers=[_StdlibLogHandler()], level=logging.ERROR, force=True)
     for name, level in admitted.levels.items():
         logging.getLogger(name).setLevel(level)
 
@@ -99,7 +99,7 @@ def configure(
 def change_filter(admitted: LogFilter) -> None:
     """Replace the filter of `configure`, also for the loggers in use. Otherwise, do nothing."""
     admission = structlog.get_config()["processors"][0]
-    if not isinstance(admission, _Admission):
+    if not isinstance(admission, _FilterProcessor):
         return
     for name in admission.admitted.levels:
         logging.getLogger(name).setLevel(logging.NOTSET if name else logging.ERROR)
@@ -111,7 +111,7 @@ def change_filter(admitted: LogFilter) -> None:
 def log_queue() -> LogQueue | None:
     """The output of `configure`, if that is a queue."""
     logger = structlog.get_config()["logger_factory"]()
-    return logger.queue if isinstance(logger, _Output) else None
+    return logger.queue if isinstance(logger, _OutputLogger) else None
 
 
 def report_drops(lines: int, audit_records: int) -> None:
@@ -138,7 +138,7 @@ def _with_former_fields(_: object, __: str, event: EventDict) -> EventDict:
     return event
 
 
-class _Output(structlog.WriteLogger):
+class _OutputLogger(structlog.WriteLogger):
     """Writes lines, and knows the name of the module that logs.
 
     The members of a host share their output, so a line and its end are one write. With
@@ -164,7 +164,7 @@ class _Output(structlog.WriteLogger):
     debug = warning = error = critical = exception = msg
 
 
-class _Admission:
+class _FilterProcessor:
     """Drops the lines that the filter does not admit."""
 
     def __init__(self, admitted: LogFilter) -> None:
@@ -180,7 +180,7 @@ class _Admission:
         return event
 
 
-def _logger_class(admission: _Admission) -> Any:
+def _logger_class(admission: _FilterProcessor) -> Any:
     """Loggers that skip a frequent line below the filter before they build its event."""
     unfiltered: Any = structlog.make_filtering_bound_logger(logging.NOTSET)
 
@@ -199,7 +199,7 @@ def _logger_class(admission: _Admission) -> Any:
     return Logger
 
 
-class _Libraries(logging.Handler):
+class _StdlibLogHandler(logging.Handler):
     """Passes on what libraries log, so that every line has the same form."""
 
     def emit(self, record: logging.LogRecord) -> None:

@@ -21,7 +21,7 @@ from restate_node.types.execution.trace_context import SpanContext, hex_id
 Attributes: TypeAlias = Mapping[str, str | int]
 
 
-class Step(Enum):
+class SpanType(Enum):
     """The kind of a span. The value is the prefix of its name."""
 
     INGRESS = "ingress"
@@ -42,7 +42,7 @@ class SpanEvent(NamedTuple):
 class Span:
     """One step of an invocation. Times are unix ms."""
 
-    step: Step
+    step: SpanType
     invocation: RawInvocationId
     target: Target
     context: SpanContext

@@ -11,7 +11,7 @@ from typing import Final
 
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.node.boot import default_configuration
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.sim.formation import EarlyDeath, Formation
 from restate_node.sim.world import World
 
@@ -33,7 +33,7 @@ async def form_cluster(world: World, formation: Formation, rng: Random) -> None:
 
 async def _die(world: World, death: EarlyDeath) -> None:
     await asyncio.sleep(death.after_seconds)
-    world.crash(death.host, Death.KILLED)
+    world.crash(death.host, CrashKind.KILLED)
     await asyncio.sleep(death.down_seconds)
     world.start(death.host)
 

@@ -10,8 +10,8 @@ from typing import Final
 from restate_node.protocol.partition import invocation_index
 from restate_node.protocol.partition.rows import value_table
 from restate_node.roles.worker.invoker import attempt, run
+from restate_node.runtime.simulated.patching import Patch, replaced
 from restate_node.runtime.simulated.services import SimServiceOptions
-from restate_node.runtime.simulated.substitution import Substitution, replaced
 from restate_node.wire import value_splitter
 
 
@@ -61,7 +61,7 @@ class Load:
     has_streams: bool = False
     """Steps write to streams, and readers follow them."""
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         """Replace constants of the product during a run."""
         # Simulated handlers make few calls. With this, only some of their callees stay near.
         limits = [replaced(attempt, "NEAR_CALLS_MAX", 1)]

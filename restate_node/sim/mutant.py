@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from restate_node.runtime.simulated.substitution import Substitution, around
+from restate_node.runtime.simulated.patching import Patch, around
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,12 +14,10 @@ class Mutant:
 
     name: str
     mistake: str
-    substitutions: tuple[Substitution, ...]
+    substitutions: tuple[Patch, ...]
 
 
-def mutant(
-    owner: object, name: str, *also: Substitution
-) -> Callable[[Callable[..., object]], Mutant]:
+def mutant(owner: object, name: str, *also: Patch) -> Callable[[Callable[..., object]], Mutant]:
     """Declare a function as a bug that runs `around` an attribute of `owner`. The function's name
     is the mutant's, with hyphens, and its docstring describes the mistake.
     """

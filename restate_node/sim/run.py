@@ -15,8 +15,8 @@ from typing import Any, Final
 from restate_node.cluster.membership import Membership
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, SimulationFailed
-from restate_node.runtime.simulated.streams import Streams
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
+from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.sim.checkers import disks_bounded
 from restate_node.sim.checkers.applied_reaches_tail import CAUGHT_UP_SECONDS_MAX
 from restate_node.sim.checkers.catalog import CHECKERS, CONTROL_CHECKERS, TRUTH_CHECKERS
@@ -234,7 +234,7 @@ class SimulatedRun:
         book = self.stage.book
         return Handlers(self.recorder, book, rng, now_ms, skew_seconds, may_pause=may_pause)
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         """The probes, the ambush and the changed constants of this run."""
         others = [*self.ambush.substitutions(), *self.scenario.pace.substitutions()]
         probes: list[RecordProbe] = []
@@ -476,7 +476,7 @@ def _suspects(membership: Membership) -> bool:
     return NodeLiveness.SUSPECT in membership.states.value.values()
 
 
-def _scenario(streams: Streams) -> Scenario:
+def _scenario(streams: RandomStreams) -> Scenario:
     scenario = choose(streams.stream("scenario"))
     if streams.stream("size").random() < MANY_PARTITIONS_PROBABILITY:
         scenario = replace(scenario, partitions=MANY_PARTITIONS)
@@ -491,7 +491,7 @@ def _scenario(streams: Streams) -> Scenario:
     return replace(scenario, load=with_few_slots(load, streams.stream("slots")))
 
 
-def _setting(streams: Streams, has_streams: bool = False) -> WorldOptions:
+def _setting(streams: RandomStreams, has_streams: bool = False) -> WorldOptions:
     scenario = _scenario(streams)
     if has_streams:
         scenario = replace(scenario, load=with_streams(scenario.load))
@@ -512,9 +512,7 @@ def known_mutants() -> Mapping[str, Mutant]:
     return MUTANTS
 
 
-def run_seed(
-    options: RunOptions, sink: Sink | None = None, bug: Sequence[Substitution] = ()
-) -> Report:
+def run_seed(options: RunOptions, sink: Sink | None = None, bug: Sequence[Patch] = ()) -> Report:
     """A whole run. `bug` is a mutant of another simulator."""
     if options.mutant is not None and not bug:
         bug = known_mutants()[options.mutant].substitutions

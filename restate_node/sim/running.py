@@ -8,13 +8,13 @@ from typing import Protocol, TypeVar
 
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, SimulationFailed, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import Substitution, substituted
+from restate_node.runtime.simulated.patching import Patch, substituted
 
 
 class Runnable(Protocol):
     """The parts of a run."""
 
-    def substitutions(self) -> Sequence[Substitution]:
+    def substitutions(self) -> Sequence[Patch]:
         """What the run changes in the product, such as its intervals."""
         ...
 
@@ -37,7 +37,7 @@ Run = TypeVar("Run", bound=Runnable)
 def run_to_end(
     make: Callable[[SimLoop], Run],
     seed: int,
-    bug: Sequence[Substitution] = (),
+    bug: Sequence[Patch] = (),
     options: LoopOptions | None = None,
 ) -> Run:
     """Returns the run, from which the caller reads its findings."""

@@ -21,7 +21,7 @@ from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import buffered_rows, replay, store_cleanup
 from restate_node.roles.worker.snapshots import exports
 from restate_node.roles.worker.snapshots import taking as snapshots
-from restate_node.runtime.simulated.substitution import Substitution, replaced
+from restate_node.runtime.simulated.patching import Patch, replaced
 from restate_node.sim.load import Load
 from restate_node.types.options.choices import DurabilityMode
 
@@ -65,7 +65,7 @@ class Pace:
     repository_poll: float = 3.0
     durability: float = 0.8
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         """Replace constants of the product during a run. Its partitions have few records, so their
         buffers and turns are small, too.
         """

@@ -9,7 +9,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Final
 
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
 from restate_node.sim.diagnosis.trial import run_trial
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.hosts import run as hosts
@@ -51,7 +51,7 @@ class Simulator:
         return import_module(f"restate_node.sim.mutants.{self.mutants_module}").MUTANTS
 
 
-def _bug(simulator: str, options: RunOptions) -> Sequence[Substitution]:
+def _bug(simulator: str, options: RunOptions) -> Sequence[Patch]:
     if options.mutant is None:
         return ()
     return SIMULATORS[simulator].mutants()[options.mutant].substitutions

@@ -2,7 +2,7 @@
 
     SimLoop ── time, order, death          one per run
       ├ SimNetwork                         one per run
-      └ host n1, n2, n3 ── SimMedium       outlives its processes
+      └ host n1, n2, n3 ── SimVolume       outlives its processes
            └ life n1#1, n1#2, … ── Node    one at a time
 
 The world acts as process manager: it starts processes, and starts them again soon after they ended.
@@ -28,12 +28,12 @@ from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.roles.log_server import log_store
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death, Incarnation, Life, SimClock
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, ProcessState, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork, authority
 from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
 from restate_node.runtime.simulated.services import SimServices
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.sim.formation import SHARED_NAME, Formation, name_service, plain
 from restate_node.sim.history.events import CopyDamaged, Event, NodeEnded, NodeReady, NodeStarted
 from restate_node.sim.history.recorder import Recorder
@@ -121,7 +121,7 @@ class Host:
     """A machine."""
 
     name: str
-    medium: SimMedium
+    medium: SimVolume
     clock: SimClock
     step_seconds: float = 0.0
     """How long each callback of a process keeps the processor busy."""
@@ -179,7 +179,7 @@ class World:
         self.machines = {
             name: Host(
                 name,
-                SimMedium(name, streams.stream(f"disk/{name}"), tracer=trace),
+                SimVolume(name, streams.stream(f"disk/{name}"), tracer=trace),
                 SimClock(self.loop, skew.randint(-CLOCK_SKEW_MS_MAX, CLOCK_SKEW_MS_MAX)),
             )
             for name in self.options.hosts
@@ -200,7 +200,7 @@ class World:
         lost = [host for host in self.machines.values() if host.has_lost_store]
         return len(self.lives) == len(self.machines) - len(lost)
 
-    def medium(self, host: str) -> SimMedium:
+    def medium(self, host: str) -> SimVolume:
         return self.machines[host].medium
 
     def _started(self) -> list[str]:
@@ -220,7 +220,7 @@ class World:
         process = self._live(machine, machine.incarnation)
         self._processes.append(self.loop.spawn(machine.incarnation, process, "node"))
 
-    def crash(self, host: str, death: Death) -> None:
+    def crash(self, host: str, death: CrashKind) -> None:
         """End the host's process. It stays down until `start`."""
         machine = self.machines[host]
         machine.wanted = False
@@ -233,7 +233,7 @@ class World:
 
     def resume(self, host: str) -> None:
         incarnation = self.machines[host].incarnation
-        if incarnation is not None and incarnation.life is Life.PAUSED:
+        if incarnation is not None and incarnation.life is ProcessState.PAUSED:
             self.loop.resume(incarnation)
 
     def slow_down(self, host: str, step_seconds: float) -> None:
@@ -266,7 +266,7 @@ class World:
 
     def lose_store(self, host: str) -> None:
         """Cut the power, and delete the log server's database, or its newest synced writes."""
-        self.crash(host, Death.POWER_LOST)
+        self.crash(host, CrashKind.POWER_LOST)
         medium = self.medium(host)
         if medium.coin() or not medium.damage_log(LOG_STORE):
             medium.lose(LOG_STORE)
@@ -342,14 +342,14 @@ class World:
         if not machine.excuses and not machine.has_lost_store:
             self.on_finding(f"{incarnation!r} ended by itself: {reason}")
         if machine.incarnation is incarnation:
-            self._bury(machine, Death.KILLED, reason)
+            self._bury(machine, CrashKind.KILLED, reason)
         self.loop.call_later(RESTART_SECONDS, self._restart, machine, context=_WORLD)
 
     def _restart(self, machine: Host) -> None:
         if machine.wanted and not machine.has_lost_store:
             self.start(machine.name)
 
-    def _bury(self, machine: Host, death: Death, reason: str) -> None:
+    def _bury(self, machine: Host, death: CrashKind, reason: str) -> None:
         machine.life = None
         if machine.incarnation is None or not machine.incarnation.alive:
             return

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
 from restate_node.runtime.python_sdk import Serdes, serdes_of
-from restate_node.runtime.simulated.hosts import Death, Incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing.asgi import AsgiApplication, AsgiService, check_application
@@ -102,7 +102,7 @@ class Application:
         if isinstance(self._processes, SimLoop):
             self._processes.kill(service.life)
         else:
-            service.life.die(Death.KILLED)
+            service.life.die(CrashKind.KILLED)
 
     @contextmanager
     def down(self) -> Generator[None]:

@@ -19,7 +19,7 @@ from restate_node.application.streams.carriers import CARRIER
 from restate_node.runtime.asgi import Message
 from restate_node.runtime.asgi_calls import request_scope, response_headers, why_no_application
 from restate_node.runtime.simulated.hosts import Incarnation
-from restate_node.runtime.simulated.services import CallerGone, ServiceCall
+from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
 from restate_node.testing.errors import NotPossible
 from restate_node.testing.machines import Processes
 from restate_node.testing.sdk_clock import FrameShift, begin_attempt
@@ -123,7 +123,7 @@ class AsgiRequest:
             await asyncio.get_running_loop().create_future()
         try:
             data = await self._call.receive()
-        except CallerGone:
+        except CallerDisconnected:
             return {"type": "http.disconnect"}
         self._service.traffic += 1
         self._is_read = not data

@@ -21,7 +21,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from restate_node.cluster.metadata_client import MetadataUnavailable
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.cluster.stream_reader import next_events
 from restate_node.node.node import Node
@@ -363,7 +363,7 @@ class Client:
                 continue
             try:
                 return asking.result()
-            except (Unanswered, MetadataUnavailable) as unanswered:
+            except (LeaderTimeout, MetadataUnavailable) as unanswered:
                 in_vain.add(machine.name)
                 if in_vain.issuperset(each.name for each in self._machines.ready):
                     raise TestingError(f"no leader answered: {unanswered}") from None
@@ -533,7 +533,7 @@ def _read(
     return lambda partition: ReadRows(partition, table, after, invocation, service, key)
 
 
-def _calls(node: Node) -> PartitionCalls:
+def _calls(node: Node) -> PartitionClient:
     return node.parts.calls
 
 

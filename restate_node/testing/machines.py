@@ -24,10 +24,10 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death, Incarnation
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.runtime.simulated.streams import Streams
+from restate_node.runtime.simulated.random_streams import RandomStreams
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.testing.errors import NotPossible, StartFailed
 from restate_node.testing.redundancy import survives_any_kill
 from restate_node.types.ids import GenerationalNodeId, PartitionId
@@ -52,7 +52,7 @@ class Processes(Protocol):
         self, incarnation: Incarnation, main: Coroutine[Any, Any, Any], name: str | None = None
     ) -> asyncio.Task[Any]: ...
 
-    def kill(self, incarnation: Incarnation, death: Death = Death.KILLED) -> None: ...
+    def kill(self, incarnation: Incarnation, death: CrashKind = CrashKind.KILLED) -> None: ...
 
 
 class OrdinaryProcesses:
@@ -71,7 +71,7 @@ class OrdinaryProcesses:
         loop = asyncio.get_running_loop()
         return loop.create_task(main, name=name, context=incarnation.context.copy())
 
-    def kill(self, incarnation: Incarnation, death: Death = Death.KILLED) -> None:
+    def kill(self, incarnation: Incarnation, death: CrashKind = CrashKind.KILLED) -> None:
         raise NotPossible(f"{incarnation} cannot be killed in real time: use virtual time, or stop")
 
 
@@ -90,7 +90,7 @@ class Machine:
     """One machine, with its running process if there is one."""
 
     name: str
-    medium: SimMedium
+    medium: SimVolume
     incarnation: Incarnation | None = None
     node: Node | None = None
     process: asyncio.Task[Any] | None = None
@@ -113,7 +113,7 @@ class Machines:
     processes: Processes
     surroundings: Surroundings
     network: SimNetwork
-    streams: Streams
+    streams: RandomStreams
     options: Sequence[NodeOptions]
     by_name: dict[str, Machine] = field(init=False)
     _whole_at: float = 0.0
@@ -123,7 +123,7 @@ class Machines:
     def __post_init__(self) -> None:
         names = [str(options.node_name) for options in self.options]
         self.by_name = {
-            name: Machine(name, SimMedium(name, self.streams.stream(f"disk/{name}")))
+            name: Machine(name, SimVolume(name, self.streams.stream(f"disk/{name}")))
             for name in names
         }
 
@@ -167,7 +167,7 @@ class Machines:
         machine.node.tasks.request_shutdown("the test stops it")
         await asyncio.wait([machine.process])
         if machine.incarnation is not None:
-            machine.incarnation.die(Death.KILLED)
+            machine.incarnation.die(CrashKind.KILLED)
         machine.node = machine.process = None
 
     async def _live(self, machine: Machine, incarnation: Incarnation) -> None:

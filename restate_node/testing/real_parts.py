@@ -20,7 +20,7 @@ from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.processes import RealCoprocess
 from restate_node.runtime.real.services.transport import open_services, request_signer
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead, ServiceTransport
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import SimServices

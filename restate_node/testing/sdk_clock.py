@@ -19,7 +19,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from restate_node.runtime import python_sdk
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
 from restate_node.types.execution.attempts import ServiceFrame
 from restate_node.types.execution.journal import MessageType
 from restate_node.wire.pb import service_protocol_pb2 as pb
@@ -79,11 +79,11 @@ class FrameShift:
         return max(1, self._virtual_ms() + distance_ms)
 
 
-def substitutions(virtual_ms: Callable[[], int]) -> list[Substitution]:
+def substitutions(virtual_ms: Callable[[], int]) -> list[Patch]:
     """The replacements in the SDK for Python, if it is loaded: they record durations and give
     handlers the virtual time.
     """
-    return [Substitution(*patch) for patch in python_sdk.clock_patches(_note, _Clock(virtual_ms))]
+    return [Patch(*patch) for patch in python_sdk.clock_patches(_note, _Clock(virtual_ms))]
 
 
 class _Clock:

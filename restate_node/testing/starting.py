@@ -15,9 +15,9 @@ from restate_node.runtime.simulated.hosts import Incarnation, SimClock, current_
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.runtime.simulated.patching import substituted
+from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.services import SimServices
-from restate_node.runtime.simulated.streams import Streams
-from restate_node.runtime.simulated.substitution import substituted
 from restate_node.testing import sdk_clock
 from restate_node.testing.asgi import AsgiApplication
 from restate_node.testing.cluster_handle import Cluster, ClusterOptions, Parts
@@ -190,7 +190,7 @@ async def _real(options: ClusterOptions, seed: int) -> AsyncGenerator[Cluster]:
     from restate_node.testing.real_parts import RealSurroundings, open_edges
 
     loop = asyncio.get_running_loop()
-    streams = Streams(seed)
+    streams = RandomStreams(seed)
     services = SimServices(loop, streams.stream("services"))
     network = SimNetwork(loop, streams.stream("network"))
     surroundings = RealSurroundings(services, options.options)
@@ -218,7 +218,7 @@ def _parts(
     surroundings: Surroundings,
     network: SimNetwork,
     services: SimServices,
-    streams: Streams,
+    streams: RandomStreams,
 ) -> Parts:
     configured = node_options(options.nodes, options.partitions, options.options)
     machines = Machines(processes, surroundings, network, streams, configured)

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from restate_node.runtime import python_sdk
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.substitution import Original, Substitution, around, replaced
+from restate_node.runtime.simulated.patching import Original, Patch, around, replaced
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ class LibraryThreads:
     def are_busy(self) -> bool:
         return any(process is None or process.alive for process in self._waiting)
 
-    def substitutions(self) -> Iterator[Substitution]:
+    def substitutions(self) -> Iterator[Patch]:
         if "anyio" in sys.modules:
             backend = import_module("anyio._backends._asyncio").AsyncIOBackend
             yield replaced(backend, "run_sync_in_worker_thread", self._run_on_loop)

@@ -23,7 +23,7 @@ from restate_node.protocol.invocation.retry import RetryPolicy
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.leader.timers import Timers
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
-from restate_node.runtime.simulated.substitution import Original, Substitution, around
+from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.types.execution.attempts import ErrorCode
 
 FAILURES_MAX: Final = 100
@@ -46,11 +46,11 @@ class Waits:
         self.given_up: set[InvocationRun] = set()
         """Runs that have interrupted their test once."""
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         """The replacements. They must be active before the first node starts."""
         return [
-            Substitution(Timers, "run", self._watch),
-            Substitution(InvocationRun, "drive", self._watch),
+            Patch(Timers, "run", self._watch),
+            Patch(InvocationRun, "drive", self._watch),
             around(InvocationRun, "_policy", self._note_policy),
         ]
 

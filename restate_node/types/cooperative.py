@@ -1,5 +1,5 @@
 """Long computations in steps, as generators. The computation stays pure, and its caller decides
-whether other tasks run between the steps (`runtime.steps`).
+whether other tasks run between the steps (`runtime.cooperative`).
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S, GONE, LEASE_S, LeaseTable
 from restate_node.runtime.ports import Disk
-from restate_node.runtime.services import Dispatch
+from restate_node.runtime.services import DispatchInfo
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
@@ -152,7 +152,7 @@ class Leases:
         return (self._presence.alive.value | {self.me}) - fenced
 
     def release(
-        self, holder: LeaseHolder, invocation: str, leader: Dispatch, note: str = ""
+        self, holder: LeaseHolder, invocation: str, leader: DispatchInfo, note: str = ""
     ) -> None:
         """Let a worker of the table stop the steps of the invocation. The message may be lost."""
         node = self.table.value.nodes[holder.process]
@@ -166,7 +166,7 @@ class Leases:
 
     def _on_release(self, _: Peer, request: ReleaseLease, reply: Reply) -> None:
         reply(None)
-        if self._local.is_fenced(Dispatch(request.partition, request.epoch)):
+        if self._local.is_fenced(DispatchInfo(request.partition, request.epoch)):
             return
         worker = self._local.holders.get(request.process)
         if worker and worker.process and (lease := worker.process.leases.get(request.invocation)):

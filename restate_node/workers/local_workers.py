@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from restate_node.protocol.workers.slots import SlotQueue
 from restate_node.runtime.services import (
-    Dispatch,
+    DispatchInfo,
     EndpointAddress,
     FailureCause,
     RequestHead,
@@ -111,7 +111,7 @@ class LocalWorkers:
             assert worker.process is not None
             worker.process.end_attempts(lambda head: self.is_fenced(head.dispatch))
 
-    def is_fenced(self, leader: Dispatch | None) -> bool:
+    def is_fenced(self, leader: DispatchInfo | None) -> bool:
         """Whether a later leader is known. Otherwise this one fences the earlier ones."""
         if leader is None:
             return False

@@ -27,7 +27,7 @@ class Wanted(NamedTuple):
     """That of an attempt's handler. Cancelled invocations have none, and so their own limit."""
     holder: str = ""
     is_isolated: bool = False
-    """See `Dispatch` for both."""
+    """See `DispatchInfo` for both."""
 
 
 class GiveWay(StrEnum):

@@ -17,7 +17,7 @@ from restate_node.node.reloading.provider_keys import ProviderKeys
 from restate_node.protocol.access.principals import Principal
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.clock import RealClock
-from restate_node.runtime.real.key_download import download_key_set, redirected
+from restate_node.runtime.real.jwks_download import download_key_set, redirected
 from restate_node.types.options.auth import AuthOptions, JwtOptions
 from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.node import NodeOptions

@@ -10,7 +10,7 @@ import pytest
 from restate_node.node.config.loading import load_config
 from restate_node.protocol.access.keyring import Keyring
 from restate_node.protocol.access.principals import Principal, Unauthenticated
-from restate_node.runtime.real.signed_tokens import TokenVerifier
+from restate_node.runtime.real.jwt_verifier import JwtVerifier
 from tests.access.provider import Signer, key_set
 from tests.tidy.sources import ROOT
 
@@ -83,7 +83,7 @@ def test_example(provider: str, claims: dict[str, Any], name: str) -> None:
     loaded = load_config(["-c", "f"], {}, lambda _: EXAMPLES[provider])
     assert loaded.warnings == ()
     auth = loaded.options.auth
-    keyring = Keyring(auth, (), TokenVerifier(auth.jwt, key_set(SIGNER)).claims)
+    keyring = Keyring(auth, (), JwtVerifier(auth.jwt, key_set(SIGNER)).claims)
     found = keyring.by_token(SIGNER.token(**claims).encode(), 0)
     assert isinstance(found, Principal) and (found.name, found.roles) == (name, {"read"})
     foreign = SIGNER.token(**claims | {auth.jwt.audience_claim: "other"})

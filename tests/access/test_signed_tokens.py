@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ed448, ed25519
 from restate_node.protocol.access import keyring
 from restate_node.protocol.access.keyring import Keyring
 from restate_node.protocol.access.principals import Principal, Unauthenticated
-from restate_node.runtime.real.signed_tokens import TokenVerifier
+from restate_node.runtime.real.jwt_verifier import JwtVerifier
 from restate_node.types.cluster.access import InvalidToken
 from restate_node.types.options.auth import AuthOptions, JwtOptions
 from tests.access.provider import AUDIENCE, ISSUER, LATE_S, Signer, key_set
@@ -23,7 +23,7 @@ CLAIMS = {"iss": ISSUER, "aud": AUDIENCE, "sub": "ada", "exp": LATE_S}
 
 def ring(**changes: Any) -> Keyring:
     options = JwtOptions(jwks_file="keys", issuer=ISSUER, audience=AUDIENCE, **changes)
-    return Keyring(AuthOptions(jwt=options), (), TokenVerifier(options, key_set(EC, RSA)).claims)
+    return Keyring(AuthOptions(jwt=options), (), JwtVerifier(options, key_set(EC, RSA)).claims)
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_unusable_key_sets() -> None:
     ]
     for text in ("<html>", "[]", '{"keys": 1}', '{"keys": [1]}', json.dumps({"keys": unusable})):
         with pytest.raises(ValueError, match=r"^it (is not|has no)"):
-            TokenVerifier(JwtOptions(), text.encode())
+            JwtVerifier(JwtOptions(), text.encode())
 
 
 def test_the_algorithm_ed25519() -> None:
@@ -144,7 +144,7 @@ def test_the_algorithm_ed25519() -> None:
     keys = {"own": ed25519.Ed25519PrivateKey.generate(), "other": ed448.Ed448PrivateKey.generate()}
     public = [{**algorithm.to_jwk(k.public_key(), True), "kid": name} for name, k in keys.items()]
     options = JwtOptions(issuer=ISSUER, audience=AUDIENCE, algorithms=("Ed25519",))
-    verifier = TokenVerifier(options, json.dumps({"keys": public}).encode())
+    verifier = JwtVerifier(options, json.dumps({"keys": public}).encode())
 
     def claims(name: str, named: str) -> object:
         token = signer.encode(json.dumps(CLAIMS).encode(), keys[name], named, {"kid": name})

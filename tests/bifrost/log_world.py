@@ -27,9 +27,9 @@ from restate_node.roles.log_server.repair import RepairedLogServer
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import StartMode
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import MetadataKind
@@ -209,9 +209,9 @@ class World(SimWorld):
     def address(self, number: int) -> str:
         return f"http://node-{number}:5122/"
 
-    def medium(self, node: PlainNodeId) -> SimMedium:
+    def medium(self, node: PlainNodeId) -> SimVolume:
         if (name := self.name(node)) not in self._media:
-            self._media[name] = SimMedium(name, self.loop.streams.stream(f"disk-{node}"))
+            self._media[name] = SimVolume(name, self.loop.streams.stream(f"disk-{node}"))
         return self._media[name]
 
     def is_alive(self, node: GenerationalNodeId) -> bool:
@@ -270,7 +270,7 @@ class World(SimWorld):
             if host.process.alive:
                 host.cache.install(MetadataKind.NODES_CONFIGURATION, self.nodes)
 
-    def kill(self, number: int, death: Death = Death.KILLED) -> None:
+    def kill(self, number: int, death: CrashKind = CrashKind.KILLED) -> None:
         self.loop.kill(self.hosts[number].process, death)
 
     def params(self, sequencer: int = 1, segment: int = 0) -> ReplicatedParams:

@@ -16,7 +16,7 @@ from restate_node.bifrost.appender import BATCH_BYTES_MAX, Appender
 from restate_node.bifrost.errors import AppendFailed, CannotReconfigure, LogUnavailable, UnknownLog
 from restate_node.bifrost.log import ANY_SEGMENT, SegmentRequest
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.types.ids import LogId, SegmentIndex
 from restate_node.types.log.chains import ProviderKind, SealMarker
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn, TailState
@@ -133,8 +133,8 @@ def test_append_and_read(kind: ProviderKind) -> None:
     tell(story, kind=kind)
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_an_appender_survives_its_sequencer(death: Death) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_an_appender_survives_its_sequencer(death: CrashKind) -> None:
     """Goal: when the sequencer's host dies, an appender elsewhere opens the next segment and goes
     on, in order and without loss. How: host 1 sequences, host 2 appends through it, host 1 dies
     in the middle, hosts 2 and 3 read everything."""
@@ -269,7 +269,7 @@ def test_readers_close_a_log_without_a_writer() -> None:
         await asyncio.sleep(world.rng.uniform(0.02, 0.15))
         world.network.cut("node-1", "node-3")  # So the last records have one copy that survives.
         await asyncio.sleep(0.02)
-        world.kill(1, Death.POWER_LOST)
+        world.kill(1, CrashKind.POWER_LOST)
         async with asyncio.timeout(10):  # the tail is open until the last store is on a disk
             while (await reader.run(reader.bifrost.find_tail(LOG))).tail.state is TailState.OPEN:
                 continue
@@ -332,7 +332,7 @@ def test_a_dead_log_server_does_not_stop_trims() -> None:
             await host.run(host.bifrost.reconfigure(LOG, SegmentIndex(index), request))
             await host.run(writer.stream(10, 0.001))
             await asyncio.wait_for(host.run(writer.settled()), 10)
-        world.kill(3, Death.POWER_LOST)
+        world.kill(3, CrashKind.POWER_LOST)
         with pytest.raises(LogUnavailable):
             await host.run(host.bifrost.trim(LOG, Lsn(9)))
         assert await host.run(host.bifrost.trim(LOG, Lsn(14))) == 14
@@ -493,7 +493,7 @@ class Chaos:
         victim = world.rng.choice([1, 2, 3])
         match world.rng.randrange(4):
             case 0 | 1:
-                world.kill(victim, world.rng.choice(list(Death)))
+                world.kill(victim, world.rng.choice(list(CrashKind)))
                 await asyncio.sleep(world.rng.uniform(0.0, 2.0))
                 self.start_writer(await world.restart(victim))
             case 2:

@@ -18,8 +18,8 @@ from restate_node.bifrost.repair_progress import RepairPhase, RepairProgress
 from restate_node.bifrost.server_repair import ServerRepair
 from restate_node.roles.log_server.service import LogServerState
 from restate_node.roles.log_server.start import StartMode
-from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.medium import DiskFaults
+from restate_node.runtime.simulated.hosts import CrashKind
+from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.chains import ReplicatedSegment, SealMarker
 from restate_node.types.log.offsets import LogletOffset, Lsn, to_offset
@@ -78,7 +78,7 @@ async def patiently(attempt: Callable[[], Awaitable[T]]) -> T:
     raise AssertionError("it never became possible")
 
 
-async def lose(world: World, number: int, death: Death = Death.KILLED) -> Host:
+async def lose(world: World, number: int, death: CrashKind = CrashKind.KILLED) -> Host:
     """Replace the host's disk by an empty one. The next process waits for a repair."""
     host = world.hosts[number]
     world.kill(number, death)
@@ -158,8 +158,8 @@ def beyond(trim_point: int, records: dict[int, str]) -> dict[int, str]:
     return {lsn: text for lsn, text in records.items() if lsn > trim_point}
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_a_server_that_lost_everything_has_everything_again(death: Death) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_a_server_that_lost_everything_has_everything_again(death: CrashKind) -> None:
     """Goal: after the repair, the server has every record of ended and open segments that named it.
     It is read-write again, accepts records, and survives a restart. How: several segments, wipe,
     repair, then compare its records with those written.
@@ -323,7 +323,7 @@ def test_a_peer_that_dies_is_replaced_by_another() -> None:
         one = repair_of(host)
         running = host.spawn(one.run())
         await copied(one, 1)
-        world.kill(2, Death.POWER_LOST)
+        world.kill(2, CrashKind.POWER_LOST)
         await asyncio.wait_for(running, 120)
         assert (one.progress.phase, one.progress.problems) == (RepairPhase.DONE, [])
         assert await held_by(host, world.hosts[1]) == book.records

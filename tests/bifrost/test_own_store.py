@@ -9,8 +9,8 @@ import pytest
 
 from restate_node.bifrost.loglet import Loglet
 from restate_node.fabric.fabric import Fabric
-from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.medium import DiskFaults
+from restate_node.runtime.simulated.hosts import CrashKind
+from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.log import AppendStatus, Store
@@ -25,8 +25,8 @@ def own_loglet(world: World) -> Loglet:
     return world.hosts[1].loglet(replace(world.params(), **ALONE))
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_what_it_confirms_survives(death: Death, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_what_it_confirms_survives(death: CrashKind, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: the short way is as durable as the long one. How: end the host after an answer."""
     sent, submit = [], Fabric.submit
 

@@ -9,9 +9,9 @@ import pytest
 
 from restate_node.bifrost.loglet import AppendResult, Loglet, LogletUnavailable
 from restate_node.roles.log_server.service import LogServerState
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.links import LinkOptions
-from restate_node.runtime.simulated.medium import DiskFaults
+from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
 from restate_node.types.log.records import RecordBatch
@@ -59,8 +59,8 @@ async def patiently_sealed(loglet: Loglet) -> LogletTail:
     raise AssertionError("the loglet could not be sealed")
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_one_dead_log_server_does_not_stop_appends(death: Death) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_one_dead_log_server_does_not_stop_appends(death: CrashKind) -> None:
     """Goal: a write quorum of 2 of 3 suffices. How: kill a node between two appends."""
 
     async def story(world: World) -> None:
@@ -76,8 +76,8 @@ def test_one_dead_log_server_does_not_stop_appends(death: Death) -> None:
     tell(story)
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_the_tail_of_a_dead_sequencer_covers_what_it_acknowledged(death: Death) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_the_tail_of_a_dead_sequencer_covers_what_it_acknowledged(death: CrashKind) -> None:
     """Goal: without the sequencer's host the others seal, find a tail at or above every
     acknowledgement, and read all below it. How: kill the host in the middle of a burst."""
 
@@ -217,8 +217,8 @@ def test_a_node_that_never_heard_of_the_loglet_is_no_sequencer() -> None:
     tell(story)
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_restarted_log_servers_still_have_what_they_acknowledged(death: Death) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_restarted_log_servers_still_have_what_they_acknowledged(death: CrashKind) -> None:
     """Goal: acknowledged records survive a crash of every host. How: append, kill all three at
     once, start new lives on the same disks, seal the old loglet and read it."""
 

@@ -10,7 +10,7 @@ import pytest
 
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.router import Reply
-from restate_node.runtime.simulated.hosts import Death, SimClock
+from restate_node.runtime.simulated.hosts import CrashKind, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import (
@@ -63,7 +63,7 @@ class World(SimWorld):
 
     async def kill(self, number: int) -> None:
         host = self.running.pop(number).host
-        self.loop.kill(host.process, Death.KILLED)
+        self.loop.kill(host.process, CrashKind.KILLED)
         await host.tasks.stop(timeout_s=1.0)
 
     async def all_see(self, number: int, state: NodeLiveness) -> None:

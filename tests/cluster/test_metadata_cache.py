@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.cluster.metadata_cache import ForeignCluster, MetadataCache
+from restate_node.cluster.metadata_cache import ClusterMismatchError, MetadataCache
 from restate_node.types.cluster.metadata import MetadataKind, MetadataVersions
 from restate_node.types.execution.schema import Deployment, HttpVersion, ProtocolMode, Schema
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
@@ -73,11 +73,11 @@ def test_encodings_are_kept_per_version(cache: MetadataCache) -> None:
 
 def test_another_cluster_is_refused(cache: MetadataCache) -> None:
     """Goal: neither another name nor, once bound, another fingerprint gets in."""
-    with pytest.raises(ForeignCluster, match="cluster name"):
+    with pytest.raises(ClusterMismatchError, match="cluster name"):
         cache.install(MetadataKind.NODES_CONFIGURATION, nodes(1, name="d"))
     cache.install(MetadataKind.NODES_CONFIGURATION, nodes(1))
     assert cache.fingerprint == 7
-    with pytest.raises(ForeignCluster, match="fingerprint"):
+    with pytest.raises(ClusterMismatchError, match="fingerprint"):
         cache.install(MetadataKind.NODES_CONFIGURATION, nodes(2, fingerprint=8))
     assert cache.version_of(MetadataKind.NODES_CONFIGURATION) == 1
     with pytest.raises(CodecError):

@@ -10,7 +10,7 @@ import asyncio
 import pytest
 
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.metadata_sync import MetadataSync, Superseded
+from restate_node.cluster.metadata_sync import MetadataSync, NodeSupersededError
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.tasks import TaskCenter
@@ -210,7 +210,7 @@ def test_a_process_that_was_replaced_ends(one: Node | Tombstone, reason: str) ->
         blob = encode_nodes_configuration(configuration(2, one))
         world.store = {NODES_CONFIGURATION_KEY: blob}
         await asyncio.sleep(ROUND_S + 1)
-        with pytest.raises(Superseded, match=reason):
+        with pytest.raises(NodeSupersededError, match=reason):
             await world.syncs[0]
         assert not world.syncs[1].done()
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.runtime.simulated.loop import simulate
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
@@ -33,7 +33,7 @@ def test_a_new_leader_ends_a_long_pause(refusals: int) -> None:
         world.partition(1, 1)
         host = world.hosts[1]
         host.fabric.router.serve(ReadRows, answer)
-        calls = PartitionCalls(host.cache, view, host.fabric)
+        calls = PartitionClient(host.cache, view, host.fabric)
         call = asyncio.create_task(calls.call(0, lambda at: ReadRows(at, "state"), Rows))
         await asyncio.sleep(1.2)
         assert calls.pausing_count == 1

@@ -11,7 +11,7 @@ import pytest
 
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.sources import read_text
-from restate_node.runtime.real.host.service_manager import ServiceManager
+from restate_node.runtime.real.host.systemd import SystemdNotifier
 from tests.process.node_processes import PROGRAMS, NodeProcess, end, http
 from tests.tidy.sources import ROOT
 
@@ -63,7 +63,7 @@ def test_a_watchdog_is_for_one_process(tmp_path: Path) -> None:
     """Goal: inherited or odd variables, and a socket that is gone, do no harm. How: a table."""
     given = {"NOTIFY_SOCKET": str(tmp_path / "gone"), "WATCHDOG_USEC": "60000000"}
     changes = ({"WATCHDOG_PID": str(os.getpid())}, {"WATCHDOG_PID": "0"}, {"WATCHDOG_USEC": "soon"})
-    managers = [ServiceManager(given | change) for change in changes]
+    managers = [SystemdNotifier(given | change) for change in changes]
     managers[0].notify("READY=1")
     assert [manager.watchdog_timeout_s for manager in managers] == [60, 0, 0]
 

@@ -26,7 +26,7 @@ from restate_node.dev.saves import Saves, is_source
 from restate_node.dev.services import SOURCE_SUFFIXES, command_service, python_service
 from restate_node.node.config.keys import known_keys
 from restate_node.runtime.real.host import applications
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from tests.dev.running_command import is_alive
 from tests.ports import HOST
 from tests.waiting import until

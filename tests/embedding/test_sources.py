@@ -18,7 +18,7 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Mount
 
 from restate_node.application.sources import SourceVersion, source_version
-from restate_node.runtime.python_sdk import UnusableSdk, new_client
+from restate_node.runtime.python_sdk import UnsupportedSdkError, new_client
 
 JOBS = """
 import restate, priced.settings
@@ -147,5 +147,5 @@ async def test_middleware_drops_no_codec(wrap: Callable[[Any], object], outcome:
     """Goal: an argument is encoded, or not sent. How: each way to wrap an application."""
     app = wrap(restate.app([], journal_value_codec=Reversing()))
     client = await new_client(Wire(), app, nullcontext)
-    with pytest.raises((ConnectionError, UnusableSdk), match=outcome):
+    with pytest.raises((ConnectionError, UnsupportedSdkError), match=outcome):
         await client.generic_call("Cards", "store", b"secret")

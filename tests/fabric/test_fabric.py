@@ -13,7 +13,7 @@ from restate_node.fabric.fanout import ask_each
 from restate_node.fabric.router import Reply
 from restate_node.protocol.handshake import Identity, hello
 from restate_node.runtime.ports import FrameConnection
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
@@ -218,8 +218,8 @@ def test_after_a_failure_calls_fail_at_once_until_the_link_is_tried_again() -> N
     tell(story)
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_calls_under_way_end_when_the_peer_dies(death: Death) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_calls_under_way_end_when_the_peer_dies(death: CrashKind) -> None:
     """Goal: killed -> CONNECTION_LOST at once, power lost -> TIMEOUT by the deadline; both say that
     the call may have been executed."""
 
@@ -229,7 +229,7 @@ def test_calls_under_way_end_when_the_peer_dies(death: Death) -> None:
         await asyncio.sleep(0.1)
         world.loop.kill(world.two.process, death)
         failure = await failure_of(calling)
-        expected = RpcCode.CONNECTION_LOST if death is Death.KILLED else RpcCode.TIMEOUT
+        expected = RpcCode.CONNECTION_LOST if death is CrashKind.KILLED else RpcCode.TIMEOUT
         assert failure.code is expected
         assert failure.maybe_executed
 

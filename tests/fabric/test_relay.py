@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from restate_node.fabric import relay
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogletId, PlainNodeId
@@ -103,7 +103,7 @@ def test_a_pending_call_may_have_been_executed(end: str) -> None:
         if end == "route":
             nodes.one.fabric.reroute({})
         else:
-            nodes.world.loop.kill(getattr(nodes, end).process, Death.KILLED)
+            nodes.world.loop.kill(getattr(nodes, end).process, CrashKind.KILLED)
         assert (await failure_of(pending)).code is RpcCode.CONNECTION_LOST
         assert not (await failure_of(nodes.call())).maybe_executed
         assert nodes.world.network.connection_count == 0

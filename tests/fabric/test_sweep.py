@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from restate_node.fabric.sweep import Sweep
+from restate_node.fabric.deadline_timer import DeadlineTimer
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 
 
@@ -31,7 +31,7 @@ def test_sweeps_follow_the_deadlines(deadlines: list[float], sweeps: list[float]
             times.append(now - began)
             return min((began + at for at in deadlines if began + at > now), default=inf)
 
-        sweep = Sweep(expire)
+        sweep = DeadlineTimer(expire)
         for deadline in deadlines:
             sweep.plan(began + deadline)
         await asyncio.sleep(10)

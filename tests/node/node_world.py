@@ -9,7 +9,7 @@ from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred, reso
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.tasks import ShutdownCause
@@ -43,7 +43,7 @@ class NodeWorld(SimWorld):
 
     def kill(self, name: str) -> None:
         self.nodes.pop(name)
-        self.loop.kill(self._lives[name], Death.KILLED)
+        self.loop.kill(self._lives[name], CrashKind.KILLED)
 
     async def run(self, name: str, work: Coroutine[Any, Any, Any]) -> Any:
         """Run it as that node's process."""

@@ -15,10 +15,10 @@ from restate_node.roles.worker.backup import record_files
 from restate_node.roles.worker.backup.archive import History
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.control_plane import BackupSvc
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import Original, around, replaced, substituted
+from restate_node.runtime.simulated.patching import Original, around, replaced, substituted
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.site import BACKUP, URL, Site, SiteOptions, until
 from restate_node.sim.restoring.stage import PACE, Stage
@@ -261,7 +261,7 @@ async def test_too_few_nodes_and_another_order(case: Case) -> None:
     at_ms = await case.transfer(case.old)
     case.old.lose()
     new = case.site(SiteOptions(("m1", "m2"), backup=RARELY), beside=case.old)
-    new.world.crash("m2", Death.POWER_LOST)
+    new.world.crash("m2", CrashKind.POWER_LOST)
     assert "start them first, or set --replication to 1" in await case.refusal(new)
     new.world.start("m2")
     await new.restore(RestoreSpec(URL, at_ms))

@@ -14,7 +14,7 @@ from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Locality, available_key
 from restate_node.roles.admin.grpc.cluster_state_message import cluster_state_message
 from restate_node.roles.worker.replica import replay
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.sim.formation_run import form_cluster
@@ -55,7 +55,7 @@ class Cluster:
     async def write(self, host: str, seconds: float = 1, keys=KEYS, value=b"") -> None:
         """To every partition."""
 
-        async def patch(calls: PartitionCalls, key: str) -> None:
+        async def patch(calls: PartitionClient, key: str) -> None:
             def request(partition):
                 return PatchState(partition, "S", key, {"v": value})
 
@@ -161,7 +161,7 @@ def test_a_node_starts_without_a_link_to_the_metadata_leader() -> None:
         leader = cluster.metadata_leader()
         host = next(host for host in cluster.lives if host != leader)
         cluster.network.cut(leader, host)
-        cluster.world.crash(host, Death.KILLED)
+        cluster.world.crash(host, CrashKind.KILLED)
         cluster.world.start(host)
         await cluster.until(lambda: cluster.world.all_ready)
         await cluster.write(host, 10)
@@ -217,7 +217,7 @@ def test_the_last_node_is_healthy_if_it_serves(replication: int, is_healthy: boo
         leader = cluster.node("n1").parts.membership.leaders.value[0].node
         (last,) = (host for host in cluster.lives if cluster.node(host).cache.me == leader)
         for host in set(cluster.lives) - {last}:
-            cluster.world.crash(host, Death.KILLED)
+            cluster.world.crash(host, CrashKind.KILLED)
         await asyncio.sleep(6)
         assert cluster.health(last) == is_healthy
         if is_healthy:
@@ -236,7 +236,7 @@ def test_restarts_and_overload_raise_no_alarm(seed: int) -> None:
 
     async def story(cluster: Cluster) -> None:
         for host in cluster.world.hosts:
-            cluster.world.crash(host, Death.KILLED)
+            cluster.world.crash(host, CrashKind.KILLED)
             await asyncio.sleep(4)
             cluster.world.start(host)
             await cluster.until(lambda: cluster.world.all_ready)

@@ -17,7 +17,7 @@ from restate_node.roles.log_server.log_store import METADATA
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
 from restate_node.runtime.ports import StoreLocked
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.types.data_format import HIGHEST_FORMAT, UnsupportedFormat
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.log.storage_marker import StorageMarker, encode_marker
@@ -190,18 +190,18 @@ def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
     run(scenario)
 
 
-def wipe(medium: SimMedium) -> None:
+def wipe(medium: SimVolume) -> None:
     medium.wipe()
 
 
-def damage(medium: SimMedium) -> None:
+def damage(medium: SimVolume) -> None:
     """Damage the store only once: the second start must rely on what the first recorded."""
     if not medium.stores[LOG_STORE].lost_writes:
         medium.stores[LOG_STORE].damage(1)
 
 
 @pytest.mark.parametrize("lose", [wipe, damage])
-def test_lost_records_are_noticed_and_stop_the_node(lose: Callable[[SimMedium], None]) -> None:
+def test_lost_records_are_noticed_and_stop_the_node(lose: Callable[[SimVolume], None]) -> None:
     """Goal: a log server that lost its data, or the newest of it, must not come back as if whole.
 
     How: remove its log store or damage its end, start: it ends with the operations page's line, the

@@ -12,7 +12,7 @@ from restate_node.roles.log_server.log_store import DIRECTORY as LOG_STORE
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.medium import MediumCopy
+from restate_node.runtime.simulated.volume import VolumeSnapshot
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role, StorageState
@@ -40,7 +40,7 @@ async def start(world: NodeWorld, *names: str) -> None:
     await until(lambda: len({node.cache.nodes.value.version for node in world.nodes.values()}) == 1)
 
 
-async def copy_and_restart(world: NodeWorld) -> MediumCopy:
+async def copy_and_restart(world: NodeWorld) -> VolumeSnapshot:
     world.kill("node-1")
     copy = world.medium("node-1").copy()
     await start(world, "node-1")

@@ -9,7 +9,7 @@ import pytest
 from restate_node.node.config.loading import ConfigError, load_config
 from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.real.control_plane.application import RequestSender
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.options.node import NodeOptions
 from tests.runtime.authority import Authority

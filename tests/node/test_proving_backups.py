@@ -16,8 +16,8 @@ from restate_node.roles.worker.backup import workshop
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.control_plane import BackupSvc
 from restate_node.roles.worker.replica.buffered_rows import FAMILY
-from restate_node.runtime.simulated.objects import ObjectHabits
-from restate_node.runtime.simulated.substitution import around, replaced, substituted
+from restate_node.runtime.simulated.objects import ObjectStoreQuirks
+from restate_node.runtime.simulated.patching import around, replaced, substituted
 from restate_node.sim.restoring.site import URL, Site, SiteOptions, until
 from restate_node.types.archives.backups import Progress, history_name
 from restate_node.types.messages.backups import (
@@ -61,7 +61,7 @@ async def test_times_after_a_wrong_clock_are_exact(case: Case) -> None:
     that lists in any order.
     """
     await case.begin(partitions=1)
-    case.bucket.habits = ObjectHabits(lists_unordered=True)
+    case.bucket.habits = ObjectStoreQuirks(lists_unordered=True)
     case.old.world.turn_clock("n1", HOUR_MS)
     during_ms = await case.transfer(case.old, is_uploaded=False)
     await asyncio.sleep(3)
@@ -252,14 +252,14 @@ async def test_a_lasting_refusal_shows_the_words_of_the_service(case: Case) -> N
     """Goal: it is no lost race, and ends nothing. How: a policy, then expired credentials."""
     await case.begin(partitions=1)
     for habits, words in (
-        (ObjectHabits(refuses_writes_with=412), "412 a policy forbids"),
-        (ObjectHabits(has_expired_credentials=True), "ExpiredToken"),
+        (ObjectStoreQuirks(refuses_writes_with=412), "412 a policy forbids"),
+        (ObjectStoreQuirks(has_expired_credentials=True), "ExpiredToken"),
     ):
         case.bucket.habits = habits
         await asyncio.sleep(4)
         assert words in case.old.agent.status.problem and case.has_logged(words)
         assert await backup_findings(case.old) == ["backup-fails"]
-        case.bucket.habits = ObjectHabits()
+        case.bucket.habits = ObjectStoreQuirks()
         await until(lambda: not case.old.agent.status.problem, "the recovery")
 
 

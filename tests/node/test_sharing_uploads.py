@@ -15,15 +15,9 @@ from restate_node.roles.worker.backup.archive import History
 from restate_node.roles.worker.backup.record_files import RecordFiles
 from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.runtime.ports import ObjectStoreDenied
-from restate_node.runtime.simulated.hosts import Death, current_incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
 from restate_node.runtime.simulated.objects import SimBucket
-from restate_node.runtime.simulated.substitution import (
-    Original,
-    Substitution,
-    around,
-    replaced,
-    substituted,
-)
+from restate_node.runtime.simulated.patching import Original, Patch, around, replaced, substituted
 from restate_node.sim.restoring.bank import Bank
 from restate_node.sim.restoring.site import SiteOptions, until
 from restate_node.types.archives.backups import Increment, LogPosition, Progress
@@ -72,7 +66,7 @@ class Cluster:
         assert all(await asyncio.gather(*(bank.submit(self.site, bank.invent()) for _ in range(9))))
         await self.case.transfer(self.site, is_uploaded=False)
 
-    async def round(self, *changes: Substitution) -> set[str]:
+    async def round(self, *changes: Patch) -> set[str]:
         """Make transfers, and upload them at the first try. Returns the writers of the files."""
         await self.work()
         uploader, began_s = self.agent("n1").uploader, self.case.loop.time()
@@ -117,7 +111,7 @@ def _host() -> str:
     return current_incarnation.get().host
 
 
-def at(host: str, owner: type, method: str, before: Callable[[], Awaitable[None]]) -> Substitution:
+def at(host: str, owner: type, method: str, before: Callable[[], Awaitable[None]]) -> Patch:
     """On that host, `before` runs ahead of each call of the method."""
 
     async def call(original: Original, *arguments: object, **named: object) -> object:
@@ -201,7 +195,7 @@ async def test_a_leader_dies_during_its_upload(cluster: Cluster) -> None:
     """Goal: the round waits only until the node counts as dead."""
 
     async def die() -> None:
-        cluster.world.later(0, lambda: cluster.world.crash("n2", Death.POWER_LOST))
+        cluster.world.later(0, lambda: cluster.world.crash("n2", CrashKind.POWER_LOST))
         await asyncio.sleep(1)
 
     assert await cluster.round(at("n2", History, "write_file", die)) == {"n1", "n3"}

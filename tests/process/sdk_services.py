@@ -12,7 +12,7 @@ import restate
 from hypercorn.asyncio import serve
 from hypercorn.config import Config
 
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from tests.ports import free_ports
 from tests.process.node_processes import HOST
 

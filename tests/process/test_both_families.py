@@ -13,7 +13,7 @@ import pytest
 import restate
 from restate import sessions
 
-from restate_node.runtime.real.sockets.front_address import free_port
+from restate_node.runtime.real.sockets.listen_address import free_port
 from tests.process.node_processes import (
     READY_WITHIN_S,
     NodeProcess,

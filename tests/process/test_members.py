@@ -14,7 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from restate_node.node.members.setup import PORT_STEP
-from restate_node.runtime.trust import client_context
+from restate_node.runtime.trust_store import client_context
 from tests.diagnosis.doctor_calls import be_healthy, first_finding, follow
 from tests.process.counting_load import CountingLoad
 from tests.process.node_processes import (

@@ -15,8 +15,8 @@ from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.service import LogServer
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.ids import GenerationalNodeId, LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
@@ -42,7 +42,7 @@ def with_log_server(scenario: Scenario) -> None:
         network = SimNetwork(loop, random.Random(0))
         transport = network.transport(incarnation, "http://node-1:5122/")
         fabric = Fabric(transport, MetadataCache("test"), tasks, random.Random(0))
-        disk = SimDisk(SimMedium("node-1", random.Random(0)), incarnation)
+        disk = SimDisk(SimVolume("node-1", random.Random(0)), incarnation)
         server = LogServer(LogStore.open(disk), fabric, tasks)
         server.start()
 

@@ -29,7 +29,7 @@ from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
 
 from restate_node.runtime.services import Headers, RequestHead
-from restate_node.runtime.simulated.services import CallerGone, Service
+from restate_node.runtime.simulated.services import CallerDisconnected, Service
 
 LIMIT_SECONDS = 20.0
 Parameters = ParamSpec("Parameters")
@@ -69,7 +69,7 @@ class Call:
     async def receive(self) -> bytes:
         while not self.arrived:
             if self.gone:
-                raise CallerGone("reset")
+                raise CallerDisconnected("reset")
             if self.request_ended:
                 return b""
             self.changed.clear()
@@ -219,7 +219,7 @@ class Http2Server(asyncio.Protocol):
     async def run(self, call: Call) -> None:
         try:
             await self.plan.service(call)
-        except CallerGone:
+        except CallerDisconnected:
             return
         except Exception:
             if self.is_open and call.number in self.calls:

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from restate_node.runtime.function_events import (
-    BadAnswer,
-    FunctionAnswer,
+from restate_node.runtime.lambda_events import (
+    BadLambdaResponse,
+    LambdaResponse,
     decode_answer,
     encode_event,
 )
@@ -47,22 +47,22 @@ def _dense(value: Any) -> bytes:
         (
             {"statusCode": 200, "headers": {"Content-Type": "a/b"}, "body": "aGk=",
              "isBase64Encoded": True},
-            FunctionAnswer(200, (("content-type", "a/b"),), b"hi"),
+            LambdaResponse(200, (("content-type", "a/b"),), b"hi"),
         ),
         (
             {"statusCode": 500, "headers": {"x": 1}, "body": "hé",
              "isBase64Encoded": False},
-            FunctionAnswer(500, (("x", "1"),), "hé".encode()),
+            LambdaResponse(500, (("x", "1"),), "hé".encode()),
         ),
         (
             {"statusCode": 503, "headers": None, "body": None, "isBase64Encoded": None,
              "multiValueHeaders": None},
-            FunctionAnswer(503, (), b""),
+            LambdaResponse(503, (), b""),
         ),
-        ({"statusCode": 404}, FunctionAnswer(404, (), b"")),
+        ({"statusCode": 404}, LambdaResponse(404, (), b"")),
     ],
 )  # fmt: skip
-def test_answers(reported: Any, expected: FunctionAnswer) -> None:
+def test_answers(reported: Any, expected: LambdaResponse) -> None:
     """Goal: whatever an SDK leaves out is nothing. How: a table."""
     assert decode_answer(_dense(reported)) == expected
 
@@ -87,5 +87,5 @@ def test_answers(reported: Any, expected: FunctionAnswer) -> None:
 )
 def test_no_answers(data: bytes) -> None:
     """Goal: foreign code cannot break a node. How: malformed and partial responses."""
-    with pytest.raises(BadAnswer, match="not that of a Restate SDK"):
+    with pytest.raises(BadLambdaResponse, match="not that of a Restate SDK"):
         decode_answer(data)

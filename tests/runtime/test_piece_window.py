@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from restate_node.runtime.piece_window import PIECES_MAX, SLOT_S_MAX, PieceWindow
 from restate_node.runtime.simulated.loop import SimLoop, simulate
+from restate_node.runtime.transfer_limiter import PIECES_MAX, SLOT_S_MAX, TransferLimiter
 
 
 @pytest.mark.parametrize("takes_s", [0.1, 0.3, 60.0])
@@ -19,7 +19,7 @@ def test_a_place_is_free_when_its_piece_has_moved_or_is_stuck(takes_s: float) ->
     began = Counter[float]()
 
     async def main(loop: SimLoop) -> None:
-        window, start_s = PieceWindow(), loop.time()
+        window, start_s = TransferLimiter(), loop.time()
 
         async def move() -> None:
             async with window.slot():

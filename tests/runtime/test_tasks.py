@@ -9,7 +9,7 @@ import pytest
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.tasks import (
     STAGE_SECONDS_MIN,
-    OnFailure,
+    FailurePolicy,
     TaskCenter,
     TaskKind,
     task_group,
@@ -36,7 +36,7 @@ def test_what_a_failure_means(kind: TaskKind) -> None:
         task = center.spawn(kind, "a task", fail())
         await asyncio.wait([task])
         await asyncio.sleep(0)
-        assert center.is_stopping == (kind.on_failure is OnFailure.SHUT_DOWN)
+        assert center.is_stopping == (kind.on_failure is FailurePolicy.SHUT_DOWN)
         if center.is_stopping:
             cause = await center.shutdown_requested()
             assert cause.reason == "task a task failed with KeyError: 'x'"

@@ -11,7 +11,7 @@ import pytest
 
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.substitution import substituted
+from restate_node.runtime.simulated.patching import substituted
 from restate_node.sim.checkers import one_cluster
 from restate_node.sim.formation import SHARED_NAME, EarlyDeath, Formation, choose
 from restate_node.sim.formation_run import form_cluster

@@ -8,8 +8,8 @@ from inspect import getclosurevars, signature
 
 import pytest
 
-from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.substitution import Substitution, substituted
+from restate_node.runtime.simulated.hosts import CrashKind
+from restate_node.runtime.simulated.patching import Patch, substituted
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
@@ -43,7 +43,7 @@ def louder(inner: Callable[[Speaker], str]) -> Callable[[Speaker], str]:
 def test_substitutes_wrap_and_are_taken_away() -> None:
     """Goal: nothing of a mutant stays. How: two substitutes on one function, and an error."""
     original = Speaker.say
-    substitution = Substitution(Speaker, "say", louder)
+    substitution = Patch(Speaker, "say", louder)
     with pytest.raises(RuntimeError), substituted([substitution, substitution]):
         assert Speaker().say() == "plain!!"
         raise RuntimeError
@@ -140,7 +140,7 @@ OCCASIONS = {
         (
             Isolation(1, "n3", Direction.BOTH, None, 3.0),
             StoreLoss(3.9, "n2", 0.3),
-            Crash(3.9, "n1", Death.KILLED, 9.0),
+            Crash(3.9, "n1", CrashKind.KILLED, 9.0),
         ),
     ),
     "effect-applied-twice": (
@@ -151,7 +151,7 @@ OCCASIONS = {
     "lost-outbox-message": (
         WorldOptions(partitions=5, scenario=Scenario(load=replace(BUSY, kinds=(Kind.PROGRAM,)))),
         Budget(seconds=6),
-        (Isolation(3, "n1", Direction.BOTH, None, 3.0), Crash(3.8, "n2", Death.KILLED, 1.0)),
+        (Isolation(3, "n1", Direction.BOTH, None, 3.0), Crash(3.8, "n2", CrashKind.KILLED, 1.0)),
     ),
     "one-slot-too-many": (
         WorldOptions(scenario=Scenario(load=replace(BUSY, limits_seed=1))),
@@ -171,7 +171,7 @@ OCCASIONS = {
     "silence-is-health": (
         WorldOptions(partitions=3),
         Budget(seconds=12),
-        (Crash(2, "n2", Death.KILLED, 9.0), Crash(2, "n3", Death.KILLED, 9.0)),
+        (Crash(2, "n2", CrashKind.KILLED, 9.0), Crash(2, "n3", CrashKind.KILLED, 9.0)),
     ),
     "latest-without-condition": (
         WorldOptions(partitions=5, scenario=EAGER_SNAPSHOTS),
@@ -191,7 +191,7 @@ OCCASIONS = {
     "leaders-pile-up": (
         WorldOptions(partitions=MANY_PARTITIONS, scenario=Scenario(quiet_seconds=42)),
         Budget(seconds=7),
-        (Crash(1, "n2", Death.KILLED, 5.0),),
+        (Crash(1, "n2", CrashKind.KILLED, 5.0),),
     ),
     "older-copy-serves": (
         WorldOptions(scenario=Scenario(losses=Losses.STORE)),
@@ -206,7 +206,7 @@ OCCASIONS = {
     "import-short-file": (
         WorldOptions(partitions=3, scenario=EAGER_SNAPSHOTS),
         Budget(seconds=12),
-        (Crash(2, "n2", Death.KILLED, 8.5), ObjectTrouble(2, ObjectFault.SHORT, 0.6, 10)),
+        (Crash(2, "n2", CrashKind.KILLED, 8.5), ObjectTrouble(2, ObjectFault.SHORT, 0.6, 10)),
     ),
 }
 """Clusters and faults for the bugs that few random schedules reveal."""

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from restate_node.runtime.simulated.streams import Streams
+from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.sim.faults.budget import QUIET, Budget
 from restate_node.sim.faults.nemesis import (
     LONG_SECONDS,
@@ -28,7 +28,7 @@ HOSTS = ("n1", "n2", "n3")
 
 
 def schedules(scenario: Scenario) -> list[tuple[Fault, ...]]:
-    return [plan_all(Streams(seed), HOSTS, Budget(), scenario) for seed in SEEDS]
+    return [plan_all(RandomStreams(seed), HOSTS, Budget(), scenario) for seed in SEEDS]
 
 
 def test_a_seed_has_one_scenario_and_seeds_have_all() -> None:
@@ -82,13 +82,13 @@ def test_disks_fill_up_in_some_schedule_and_nothing_breaks_in_a_quiet_one() -> N
     """Goal: some schedule fills a disk, and a quiet one has no faults. How: search the plans."""
     assert any(isinstance(fault, FullDisk) for plan in schedules(Scenario()) for fault in plan)
     scenario = Scenario(snapshots=SnapshotPolicy(), losses=Losses.STORE)
-    assert plan_all(Streams(1), HOSTS, QUIET, scenario) == ()
+    assert plan_all(RandomStreams(1), HOSTS, QUIET, scenario) == ()
 
 
 def test_one_kind_of_fault_does_not_move_the_others() -> None:
     """Goal: a seed can be narrowed down. How: the schedule with and without losses."""
     with_rot, without = (
-        plan_all(Streams(5), HOSTS, Budget(), Scenario(losses=losses))
+        plan_all(RandomStreams(5), HOSTS, Budget(), Scenario(losses=losses))
         for losses in (Losses.ROT, Losses.NONE)
     )
     assert [fault for fault in with_rot if not isinstance(fault, Rot)] == list(without)

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
+from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.services import SimServiceOptions
-from restate_node.runtime.simulated.streams import Streams
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.load import Kind, Load, choose_load
@@ -102,7 +102,7 @@ def test_one_kind_alone(seed: int, kind: Kind) -> None:
 
 def test_loads_differ() -> None:
     """Goal: each kind comes up, and runs without invocations, too. How: many choices."""
-    loads = [choose_load(Streams(seed).stream("load")) for seed in range(1, 60)]
+    loads = [choose_load(RandomStreams(seed).stream("load")) for seed in range(1, 60)]
     assert None in loads
     some = [load for load in loads if load is not None]
     assert {kind for load in some for kind in load.kinds} == set(ALL)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.sim.faults.injection import carry_out
@@ -52,7 +52,7 @@ def test_a_node_that_ends_by_itself_is_reported_and_started_again() -> None:
 
 def test_a_crash_is_no_finding() -> None:
     """Goal: ordered deaths are expected. How: kill the node, start it again."""
-    history, findings = live((Crash(2.0, "n1", Death.KILLED, 0.5),), 3.0)
+    history, findings = live((Crash(2.0, "n1", CrashKind.KILLED, 0.5),), 3.0)
     assert [event.reason for event in history.of(NodeEnded)] == ["killed"]
     assert [event.node for event in history.of(NodeReady)] == ["n1#1", "n1#2"]
     assert findings == []

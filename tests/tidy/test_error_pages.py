@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from restate_node.cluster.metadata_cache import ForeignCluster
-from restate_node.cluster.metadata_sync import Superseded
+from restate_node.cluster.metadata_cache import ClusterMismatchError
+from restate_node.cluster.metadata_sync import NodeSupersededError
 from restate_node.node.boot import BootError
 from restate_node.node.marker import MarkerError
 from restate_node.protocol.joining import JoinRefused
@@ -26,7 +26,7 @@ from restate_node.roles.metadata_server.participant import WrongStorage
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.sockets.certificates import CertificateError
-from restate_node.runtime.real.sockets.front_address import AddressUnusable
+from restate_node.runtime.real.sockets.listen_address import BindError
 from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.execution.scopes import BadScope
 from tests.tidy.error_texts import LEFT_OUT, error_texts, text_of
@@ -43,18 +43,18 @@ MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
     ("restate_node/",): (
         START,
         (
-            AddressUnusable,
+            BindError,
             BootError,
             CannotStart,
             CertificateError,
             CorruptMetadata,
-            ForeignCluster,
+            ClusterMismatchError,
             IdentityKeyError,
             JoinRefused,
             MarkerError,
             UnsupportedFormat,
             RefuseStart,
-            Superseded,
+            NodeSupersededError,
             WrongStorage,
         ),
     ),

@@ -45,7 +45,7 @@ LIVE_READERS = {
     # Each reload runs them, or builds them again.
     "node/reloading/": ("",),
     "protocol/access/": ("auth.",),
-    "runtime/real/signed_tokens.py": ("auth.jwt.",),
+    "runtime/real/jwt_verifier.py": ("auth.jwt.",),
     "types/options/": ("",),
 }
 """The code that reads reloaded options, and the beginnings of their keys. Add a reader only after

@@ -13,7 +13,7 @@ from restate_node.protocol.partition.rows.outbox_table import OutboxMessage, wri
 from restate_node.protocol.partition.rows.promise_table import decode_promise
 from restate_node.protocol.partition.rows.queue_table import decode_waiting, write_inbox
 from restate_node.protocol.partition.rows.tables import CorruptTable, StateOwner
-from restate_node.runtime.real.services.http2_client import Http2Client, Http2Violation
+from restate_node.runtime.real.services.http2_client import Http2Client, Http2ProtocolError
 from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.wal import Envelope, TruncateOutbox
@@ -52,7 +52,7 @@ DECODERS: dict[str, tuple[Callable[[bytes], object], tuple[type[Exception], ...]
     "greetings": (decode_handshake, (MalformedFrame,)),
     "metadata": (decode_any, (CodecError,)),
     "manifests": (lambda data: parse_manifest(MANIFEST.decode(), data[1:]), (BadManifest,)),
-    "HTTP/2": (http2, (Http2Violation,)),
+    "HTTP/2": (http2, (Http2ProtocolError,)),
     "invocations": (lambda data: decode_invocation(INVOCATION, data), (CorruptTable,)),
     "journal keys": (lambda data: decode_entry(data, bytes(20)), (CorruptTable,)),
     "journal values": (lambda data: decode_entry(SAMPLES[4], data), (CorruptTable,)),

@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from restate_node.runtime.trust import client_context
+from restate_node.runtime.trust_store import client_context
 from tests.access.guarded_node import WITHIN_S, token, wait_for_line, write_tokens
 from tests.process.node_processes import http
 from tests.promises.test_typescript_page import node_js

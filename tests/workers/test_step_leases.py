@@ -16,7 +16,7 @@ from restate_node.application.steps import runner
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.roles.worker.leader import step_results
 from restate_node.runtime import step_context
-from restate_node.runtime.simulated.hosts import Death, current_incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
 from restate_node.sim.workers.dialing import SimDialer
 from restate_node.workers.presence import Presence
 from tests.streams.readers import all_of, text_of
@@ -139,7 +139,7 @@ async def test_a_restarted_node_waits_for_its_workers(lab):
 
 
 @pytest.mark.parametrize(
-    ("death", "within_s"), [(Death.KILLED, LEASE_S + 1), (Death.POWER_LOST, 15)]
+    ("death", "within_s"), [(CrashKind.KILLED, LEASE_S + 1), (CrashKind.POWER_LOST, 15)]
 )
 @in_lab
 async def test_a_lease_expires(lab, death, within_s):
@@ -504,7 +504,7 @@ async def test_a_job_that_kills_its_worker_is_isolated(lab, with_node):
     while not calls.done():
         await asyncio.sleep(0.1)
         if crashes and crashes[-1].alive:
-            lab.world.loop.kill(crashes[-1], Death.KILLED)
+            lab.world.loop.kill(crashes[-1], CrashKind.KILLED)
             if with_node:
                 lab.world.kill("node-1")
                 await lab.world.cluster(1)

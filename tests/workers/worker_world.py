@@ -12,7 +12,7 @@ from restate_node.application.client import LinkedIngress, sdk_client
 from restate_node.application.kept_link import KeptLink
 from restate_node.application.node import EmbeddedNode
 from restate_node.node.linking.port import WorkersPort
-from restate_node.runtime.simulated.hosts import Death, Incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sim.workers.dialing import SimDialer, open_port
 from restate_node.types.log.replication import ReplicationProperty
@@ -40,11 +40,11 @@ class WorkerProcess:
         await self.run(self.link.close())
 
     def kill(self) -> None:
-        self.loop.kill(self.life, Death.KILLED)
+        self.loop.kill(self.life, CrashKind.KILLED)
 
     def vanish(self) -> None:
         """Its machine loses its power."""
-        self.loop.kill(self.life, Death.POWER_LOST)
+        self.loop.kill(self.life, CrashKind.POWER_LOST)
 
 
 class WorkerWorld(NodeWorld):

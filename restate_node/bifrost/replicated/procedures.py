@@ -29,7 +29,7 @@ from restate_node.bifrost.loglet import LogletUnavailable
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
 from restate_node.bifrost.replicated.transfer_time import ReadPatience, transfer_s
 from restate_node.fabric.fabric import Fabric, ReplyType
-from restate_node.fabric.fanout import Answers, ask_each
+from restate_node.fabric.fanout import ResponseIterator, ask_each
 from restate_node.protocol.log.loglet_runs import span
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.repair import (
@@ -174,7 +174,7 @@ class Procedures:
 
     def _ask_all(
         self, request: msgspec.Struct, reply: type[ReplyType]
-    ) -> Answers[PlainNodeId, ReplyType]:
+    ) -> ResponseIterator[PlainNodeId, ReplyType]:
         nodes = self._nodes.effective
         return ask_each(self._fabric, nodes, request, reply, timeout_s=ROUND_TIMEOUT_S)
 

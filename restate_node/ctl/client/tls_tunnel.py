@@ -26,7 +26,7 @@ from restate_node.ctl.client.address import Address
 from restate_node.ctl.settings import Credentials
 from restate_node.runtime.real.resolver import open_connection
 from restate_node.runtime.tasks import task_group
-from restate_node.runtime.trust import with_usual_trust
+from restate_node.runtime.trust_store import with_usual_trust
 
 PIECE_BYTES_MAX: Final = 256 * 1024
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from restate_node.node.diagnosing.own_facts import option_texts
 from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.runtime.log_buffer import RECENT_LINES
 from restate_node.runtime.real.control_plane.handlers import PageHandler
-from restate_node.runtime.recent_lines import RECENT_LINES
 from restate_node.types.diagnosis.facts import Details
 from restate_node.types.options.settings import HIDDEN, ValueKind, walk
 

@@ -19,7 +19,7 @@ from restate_node.node.config.loading import LoadedConfig, load_config
 from restate_node.node.config.sources import read_text
 from restate_node.node.reloading.reloader import ConfigFile
 from restate_node.runtime.ports import Disk, StoreError
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.types.nodes import Role
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.embedding import FABRIC_SOCKET, EmbeddedOptions

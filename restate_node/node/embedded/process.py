@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.access.gate import Gate
+from restate_node.access.auth_middleware import Authenticator
 from restate_node.node.boot import BootError
 from restate_node.node.embedded.directory import (
     make_durable,
@@ -52,9 +52,9 @@ from restate_node.node.serving.port_security import PortSecurity
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.host.process_locks import is_locked
-from restate_node.runtime.real.sockets.data_plane import LonePlane
-from restate_node.runtime.real.sockets.front_address import AddressUnusable
+from restate_node.runtime.real.sockets.data_plane import LoopbackTransport
 from restate_node.runtime.real.sockets.link_sockets import accept_links, accept_starter
+from restate_node.runtime.real.sockets.listen_address import BindError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.telemetry import LineFormat, configure, log_uncaught_exceptions
 from restate_node.runtime.watch import first_change, revisions
@@ -128,7 +128,7 @@ class _Embedded:
         prepare_process(memory_bytes)
         await _wait_for_ports(config)
         settings, security = first_settings(options), PortSecurity(options)
-        plane = LonePlane(str(options.advertised_address))
+        plane = LoopbackTransport(str(options.advertised_address))
         node = build_node(options, plane, memory_bytes)
         node.workers.schemes += (APPLICATION_URI,)
         if options.checks_tokens:
@@ -175,7 +175,7 @@ class _Embedded:
         node.tasks.spawn(TaskKind.BACKGROUND, "leases", _check_former_processes(node, self._home))
         if given is not None:
             remember_run(node.ports.disk, given)
-        apis = LinkApis(node, Gate("ingress", node.clock, node.ports.meters))
+        apis = LinkApis(node, Authenticator("ingress", node.clock, node.ports.meters))
         self._links.serve(Serving(apis, RunningCode(node), runs_with))
 
     async def _end(self, node: Node, *, lingers: bool) -> None:
@@ -189,7 +189,7 @@ async def _wait_for_ports(config: EmbeddedConfig) -> None:
             try:
                 address.check_free()
                 break
-            except AddressUnusable as error:
+            except BindError as error:
                 if not polls_left:
                     remedy = f"stop what uses it, or change {PORT_ARGUMENTS[name]}="
                     raise StartError(f"{error}; {remedy}") from None

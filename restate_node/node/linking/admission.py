@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from restate_node.access.audit import Change, audited
+from restate_node.access.audit import AuditRecord, audited
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.linking.discovering import discover_worker
 from restate_node.node.linking.session import Credentials, NotAdmitted
@@ -147,7 +147,7 @@ class Admission:
         if self._registry.has(decide):
             return
         address = candidate.credentials.address
-        change = Change(caller.name, address, "workers", "register_worker", [candidate.uri])
+        change = AuditRecord(caller.name, address, "workers", "register_worker", [candidate.uri])
         with audited(change):
             try:
                 await self._registry.change(decide)

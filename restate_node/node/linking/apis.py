@@ -5,14 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from restate_node.access.gate import Denied, Gate
+from restate_node.access.auth_middleware import AccessDenied, Authenticator
 from restate_node.node.node import Node
 from restate_node.node.serving.http_ports import ADMIN_MODULE
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.runtime.asgi import TICKET, WHOLE_BODY, AsgiApplication, Scope
 from restate_node.runtime.link.requests import answer_with, respond
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.runtime.real.late import LateApplication
+from restate_node.runtime.real.lazy import LazyApplication
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.nodes import Role
 
@@ -22,7 +22,7 @@ NO_ADMIN: Final = "this node lacks the role admin: connect to nodes that have it
 class LinkApis:
     """The interfaces of a node that is ready. Callers abort the stream afterwards."""
 
-    def __init__(self, node: Node, gate: Gate) -> None:
+    def __init__(self, node: Node, gate: Authenticator) -> None:
         self.node = node
         self.gate = gate
         self._ingress = ingress_api(node, gate)
@@ -46,7 +46,7 @@ class LinkApis:
             respond(stream, 501, NO_ADMIN)
             return
         if self._admin is None:
-            self._admin = LateApplication(ADMIN_MODULE, partial(_admin_api, self.node, self.gate))
+            self._admin = LazyApplication(ADMIN_MODULE, partial(_admin_api, self.node, self.gate))
         await answer_with(self._admin, scope, stream)
 
     async def metrics(self, scope: Scope, stream: LinkStream) -> None:
@@ -61,13 +61,13 @@ class LinkApis:
         """Answer with a refusal unless the caller has the role."""
         try:
             self.gate.visit(scope).require(role)
-        except Denied as denied:
+        except AccessDenied as denied:
             respond(stream, denied.status, str(denied))
             return True
         return False
 
 
-def _admin_api(node: Node, gate: Gate) -> AsgiApplication:
+def _admin_api(node: Node, gate: Authenticator) -> AsgiApplication:
     from restate_node.node.serving.admin_api import admin_api
 
     return admin_api(node, gate)

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.linking.admission import Candidate
 from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
 from restate_node.node.linking.session import Credentials, LinkSession, NotAdmitted
@@ -171,7 +171,7 @@ class LinkGuest:
         while idle_polls < 2 and not stream.is_over:
             await asyncio.sleep(IDLE_POLL_S)
             idle_polls, before = 0, idle_polls
-            with suppress(Unanswered):
+            with suppress(LeaderTimeout):
                 idle_polls = 0 if await stored.has_work(self._own_services()) else before + 1
         respond(stream, 200)
 

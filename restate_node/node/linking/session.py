@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.linking.apis import LinkApis
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.asgi import Scope
@@ -234,7 +234,7 @@ class LinkSession:
                 lambda partition: StoreStepResult(partition, invocation, holder.uri, step, value),
                 StepResultStored,
             )
-        except Unanswered:
+        except LeaderTimeout:
             return paths.NOT_NOW
         except (ValueError, OverflowError, RpcFailure):
             return paths.REFUSED

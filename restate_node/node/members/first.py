@@ -16,15 +16,11 @@ from restate_node.node.members.setup import (
 from restate_node.node.members.supervisor import MemberSupervisor
 from restate_node.protocol.member_plan import MemberPlan, plan_members
 from restate_node.runtime.processes import ChildProcess
-from restate_node.runtime.real.host.core_limit import usable_cores
+from restate_node.runtime.real.host.cpu_limit import usable_cores
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.processes import RealProcesses
 from restate_node.runtime.real.sockets.data_plane import DataPlane
-from restate_node.runtime.real.sockets.front_address import (
-    AddressUnusable,
-    ListenAddress,
-    free_port,
-)
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.ports import PORT_MAX
 
@@ -49,7 +45,7 @@ def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
             return f"member {number} cannot have the port {port}: change bind-port"
         try:
             ListenAddress(options.bind_ip, port).check_free()
-        except AddressUnusable as error:
+        except BindError as error:
             return f"member {number}: {error}; stop what uses it, or change bind-port"
     return None
 

@@ -34,12 +34,12 @@ from restate_node.node.reloading.changes import with_reloaded
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.node.serving.ingress_api import ingress_server
 from restate_node.node.serving.port_security import PortSecurity
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.http.server import HttpServer, PortSharing
 from restate_node.runtime.real.loop import run
-from restate_node.runtime.real.processes import Inheritance
-from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.runtime.steps import run_steps
+from restate_node.runtime.real.processes import InheritedState
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.terminal import print_any_text
 from restate_node.types.cluster.metadata import MetadataKind
@@ -60,7 +60,7 @@ logger = structlog.get_logger(__name__)
 
 def main() -> int:
     """Serve until the first member says to stop. Returns the exit code."""
-    inherited = Inheritance.receive()
+    inherited = InheritedState.receive()
     settings: MemberSettings = inherited.settings
     structlog.contextvars.clear_contextvars()
     structlog.contextvars.bind_contextvars(member=inherited.number + 1)
@@ -76,7 +76,7 @@ def main() -> int:
         return EXIT_FAILED
 
 
-async def _serve(inherited: Inheritance, settings: MemberSettings) -> int:
+async def _serve(inherited: InheritedState, settings: MemberSettings) -> int:
     options, memory_bytes = settings.options, settings.memory_bytes
     prepare_process(memory_bytes)
     security = PortSecurity(options)
@@ -117,7 +117,7 @@ class _FurtherMember:
         router.serve(ReadMemberMetrics, read_metrics)
         router.serve(DrainRequests, self._end_requests)
 
-    async def serve_clients(self, inherited: Inheritance, security: PortSecurity) -> None:
+    async def serve_clients(self, inherited: InheritedState, security: PortSecurity) -> None:
         node = self._node
         await node.ready.until(bool)
         structlog.contextvars.bind_contextvars(node=str(node.cache.me))

@@ -55,7 +55,9 @@ assert CHECK_INTERVAL_S + ANSWER_TIMEOUT_S <= CHECK_S_MAX, "all silence of a mem
 
 
 class _Member:
-    """One process of a further member; see `Supervised`. With `leaving`, it runs only to retire."""
+    """One process of a further member; see `SupervisedProcess`. With `leaving`, it runs only to
+    retire.
+    """
 
     def __init__(
         self,

@@ -52,11 +52,11 @@ def read_key_set(options: NodeOptions) -> bytes:
 
 def checked_key_set(options: JwtOptions, key_set: bytes) -> bytes:
     """Return the key set. Raises ValueError if it has keys, but none for the algorithms."""
-    from restate_node.runtime.real.signed_tokens import TokenVerifier
+    from restate_node.runtime.real.jwt_verifier import JwtVerifier
 
     if not key_set:
         raise ValueError("it is empty")
-    TokenVerifier(options, key_set)
+    JwtVerifier(options, key_set)
     return key_set
 
 

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 import msgspec
 
-from restate_node.access.gate import Gates
+from restate_node.access.auth_middleware import Authenticators
 from restate_node.protocol.access.keyring import Keyring
 from restate_node.protocol.access.unknown_credentials import UnknownCredentialCache, key_digest
 from restate_node.runtime.meters import Meters
@@ -47,7 +47,7 @@ class LiveSettings:
         self.settings = Watch(Settings(options))
         self.options = options
         """Those of `settings`."""
-        self.gates = Gates(clock, meters)
+        self.gates = Authenticators(clock, meters)
         self.lacks_key = False
         """A token has named a key that the key set lacks. The task that fetches keys resets it."""
         self._unknown = UnknownCredentialCache()
@@ -82,9 +82,9 @@ class LiveSettings:
         known = [token.digest for token in settings.tokens]
         verify = None
         if auth.jwt.is_on:
-            from restate_node.runtime.real.signed_tokens import TokenVerifier
+            from restate_node.runtime.real.jwt_verifier import JwtVerifier
 
-            verifier = TokenVerifier(auth.jwt, settings.key_set, self._miss_key)
+            verifier = JwtVerifier(auth.jwt, settings.key_set, self._miss_key)
             known += map(key_digest, verifier.key_ids)
             verify = verifier.claims
         if auth.jwt.is_on and not settings.key_set:  # Keys that are not fetched are not revoked.

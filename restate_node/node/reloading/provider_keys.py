@@ -14,7 +14,7 @@ import structlog
 from msgspec.structs import replace
 
 from restate_node.node.reloading.live_settings import LiveSettings, Settings
-from restate_node.runtime.real.late import import_in_thread
+from restate_node.runtime.real.lazy import import_in_thread
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.diagnosis.facts import ProviderFacts
@@ -100,8 +100,8 @@ class ProviderKeys:
 
 async def _fetch(url: str) -> bytes:
     """Download the key set. Raises ValueError and TimeoutError."""
-    await import_in_thread("restate_node.runtime.real.key_download")
-    from restate_node.runtime.real.key_download import download_key_set
+    await import_in_thread("restate_node.runtime.real.jwks_download")
+    from restate_node.runtime.real.jwks_download import download_key_set
 
     async with asyncio.timeout(TIMEOUT_S):
         return await download_key_set(url)
@@ -109,12 +109,12 @@ async def _fetch(url: str) -> bytes:
 
 def _usable(options: JwtOptions, key_set: bytes) -> bytes:
     """The key set, or NO_KEYS. Raises ValueError if it is something else."""
-    from restate_node.runtime.real.signed_tokens import NoUsableKey, TokenVerifier
+    from restate_node.runtime.real.jwt_verifier import JwtVerifier, NoUsableKey
 
     if not key_set:
         raise ValueError("it is empty")
     try:
-        return key_set if TokenVerifier(options, key_set).has_keys else NO_KEYS
+        return key_set if JwtVerifier(options, key_set).has_keys else NO_KEYS
     except NoUsableKey:
         return NO_KEYS
 

@@ -36,8 +36,8 @@ from restate_node.node.reloading.key_files import (
 from restate_node.node.reloading.live_settings import LiveSettings, Settings
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.mounts import mounted_alone
-from restate_node.runtime.real.sockets.certificates import CertificateError, Certificates
-from restate_node.runtime.real.sockets.front_address import loopback_host
+from restate_node.runtime.real.sockets.certificates import CertificateError, CertificateStore
+from restate_node.runtime.real.sockets.listen_address import loopback_host
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.options.choices import AuthMode
@@ -215,7 +215,7 @@ def _settings(options: NodeOptions, known: Settings, rejected: list[str]) -> Set
     Raises ConfigError and CertificateError.
     """
     if options.tls != known.options.tls and options.has_tls:
-        Certificates(options.tls)
+        CertificateStore(options.tls)
     has_tokens = tokens_file(options) == tokens_file(known.options)
     has_keys = (key_set_file(options), options.auth.jwt.algorithms) == (
         key_set_file(known.options),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlsplit
 
-from restate_node.access.gate import Gate
+from restate_node.access.auth_middleware import Authenticator
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.node.node import Node
 from restate_node.node.replays import replay_checks
@@ -48,7 +48,7 @@ OPERATOR_CHARACTERS_MAX = 128
 """Of the name that `restatectl` claims: each invocation that it changes stores it."""
 
 
-def admin_api(node: Node, gate: Gate | None = None) -> AsgiApplication:
+def admin_api(node: Node, gate: Authenticator | None = None) -> AsgiApplication:
     """The admin API of a node that is ready, by default behind the gate of the admin port."""
     registry, admin = _registry(node), node.parts.admin
     listed = InvocationList(node.parts.calls, node.cache.partition_table, node.cluster_format)

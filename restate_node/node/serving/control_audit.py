@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.message import Message
 
-from restate_node.access.audit import TEXT_CHARACTERS_MAX, Change, audited
+from restate_node.access.audit import TEXT_CHARACTERS_MAX, AuditRecord, audited
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.real.control_plane.application import SENDER, RequestSender
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, UnaryHandler
@@ -85,7 +85,7 @@ class ControlAudit:
     @contextmanager
     def _audited(self, method: str, request: Message) -> Generator[None]:
         sender, targets = SENDER.get(), list(_fields(request))
-        change = Change(self._name_of(sender), sender.address, "restatectl", method, targets)
+        change = AuditRecord(self._name_of(sender), sender.address, "restatectl", method, targets)
         change.details |= claims_of(sender)
         if getattr(request, "dry_run", False) or (method in POLLED and self._is_repeated(change)):
             yield
@@ -102,7 +102,7 @@ class ControlAudit:
                 raise
             change.result = "ok"
 
-    def _is_repeated(self, change: Change) -> bool:
+    def _is_repeated(self, change: AuditRecord) -> bool:
         (last, at_s), now_s = self._polled, self._clock.monotonic()
         call = change.who, change.address, change.what, change.targets, dict(change.details)
         self._polled = call, now_s

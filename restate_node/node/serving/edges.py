@@ -1,6 +1,6 @@
 """What the fabric port of a node serves over HTTP: pages and gRPC methods.
 
-Only `/health` is there from the start. The metrics and the methods are `Late`.
+Only `/health` is there from the start. The metrics and the methods are `Lazy`.
 """
 
 from __future__ import annotations
@@ -13,13 +13,9 @@ from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
 from restate_node.runtime.ports import Disk
-from restate_node.runtime.real.control_plane.handlers import (
-    AnyHandler,
-    Page,
-    PageHandler,
-)
+from restate_node.runtime.real.control_plane.handlers import AnyHandler, PageHandler, PlainResponse
 from restate_node.runtime.real.disk import RealDisk
-from restate_node.runtime.real.late import Late
+from restate_node.runtime.real.lazy import Lazy
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.rocksdb.store import RocksStore
 from restate_node.types.nodes import Role
@@ -67,20 +63,20 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
 
         return page_of(node, watchdog)
 
-    late_metrics = Late(METRICS_MODULE, build_metrics)
+    late_metrics = Lazy(METRICS_MODULE, build_metrics)
 
-    async def health() -> Page:
+    async def health() -> PlainResponse:
         status = 200 if node.disk_watch.has_room else 503
-        return Page(status, "application/json", handlers.health_json())
+        return PlainResponse(status, "application/json", handlers.health_json())
 
-    async def metrics() -> Page:
+    async def metrics() -> PlainResponse:
         render = await late_metrics.get()
         return await render()
 
     return {"/health": health, "/metrics": metrics}
 
 
-def methods(node: Node, handlers: NodeCtl, audit: ControlAudit) -> Late[Sequence[AnyHandler]]:
+def methods(node: Node, handlers: NodeCtl, audit: ControlAudit) -> Lazy[Sequence[AnyHandler]]:
     """gRPC on the fabric port."""
 
     def build() -> Sequence[AnyHandler]:
@@ -88,4 +84,4 @@ def methods(node: Node, handlers: NodeCtl, audit: ControlAudit) -> Late[Sequence
 
         return [audit.around(handler) for handler in grpc_handlers(node, handlers)]
 
-    return Late(METHODS_MODULE, build)
+    return Lazy(METHODS_MODULE, build)

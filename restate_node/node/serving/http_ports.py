@@ -18,10 +18,10 @@ from restate_node.runtime.real.http.server import (
     PortSharing,
     options_within,
 )
-from restate_node.runtime.real.late import LateApplication
+from restate_node.runtime.real.lazy import LazyApplication
 from restate_node.runtime.real.processes import RealProcesses
-from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.runtime.real.sockets.tls import TlsPort
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.tls import ServerTls
 from restate_node.types.monitoring import metrics
 
 ADMIN_MODULE: Final = "restate_node.node.serving.admin_api"
@@ -33,7 +33,7 @@ def main_ingress_server(
     node: Node,
     address: ListenAddress,
     socket_path: Path | None = None,
-    tls: TlsPort | None = None,
+    tls: ServerTls | None = None,
     further: RealProcesses | None = None,
 ) -> HttpServer:
     """The port of the ingress, for a node that is ready. It shares its connections with the
@@ -59,7 +59,7 @@ def admin_server(
     node: Node,
     address: ListenAddress,
     socket_path: Path | None = None,
-    tls: TlsPort | None = None,
+    tls: ServerTls | None = None,
 ) -> HttpServer:
     """The port of the admin API, for a node that is ready."""
     admin = node.live.options.admin
@@ -70,7 +70,7 @@ def admin_server(
         memory=node.memory,
     )
     options = options_within(open_files_max() // ADMIN_PART, limits)
-    application = LateApplication(ADMIN_MODULE, partial(_admin_application, node))
+    application = LazyApplication(ADMIN_MODULE, partial(_admin_application, node))
     server = HttpServer(
         "admin API", application, _admin_error, address, socket_path, options, tls=tls
     )

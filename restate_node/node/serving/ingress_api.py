@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from restate_node.access.gate import Gate
+from restate_node.access.auth_middleware import Authenticator
 from restate_node.node.node import Node
 from restate_node.node.stop_times import StopTimes
 from restate_node.roles.http_ingress.answers import error_answer
@@ -22,11 +22,11 @@ from restate_node.runtime.real.http.server import (
     HttpServer,
     HttpServerOptions,
     PortSharing,
-    StopNotices,
+    ShutdownHooks,
     options_within,
 )
-from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.runtime.real.sockets.tls import TlsPort
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.tls import ServerTls
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
 
@@ -35,7 +35,7 @@ RECORD_OVERHEAD_BYTES: Final = 256 * 1024
 READERS_SHARE_MAX: Final = 0.75
 
 
-def ingress_api(node: Node, gate: Gate | None = None) -> Ingress:
+def ingress_api(node: Node, gate: Authenticator | None = None) -> Ingress:
     """The application of a node that is ready, by default behind the gate of the ingress port."""
     live, parts, rng = node.live, node.parts, node.ports.stream()
     cluster_format, tracer = node.cluster_format, node.ports.tracer
@@ -100,7 +100,7 @@ def ingress_server(
     node: Node,
     address: ListenAddress | None,
     socket_path: Path | None = None,
-    tls: TlsPort | None = None,
+    tls: ServerTls | None = None,
     sharing: PortSharing | None = None,
 ) -> HttpServer:
     """The server, with the arguments of `HttpServer`."""
@@ -121,7 +121,7 @@ def ingress_server(
         address,
         socket_path,
         options_within(open_files_max(), limits),
-        notices=StopNotices(ingress.begin_stop, ingress.stop_waiting),
+        notices=ShutdownHooks(ingress.begin_stop, ingress.stop_waiting),
         tls=tls,
         sharing=sharing,
     )

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from restate_node.access.audit import Refusals
+from restate_node.access.audit import DenialLog
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.protocol.access.principals import ANONYMOUS, Denial
 from restate_node.protocol.peer_verification import are_allowed
 from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
-from restate_node.runtime.real.sockets.certificates import Certificates
-from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.runtime.real.sockets.tls import TlsCalls, TlsPort
+from restate_node.runtime.real.sockets.certificates import CertificateStore
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.tls import ClientTls, ServerTls
 from restate_node.types.cluster.cluster_secret import secret_of
 from restate_node.types.diagnosis.facts import SecurityFacts
 from restate_node.types.options.choices import AuthMode, TlsMode
@@ -47,27 +47,27 @@ class PortSecurity:
         if options.workers.bind_port is not None:
             self._modes["workers"] = options.workers.tls_mode or options.tls.mode
         is_off = set(self._modes.values()) == {TlsMode.OFF}
-        self.certificates = None if is_off else Certificates(options.tls)
+        self.certificates = None if is_off else CertificateStore(options.tls)
 
-    def nodes_port(self) -> TlsPort | None:
+    def nodes_port(self) -> ServerTls | None:
         """The TLS settings of the port for nodes and operators."""
         mode, certificates = self._tls.mode, self.certificates
         if certificates is None or mode is TlsMode.OFF:
             return None
         allowed = partial(are_allowed, patterns=self._tls.allowed_subject_names)
-        return TlsPort(
+        return ServerTls(
             lambda: certificates.newest.for_nodes,
             mode is TlsMode.REQUIRE,
             allowed if self._tls.require_client_auth else None,
         )
 
-    def clients_port(self, name: str) -> TlsPort | None:
+    def clients_port(self, name: str) -> ServerTls | None:
         """The TLS settings of the port `admin`, `ingress` or `workers`."""
         mode, certificates = self._modes[name], self.certificates
         if certificates is None or mode is TlsMode.OFF:
             return None
         is_for_workers = name == "workers"
-        return TlsPort(
+        return ServerTls(
             lambda: (
                 certificates.newest.for_workers
                 if is_for_workers
@@ -119,7 +119,7 @@ class PortSecurity:
         )
 
     def admission(
-        self, now_s: Callable[[], float], refusals: Refusals | None = None
+        self, now_s: Callable[[], float], refusals: DenialLog | None = None
     ) -> IsAdmitted | None:
         """Decides which callers may use the control plane. None: every caller that TLS accepts."""
         secret = self._secret
@@ -148,12 +148,12 @@ class PortSecurity:
             return "certificate"
         return "cluster-secret" if self._secret and self._secret.is_required else ANONYMOUS
 
-    def calls(self) -> TlsCalls | None:
+    def calls(self) -> ClientTls | None:
         """The TLS settings for connections to other nodes."""
         certificates = self.certificates
         if certificates is None or self._tls.mode is TlsMode.OFF:
             return None
-        return TlsCalls(
+        return ClientTls(
             lambda: certificates.newest.calling,
             self._tls.mode is TlsMode.REQUIRE,
             partial(are_allowed, patterns=self._tls.allowed_subject_names),

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.runtime.real.host.service_manager import ServiceManager
+from restate_node.runtime.real.host.systemd import SystemdNotifier
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 
 
-def report_readiness(manager: ServiceManager, tasks: TaskCenter, listening: asyncio.Event) -> None:
+def report_readiness(manager: SystemdNotifier, tasks: TaskCenter, listening: asyncio.Event) -> None:
     """Report start and stop to the service manager. `listening` is set when the ports for clients
     accept connections.
     """

@@ -20,9 +20,9 @@ from restate_node.runtime.link.websocket import WebSocketPipe
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.http2_codes import ErrorCode, FrameType
 from restate_node.runtime.real.services.http2_client import PREFACE
-from restate_node.runtime.real.sockets.front import Front, FrontOptions
-from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.runtime.real.sockets.tls import TlsPort
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.port_multiplexer import MultiplexerOptions, PortMultiplexer
+from restate_node.runtime.real.sockets.tls import ServerTls
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.workers.link import MAGIC
 
@@ -31,12 +31,14 @@ FILES_PART: Final = 3
 WRONG_PORT: Final = b"this is the port for workers: send calls to the ingress port\n"
 
 
-async def serve_workers(node: Node, address: ListenAddress, tls: TlsPort | None) -> None:
+async def serve_workers(node: Node, address: ListenAddress, tls: ServerTls | None) -> None:
     """Open the port of a node that is ready. Returns when it listens."""
     port = WorkersPort(node, min(GUESTS_MAX, open_files_max() // FILES_PART))
-    options = FrontOptions(unidentified_max=STRANGERS_MAX)
+    options = MultiplexerOptions(unidentified_max=STRANGERS_MAX)
     accept_other = partial(_accept_other, Tunnels(port))
-    front = Front(address, partial(_accept_link, port), accept_other, options, MAGIC, tls=tls)
+    front = PortMultiplexer(
+        address, partial(_accept_link, port), accept_other, options, MAGIC, tls=tls
+    )
     node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
     node.tasks.spawn(TaskKind.INGRESS, "workers port", front.run())
     await front.started.wait()

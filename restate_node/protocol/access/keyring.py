@@ -5,7 +5,7 @@ is verified once, and then looked up in the same way.
 
 Invariant: tokens that are not accepted take a bounded amount of memory.
 
-Driven by `access.gate`. A change of the options or keys makes a new keyring.
+Driven by `access.auth_middleware`. A change of the options or keys makes a new keyring.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
 
 The roles invoke and serve each have a scope of their own: one never limits or widens the other.
 
-Driven by `access.gate`.
+Driven by `access.auth_middleware`.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ only if both hold:
   * no partition works without the missing nodes: each one needs one of them as its leader, as its
     sequencer, or for the copies of its records.
 
-Driven by `cluster.contact`.
+Driven by `cluster.isolation_monitor`.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ ITEMS_IN_TURN_MAX: Final = 500
 async def with_callers(
     controls: InvocationControl, action: BatchAction, rows: Sequence[ChainRow]
 ) -> dict[str, ChainRow]:
-    """These rows and those of the retained invocations above them, by id. Raises Unanswered."""
+    """These rows and those of the retained invocations above them, by id. Raises LeaderTimeout."""
     known = {row.id: row for row in rows}
     for _ in range(DEPTH_MAX):
         above = dict.fromkeys(row.caller(action) for row in rows)
@@ -44,7 +44,7 @@ async def with_callers(
 
 
 async def read_row(controls: InvocationControl, id: str) -> ChainRow | None:
-    """None for an invocation that is not retained. Raises Unanswered."""
+    """None for an invocation that is not retained. Raises LeaderTimeout."""
     found = await controls.columns_of(parse_id_text(id), CHAIN_COLUMNS)
     if found is None:
         return None
@@ -59,7 +59,7 @@ async def with_journals(
     rows: list[ChainRow],
 ) -> dict[str, Result]:
     """Apply a method of `restarts` to each row, and read the journals that it needs. Returns the
-    results by id. Raises Unanswered.
+    results by id. Raises LeaderTimeout.
     """
     results: dict[str, Result] = {}
     for some in portions(rows):

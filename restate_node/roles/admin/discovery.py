@@ -13,18 +13,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
+    BufferedResponse,
     EndpointAddress,
     FailureCause,
-    Fetched,
     RequestHead,
     ServiceError,
     ServiceTransport,
     fetch,
 )
 from restate_node.runtime.services import HttpVersion as TransportVersion
-from restate_node.runtime.steps import run_steps
 from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.execution.schema import Deployment, HttpVersion, ProtocolMode
 from restate_node.wire.endpoint_manifest import ACCEPT, BadManifest, parse_manifest_in_steps
@@ -129,7 +129,9 @@ async def discover(
     )
 
 
-async def _ask(transport: ServiceTransport, address: EndpointAddress, head: RequestHead) -> Fetched:
+async def _ask(
+    transport: ServiceTransport, address: EndpointAddress, head: RequestHead
+) -> BufferedResponse:
     try:
         async with asyncio.timeout(DISCOVERY_TIMEOUT_S):
             return await _fetch(transport, address, head)
@@ -156,7 +158,7 @@ def _other_version(address: EndpointAddress) -> tuple[str, str]:
 
 async def _fetch(
     transport: ServiceTransport, address: EndpointAddress, head: RequestHead
-) -> Fetched:
+) -> BufferedResponse:
     """Ask a deployment for its manifest. Raises ServiceError."""
     for pause_s in PAUSES_OF_FUNCTIONS_S if is_arn(address.uri) else PAUSES_S:
         try:

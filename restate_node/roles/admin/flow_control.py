@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 import structlog
 
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.rule_book import DeleteRule, PutRule, delete_rules, put_rules
@@ -48,7 +48,7 @@ class FlowControl:
     """All methods raise NotUpgraded. Changes of rules also raise MetadataError and CodecError."""
 
     def __init__(
-        self, rules: RuleStore, metadata: MetadataCache, calls: PartitionCalls, clock: Clock
+        self, rules: RuleStore, metadata: MetadataCache, calls: PartitionClient, clock: Clock
     ) -> None:
         self._rules = rules
         self._metadata = metadata
@@ -71,7 +71,7 @@ class FlowControl:
         return await self._change(lambda book: delete_rules(book, deletes))
 
     async def pause(self, queue: bytes, is_paused: bool) -> None:
-        """Pause or resume a queue, if it exists. Raises Unanswered."""
+        """Pause or resume a queue, if it exists. Raises LeaderTimeout."""
         self._check_format()
         key = partition_key_of_id(RawInvocationId(queue))
         await self._calls.call(key, lambda number: PauseQueue(number, queue, is_paused), Proposed)
@@ -89,7 +89,7 @@ class FlowControl:
         try:
             async with asyncio.timeout(SYNC_S_MAX):
                 await self._calls.call(partition.key_range.start, lambda _: request, RulesSynced)
-        except (TimeoutError, Unanswered):
+        except (TimeoutError, LeaderTimeout):
             logger.warning("new rules not applied yet", partition=partition.id, version=version)
 
     def _check_format(self) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from xxhash import xxh3_128_intdigest
 
-from restate_node.cluster.partition_calls import OutcomeUnknown, PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown, PartitionClient
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
@@ -72,7 +72,7 @@ class InvocationControl:
 
     def __init__(
         self,
-        calls: PartitionCalls,
+        calls: PartitionClient,
         rng: random.Random,
         cluster_format: ClusterFormat = ALL_FEATURES,
     ) -> None:
@@ -81,10 +81,10 @@ class InvocationControl:
         self._rng = rng
 
     async def control(self, request: ControlRequest) -> ControlReply:
-        """The result of the operation. Raises Unanswered."""
+        """The result of the operation. Raises LeaderTimeout."""
         links = self._cluster_format.has(Feature.RESTARTS)
         if request.key is not None and not links:
-            raise Unanswered(NOT_UPGRADED)
+            raise LeaderTimeout(NOT_UPGRADED)
         key = partition_key_of_id(request.invocation)
         new = None
         if request.control is ControlAction.RESTART_AS_NEW:
@@ -120,7 +120,7 @@ class InvocationControl:
     async def preview(
         self, invocation: RawInvocationId, last_entry: int = 0, step: str | None = None
     ) -> RestartPreview | None:
-        """The checks of a restart. None until all nodes can make them. Raises Unanswered."""
+        """The checks of a restart. None until all nodes can make them. Raises LeaderTimeout."""
         if not self._cluster_format.has(Feature.OPEN_RESTARTS):
             return None
         return await self._calls.call(
@@ -133,7 +133,7 @@ class InvocationControl:
         self, invocation: RawInvocationId, columns: tuple[str, ...]
     ) -> dict[str, Any] | None:
         """A row of `sys_invocation`; None for an unknown invocation. Actions depend on it, so the
-        leader first confirms that it still leads. Raises Unanswered.
+        leader first confirms that it still leads. Raises LeaderTimeout.
         """
         table = SYS_INVOCATION
         read = partial(
@@ -144,7 +144,7 @@ class InvocationControl:
         return dict(zip(columns, rows[0], strict=True)) if rows else None
 
     async def calls_of(self, invocation: RawInvocationId) -> list[tuple[int, str, str]]:
-        """Index, callee and target of each call and send in a journal. Raises Unanswered."""
+        """Index, callee and target of each call and send in a journal. Raises LeaderTimeout."""
         columns = ("index", "invoked_id", "invoked_target")
         read = partial(ReadRows, table=SYS_JOURNAL.name, invocation=invocation, columns=columns)
         key = partition_key_of_id(invocation)
@@ -166,7 +166,7 @@ class InvocationControl:
         return xxh3_128_intdigest(identity + (request.key or "").encode())
 
     async def standing_of(self, invocation: RawInvocationId) -> PinnedService | None:
-        """None for an unknown invocation. Raises Unanswered."""
+        """None for an unknown invocation. Raises LeaderTimeout."""
         table: SqlTable = SYS_INVOCATION_STATUS
         rows = await self._calls.call(
             partition_key_of_id(invocation),

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocation_filters import (
@@ -42,12 +42,12 @@ _HAS_FAILED: Final[Mapping[Status | None, bool]] = {
 class InvocationList:
     """Reads the partitions one after the other."""
 
-    calls: PartitionCalls
+    calls: PartitionClient
     table: Watch[PartitionTable]
     formats: ClusterFormat
 
     async def newest(self, selection: Selection, limit: int) -> list[SelectedRow]:
-        """The newest first, with the tracebacks of their failures. Raises Unanswered."""
+        """The newest first, with the tracebacks of their failures. Raises LeaderTimeout."""
         condition = selection.condition(self.formats())
         rows = await self.selected(condition, limit, Reading.NEWEST_FIRST, whole_failures=True)
         failed = [index for index, row in enumerate(rows) if row.completion_failure]
@@ -58,7 +58,7 @@ class InvocationList:
     async def selected(
         self, condition: Condition, limit: int, reading: Reading, *, whole_failures: bool = False
     ) -> list[SelectedRow]:
-        """The first rows in the order of `reading`. Raises Unanswered."""
+        """The first rows in the order of `reading`. Raises LeaderTimeout."""
         selection = condition.selection
         assert not selection.where, "only the engine can evaluate SQL"
 

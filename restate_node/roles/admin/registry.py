@@ -31,10 +31,10 @@ from restate_node.protocol.schema_registration import (
     deployment_at,
 )
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import ServiceTransport
-from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import VALUE_BYTES_MAX

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.schedules.cron_dialects import step_objection
 from restate_node.protocol.schedules.definition import (
@@ -92,9 +92,9 @@ class ScheduleRefused(Exception):
 
 
 class ScheduleControl(msgspec.Struct, frozen=True):
-    """All methods raise ScheduleRefused, or Unanswered if the result is unknown."""
+    """All methods raise ScheduleRefused, or LeaderTimeout if the result is unknown."""
 
-    calls: PartitionCalls
+    calls: PartitionClient
     handlers: Handlers
     cluster_format: ClusterFormat
     clock: Clock
@@ -186,7 +186,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
             return AttachInvocation(partition, invocation, wait=False)
 
         key = partition_key_of_id(invocation)
-        with suppress(TimeoutError, Unanswered):
+        with suppress(TimeoutError, LeaderTimeout):
             async with asyncio.timeout(ARRIVAL_S_MAX):
                 for tries in count():
                     found = await self.calls.call(key, attach, AttachReply)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.partition_calls import (
-    CallPatience,
+from restate_node.cluster.partition_client import (
+    CallTimeouts,
+    LeaderTimeout,
     LeaderView,
-    PartitionCalls,
-    Unanswered,
+    PartitionClient,
 )
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import CachedClusterFormat
@@ -23,14 +23,14 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
 
-PATIENCE: Final = CallPatience(unanswered_s=10.0, pause_s=0.05, pause_s_max=0.05)
+PATIENCE: Final = CallTimeouts(unanswered_s=10.0, pause_s=0.05, pause_s_max=0.05)
 
 
 class StatePatcher:
     """Sends patches from this node; any number at once."""
 
     def __init__(self, metadata: MetadataCache, leaders: LeaderView, fabric: Fabric) -> None:
-        self._calls = PartitionCalls(metadata, leaders, fabric, PATIENCE)
+        self._calls = PartitionClient(metadata, leaders, fabric, PATIENCE)
         self._cluster_format = CachedClusterFormat(lambda: metadata.nodes.value)
 
     async def patch(
@@ -41,9 +41,9 @@ class StatePatcher:
         expected_version: str | None,
         scope: str | None = None,
     ) -> Lsn:
-        """The LSN at which it is committed. Raises Unanswered, OutcomeUnknown."""
+        """The LSN at which it is committed. Raises LeaderTimeout, OutcomeUnknown."""
         if scope is not None and not self._cluster_format.has(Feature.SCOPES):
-            raise Unanswered(NOT_UPGRADED)
+            raise LeaderTimeout(NOT_UPGRADED)
         proposed = await self._calls.call(
             partition_key_of_key(key, scope),
             lambda partition: PatchState(

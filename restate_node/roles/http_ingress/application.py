@@ -21,8 +21,8 @@ from typing import Final, assert_never
 import structlog
 from msgspec.structs import replace
 
-from restate_node.access.gate import Denied, Gate, Visit
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.access.auth_middleware import AccessDenied, AuthContext, Authenticator
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.http_ingress.answers import (
     JSON,
     Headers,
@@ -67,7 +67,7 @@ from restate_node.roles.http_ingress.submission import (
 )
 from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
 from restate_node.runtime.asgi import Receive, Scope, Send
-from restate_node.runtime.memory_budget import MemoryBudget, Share
+from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
@@ -129,7 +129,7 @@ class Ingress:
         spans: RequestSpans | None = None,
         cut_off: Callable[[], str | None] = lambda: None,
         *,
-        gate: Gate,
+        gate: Authenticator,
         streams: StreamRoutes,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
@@ -194,15 +194,15 @@ class Ingress:
                     await _send_in_pieces(answer.body, send)
                 else:
                     await send({"type": "http.response.body", "body": answer.body})
-            except Unanswered as error:
+            except LeaderTimeout as error:
                 logger.info("response incomplete", path=request.raw_path[:200], reason=str(error))
             except TimeoutError:
                 logger.info("response not read by the client", path=request.raw_path[:200])
 
     async def _send_result(
-        self, invocation: RawInvocationId, result: LargeValue, send: Send, memory: Share
+        self, invocation: RawInvocationId, result: LargeValue, send: Send, memory: Reservation
     ) -> None:
-        """Send a large result while it is read. Raises TimeoutError, Unanswered."""
+        """Send a large result while it is read. Raises TimeoutError, LeaderTimeout."""
         await memory.hold(PIECE_BYTES_MAX)
         for number in range(result.pieces):
             async with self._memory.pieces.slot():
@@ -212,7 +212,7 @@ class Ingress:
                 await send({"type": "http.response.body", "body": piece, "more_body": more})
 
     async def _answer(
-        self, request: IngressRequest, receive: Receive, memory: Share
+        self, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> IngressResponse:
         """`memory` is for the body of the request, and then for that of the answer."""
         if request.method == "OPTIONS":
@@ -250,8 +250,10 @@ class Ingress:
 
     # ------------------------------------------------------------ roles
 
-    def _permitted_path(self, request: IngressRequest, visit: Visit) -> RequestPath:
-        """Parse the path. Only a caller that may invoke learns its faults; others get Denied."""
+    def _permitted_path(self, request: IngressRequest, visit: AuthContext) -> RequestPath:
+        """Parse the path. Only a caller that may invoke learns its faults; others get
+        AccessDenied.
+        """
         try:
             path = parse_path(request.raw_path, self._type_of)
         except Exception:
@@ -262,9 +264,10 @@ class Ingress:
         return path
 
     async def _is_in_reach(self, request: IngressRequest, invocation: RawInvocationId) -> bool:
-        """Check the service of an invocation. Raises Denied if the invocation belongs to a service
-        that the caller may not invoke. Its id is no secret, since many follow from keys. False if
-        it cannot be checked because there is no such invocation: one may begin at any moment.
+        """Check the service of an invocation. Raises AccessDenied if the invocation belongs to a
+        service that the caller may not invoke. Its id is no secret, since many follow from keys.
+        False if it cannot be checked because there is no such invocation: one may begin at any
+        moment.
         """
         visit = request.visit
         if visit is None or not visit.is_limited:
@@ -273,7 +276,7 @@ class Ingress:
         visit.require(AccessRole.INVOKE, service)
         return service is not None or not self._gate.is_enforcing
 
-    def _services_for(self, visit: Visit | None) -> Sequence[str]:
+    def _services_for(self, visit: AuthContext | None) -> Sequence[str]:
         """The health page is open, but the names of the services are not."""
         names = self._schema.value.service_names()
         if visit is None or visit.may(AccessRole.READ):
@@ -283,7 +286,7 @@ class Ingress:
     # ------------------------------------------------------------ calls
 
     async def _call(
-        self, path: CallPath, request: IngressRequest, receive: Receive, memory: Share
+        self, path: CallPath, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> IngressResponse:
         wanted = self._wanted(path, request)
         try:
@@ -337,7 +340,7 @@ class Ingress:
         return created if self._spans is None else self._spans.traced(created, request.client)
 
     async def _read_invocation(
-        self, wanted: CallRequest, request: IngressRequest, receive: Receive, memory: Share
+        self, wanted: CallRequest, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> Invocation:
         """Wait for the argument. A large one goes to the leader in pieces while it arrives."""
         body = request.body(receive, self._body_bytes_max(), memory)
@@ -351,7 +354,7 @@ class Ingress:
     # ------------------------------------------------------------ outcomes
 
     async def _named_in_body(
-        self, path: NamedInBodyPath, request: IngressRequest, receive: Receive, memory: Share
+        self, path: NamedInBodyPath, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> IngressResponse:
         name = parse_invocation_name(
             await request.body(receive, self._body_bytes_max(), memory).read()
@@ -362,7 +365,7 @@ class Ingress:
         return json_answer(200, {"invocationId": id_text(self._invocation_of(name))})
 
     async def _about(
-        self, path: InvocationPath, request: IngressRequest, receive: Receive, memory: Share
+        self, path: InvocationPath, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> IngressResponse:
         invocation = self._invocation_of(path.invocation)
         id_field = id_header(invocation)
@@ -484,7 +487,7 @@ def _refused_for(error: Exception, request: IngressRequest) -> Refused:
     match error:
         case Refused():
             return error
-        case Denied():
+        case AccessDenied():
             name, value = error.header
             return Refused(error.status, str(error), ((name.encode(), value.encode()),))
         case BadPath():

@@ -22,9 +22,9 @@ from typing import Final
 
 import structlog
 
-from restate_node.access.gate import Denied, Gate
+from restate_node.access.auth_middleware import AccessDenied, Authenticator
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.ingestion.calls import SHOWN_CHARACTERS_MAX, CallFactory
 from restate_node.protocol.ingestion.stream import IngestionStream
@@ -32,7 +32,7 @@ from restate_node.roles.http_ingress.grpc_call import GrpcCall
 from restate_node.roles.http_ingress.last_records import serve_last_records
 from restate_node.roles.http_ingress.requests import ClientLeft
 from restate_node.runtime.asgi import Scope
-from restate_node.runtime.memory_budget import MemoryBudget, Share
+from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.watch import Watch
@@ -75,7 +75,7 @@ class IngestionContext:
     options: Callable[[], IngestionOptions]
     metadata: MetadataCache
     handler_defaults: Watch[HandlerDefaults]
-    calls: PartitionCalls
+    calls: PartitionClient
     memory: MemoryBudget
     clock: Clock
     rng: Random
@@ -97,7 +97,7 @@ class IngestionService:
         """End all streams, because the node stops."""
         self._stopping.set()
 
-    async def serve(self, scope: Scope, call: GrpcCall, gate: Gate) -> None:
+    async def serve(self, scope: Scope, call: GrpcCall, gate: Authenticator) -> None:
         """Serve one call until it ends. All methods need the role invoke."""
         context, path = self._context, scope["path"]
         with suppress(ClientLeft), context.memory.share() as memory:
@@ -136,7 +136,12 @@ class _IngestionStream:
     """One stream."""
 
     def __init__(
-        self, context: IngestionContext, call: GrpcCall, memory: Share, gate: Gate, scope: Scope
+        self,
+        context: IngestionContext,
+        call: GrpcCall,
+        memory: Reservation,
+        gate: Authenticator,
+        scope: Scope,
     ) -> None:
         self._context = context
         self._gate = gate
@@ -158,7 +163,7 @@ class _IngestionStream:
         self._received = 0
         self._is_reading = True
         self._error: StreamError | None = None
-        self._denied: Denied | None = None
+        self._denied: AccessDenied | None = None
         self._logger = logger
 
     async def run(self, stopping: asyncio.Event) -> None:
@@ -199,7 +204,7 @@ class _IngestionStream:
             await self._read_requests()
         except StreamError as error:
             self._error = error
-        except Denied as denied:
+        except AccessDenied as denied:
             self._denied = denied
         self._is_reading = False
         self._changes.touch()
@@ -254,7 +259,9 @@ class _IngestionStream:
         self._changes.touch()
 
     def _check_caller(self) -> None:
-        """Check the token again, or raise Denied: a stream may outlive the token and the mode."""
+        """Check the token again, or raise AccessDenied: a stream may outlive the token and the
+        mode.
+        """
         visit = self._gate.visit(self._scope)
         visit.require(AccessRole.INVOKE)
         self._factory.set_caller(visit.name, partial(visit.require, AccessRole.INVOKE))
@@ -296,7 +303,7 @@ class _IngestionStream:
             try:
                 if not (await calls.call(key, lambda _: batch, IngestReply)).is_backlog_full:
                     return
-            except Unanswered as error:
+            except LeaderTimeout as error:
                 text = f"not confirmed in time: {error}; send the records again in a new stream"
                 raise StreamError(ErrorKind.UNAVAILABLE, text) from None
             await asyncio.sleep(BACKLOG_PAUSE_S)
@@ -304,15 +311,15 @@ class _IngestionStream:
         raise StreamError(ErrorKind.UNAVAILABLE, text)
 
 
-def _denial(gate: Gate, scope: Scope) -> tuple[StatusCode, str] | None:
+def _denial(gate: Authenticator, scope: Scope) -> tuple[StatusCode, str] | None:
     try:
         gate.visit(scope).require(AccessRole.INVOKE)
-    except Denied as denied:
+    except AccessDenied as denied:
         return _status(denied)
     return None
 
 
-def _status(denied: Denied) -> tuple[StatusCode, str]:
+def _status(denied: AccessDenied) -> tuple[StatusCode, str]:
     codes = {401: StatusCode.UNAUTHENTICATED, 503: StatusCode.UNAVAILABLE}
     return codes.get(denied.status, StatusCode.PERMISSION_DENIED), str(denied)
 

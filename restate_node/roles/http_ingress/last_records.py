@@ -13,10 +13,10 @@ from operator import attrgetter
 from typing import Final
 
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.ingestion.stream import producer_named
 from restate_node.roles.http_ingress.grpc_call import GrpcCall
-from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.memory_budget import Reservation
 from restate_node.runtime.tasks import task_group
 from restate_node.types.messages.grpc_status import StatusCode
 from restate_node.types.messages.ingestion import LastRecord, LastRecords, ReadLastRecords
@@ -27,7 +27,7 @@ TIMEOUT_S: Final = 45.0
 
 
 async def serve_last_records(
-    call: GrpcCall, memory: Share, metadata: MetadataCache, calls: PartitionCalls
+    call: GrpcCall, memory: Reservation, metadata: MetadataCache, calls: PartitionClient
 ) -> None:
     """Answer one call. Raises ClientLeft."""
     status, text = StatusCode.OK, ""
@@ -38,12 +38,12 @@ async def serve_last_records(
             else:
                 status = StatusCode.INVALID_ARGUMENT
                 text = f"send one uncompressed request with at most {PRODUCERS_MAX} producers"
-    except* (Unanswered, TimeoutError):
+    except* (LeaderTimeout, TimeoutError):
         status, text = StatusCode.UNAVAILABLE, "not all partitions have answered in time: retry"
     await call.end(status, text)
 
 
-async def _request(call: GrpcCall, memory: Share) -> bytes:
+async def _request(call: GrpcCall, memory: Reservation) -> bytes:
     """The body of the request; empty if it is too large."""
     body = bytearray()
     while not call.is_half_closed:
@@ -55,7 +55,7 @@ async def _request(call: GrpcCall, memory: Share) -> bytes:
 
 
 async def _last_records(
-    producer_ids: Sequence[str], metadata: MetadataCache, calls: PartitionCalls
+    producer_ids: Sequence[str], metadata: MetadataCache, calls: PartitionClient
 ) -> dict[str, LastRecord]:
     ids = {producer_named(producer_id): producer_id for producer_id in producer_ids}
     producers = tuple(ids)

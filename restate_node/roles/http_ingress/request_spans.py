@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.runtime.tracing import Attributes, Span, Step, Tracer, enter_trace
+from restate_node.runtime.tracing import Attributes, Span, SpanType, Tracer, enter_trace
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import Invocation
 from restate_node.types.execution.trace_context import InvocationTrace, parse_span_context
@@ -30,6 +30,6 @@ class RequestSpans(msgspec.Struct, frozen=True):
         socket: Attributes = {}
         if client is not None:
             socket = {"client.socket.address": client[0], "client.socket.port": client[1]}
-        span = Span(Step.INGRESS, call.id, call.target, own, parent, at_ms, at_ms, socket)
+        span = Span(SpanType.INGRESS, call.id, call.target, own, parent, at_ms, at_ms, socket)
         self.tracer.export(span)
         return replace(call, trace=InvocationTrace(own.child(self.rng.getrandbits(64)), own))

@@ -11,11 +11,11 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import parse_qsl
 
-from restate_node.access.gate import Visit
+from restate_node.access.auth_middleware import AuthContext
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import CallPath
 from restate_node.runtime.asgi import TICKET, WHOLE_BODY, Receive, Scope
-from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.memory_budget import Reservation
 from restate_node.types.cluster.access import CALLER_HEADER
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.scopes import parse_limit_key
@@ -67,7 +67,7 @@ class IngressRequest:
         "visit",
     )
 
-    def __init__(self, scope: Scope, visit: Visit | None = None) -> None:
+    def __init__(self, scope: Scope, visit: AuthContext | None = None) -> None:
         self._scope = scope
         self.visit = visit
         """None while no port checks tokens."""
@@ -153,7 +153,7 @@ class IngressRequest:
             raise _too_large(bytes_max)
         return body
 
-    def body(self, receive: Receive, bytes_max: int, memory: Share) -> RequestBody:
+    def body(self, receive: Receive, bytes_max: int, memory: Reservation) -> RequestBody:
         """The body, which is not read yet. Raises Refused if it will be too large."""
         announced = self.headers.get(b"content-length")
         if announced is not None and announced.isdigit() and int(announced) > bytes_max:
@@ -174,7 +174,7 @@ class RequestBody:
         "is_complete",
     )
 
-    def __init__(self, receive: Receive, bytes_max: int, memory: Share) -> None:
+    def __init__(self, receive: Receive, bytes_max: int, memory: Reservation) -> None:
         self._receive = receive
         self._bytes_max = bytes_max
         self._memory = memory

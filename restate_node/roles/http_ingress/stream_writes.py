@@ -13,7 +13,7 @@ from typing import Annotated, Final, TypeAlias, assert_never
 
 import msgspec
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.invocation.stream_cursor import on_one_line
 from restate_node.protocol.invocation.stream_writers import WRITERS_MAX
 from restate_node.roles.http_ingress.answers import IngressResponse, Refused, json_answer
@@ -57,7 +57,7 @@ _MASK, _BACKSLASH = b"\xff", b"\xfe"
 
 
 async def submit_write(
-    calls: PartitionCalls, invocation: RawInvocationId, secret: str, body: bytes
+    calls: PartitionClient, invocation: RawInvocationId, secret: str, body: bytes
 ) -> IngressResponse:
     """Pass the write to the leader. Raises Refused."""
     write, amendment, is_cancellable = _parse(body)
@@ -69,7 +69,7 @@ async def submit_write(
             ),
             WriteReply,
         )
-    except Unanswered as unanswered:
+    except LeaderTimeout as unanswered:
         text = f"the write was not confirmed: {unanswered}; send it again"
         raise Refused(503, text, ((b"retry-after", b"1"),)) from None
     match answer.status:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
@@ -28,7 +28,7 @@ from restate_node.roles.http_ingress.stream_addresses import StreamAddresses
 from restate_node.roles.http_ingress.stream_writes import submit_write
 from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
 from restate_node.runtime.asgi import Receive, Send
-from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.memory_budget import Reservation
 from restate_node.runtime.timeouts import Timeouts
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
@@ -48,7 +48,7 @@ VALID_DAYS_MAX: Final = 30
 class StreamContext:
     """What the routes need of their node."""
 
-    calls: PartitionCalls
+    calls: PartitionClient
     addresses: StreamAddresses
     cluster_format: ClusterFormat
     fingerprint: int
@@ -56,7 +56,7 @@ class StreamContext:
 
 
 class StreamRoutes:
-    """Those of one ingress. Its methods raise Refused, Denied and ClientLeft."""
+    """Those of one ingress. Its methods raise Refused, AccessDenied and ClientLeft."""
 
     def __init__(self, context: StreamContext) -> None:
         self._context = context
@@ -91,7 +91,11 @@ class StreamRoutes:
         return json_answer(200, content, (id_header(invocation),))
 
     async def at_address(
-        self, path: StreamAddressPath, request: IngressRequest, receive: Receive, memory: Share
+        self,
+        path: StreamAddressPath,
+        request: IngressRequest,
+        receive: Receive,
+        memory: Reservation,
     ) -> IngressResponse:
         """Read at a signed address, or write at that of an attempt."""
         allow(request, "GET", "POST")
@@ -191,7 +195,7 @@ class _Body:
         self.is_stuck = False
 
 
-async def _body_of_write(request: IngressRequest, receive: Receive, memory: Share) -> bytes:
+async def _body_of_write(request: IngressRequest, receive: Receive, memory: Reservation) -> bytes:
     try:
         body = request.whole_body(WRITE_BYTES_MAX)
         return body or await request.body(receive, WRITE_BYTES_MAX, memory).read()

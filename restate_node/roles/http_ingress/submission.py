@@ -19,12 +19,12 @@ from typing import Final, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.sticky_keys import StickyKeys
-from restate_node.runtime.memory_budget import SMALL_BYTES, Share
-from restate_node.runtime.piece_window import PieceWindow
+from restate_node.runtime.memory_budget import SMALL_BYTES, Reservation
 from restate_node.runtime.ports import Clock
+from restate_node.runtime.transfer_limiter import TransferLimiter
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import (
     Header,
@@ -104,7 +104,7 @@ class InvocationClient:
 
     def __init__(
         self,
-        calls: PartitionCalls,
+        calls: PartitionClient,
         clock: Clock,
         rng: random.Random,
         cluster_format: ClusterFormat = ALL_FEATURES,
@@ -115,7 +115,7 @@ class InvocationClient:
         self._clock = clock
         self._rng = rng
         self.keys = StickyKeys(calls.distance, rng, concurrency_limit)
-        self._window = PieceWindow()
+        self._window = TransferLimiter()
         self._cluster_format = cluster_format
 
     @property
@@ -159,7 +159,7 @@ class InvocationClient:
 
     async def send_argument(self, invocation: Invocation, rest: PieceReader) -> Invocation:
         """Send the argument in pieces; the invocation has its beginning. Returns the invocation to
-        submit. Raises Unanswered, and what the reading of the rest raises.
+        submit. Raises LeaderTimeout, and what the reading of the rest raises.
         """
         reference, pieces = await self._send_value(invocation.id, invocation.argument, rest)
         return replace(invocation, argument=reference, pieces=pieces)
@@ -176,7 +176,7 @@ class InvocationClient:
             ControlReply,
         )
         if answer.status is not ControlStatus.DONE:
-            raise Unanswered("the partition has already deleted the first pieces of the value")
+            raise LeaderTimeout("the partition has already deleted the first pieces of the value")
 
     async def _send_value(
         self, invocation: RawInvocationId, beginning: bytes, rest: PieceReader
@@ -204,7 +204,7 @@ class InvocationClient:
     async def read_result(
         self, invocation: RawInvocationId, result: LargeValue, number: int
     ) -> bytes:
-        """A piece of a large result. Raises Unanswered."""
+        """A piece of a large result. Raises LeaderTimeout."""
         read = await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: ReadPiece(partition, result.reference, number),
@@ -223,7 +223,7 @@ class InvocationClient:
         return self._calls.no_room(partition_key_of_id(invocation.id))
 
     async def submit(self, invocation: Invocation, *, wait: bool) -> SubmitReply:
-        """Submit an invocation. With `wait` the answer includes its outcome. Raises Unanswered.
+        """Submit an invocation. With `wait` the answer includes its outcome. Raises LeaderTimeout.
 
         The random seed tells the leader whether an existing invocation is this one, submitted
         before by a request whose answer was lost.
@@ -231,7 +231,7 @@ class InvocationClient:
         return await self._whole(invocation.id, await self._submit(invocation, wait=wait))
 
     def send(self, invocation: Invocation) -> Awaitable[SubmitReply]:
-        """Submit an invocation without waiting for its outcome. Raises Unanswered."""
+        """Submit an invocation without waiting for its outcome. Raises LeaderTimeout."""
         return self._submit(invocation, wait=False)
 
     def _submit(self, invocation: Invocation, *, wait: bool) -> Awaitable[SubmitReply]:
@@ -242,9 +242,9 @@ class InvocationClient:
             waits=wait,
         )
 
-    def call(self, invocation: Invocation, memory: Share) -> Awaitable[SubmitReply]:
+    def call(self, invocation: Invocation, memory: Reservation) -> Awaitable[SubmitReply]:
         """Submit an invocation and wait for its outcome. The caller reads a result in pieces with
-        `read_result`. Raises Unanswered.
+        `read_result`. Raises LeaderTimeout.
         """
         if len(invocation.argument) <= SMALL_BYTES or not self._cluster_format.has(
             Feature.ATTACH_BY_SEED
@@ -252,7 +252,7 @@ class InvocationClient:
             return self._submit(invocation, wait=True)
         return self._send_and_attach(invocation, memory)
 
-    async def _send_and_attach(self, invocation: Invocation, memory: Share) -> SubmitReply:
+    async def _send_and_attach(self, invocation: Invocation, memory: Reservation) -> SubmitReply:
         """Each round of a waiting submission sends the argument again. So a large argument is first
         submitted without waiting, and its memory is free afterwards if callers keep no reference to
         `invocation`.
@@ -265,14 +265,14 @@ class InvocationClient:
             return submitted
         attached = await self._attach(number, wait=True, random_seed=seed)
         if attached.outcome is None:
-            raise Unanswered("the invocation has ended, but its outcome is no longer kept")
+            raise LeaderTimeout("the invocation has ended, but its outcome is no longer kept")
         return SubmitReply(
             submitted.is_new, None, attached.outcome, attached.expires_at_ms, attached.large
         )
 
     async def attach(self, invocation: RawInvocationId, *, wait: bool) -> AttachReply:
         """The outcome of an invocation. With `wait` the answer comes when it has ended. Raises
-        Unanswered.
+        LeaderTimeout.
         """
         return await self._whole(invocation, await self._attach(invocation, wait=wait))
 
@@ -293,7 +293,9 @@ class InvocationClient:
             waits=wait,
         )
 
-    async def fetch(self, invocation: RawInvocationId, memory: Share, *, wait: bool) -> AttachReply:
+    async def fetch(
+        self, invocation: RawInvocationId, memory: Reservation, *, wait: bool
+    ) -> AttachReply:
         """As `attach`, but a stored outcome stays there until there is memory for it. The caller
         reads a result in pieces with `read_result`.
         """
@@ -304,11 +306,11 @@ class InvocationClient:
             async with asyncio.timeout(MEMORY_TIMEOUT_S):
                 await memory.hold(attached.large_outcome_bytes // OUTCOMES_PER_BODY)
         except TimeoutError:
-            raise Unanswered("other large payloads use the memory of this node") from None
+            raise LeaderTimeout("other large payloads use the memory of this node") from None
         return await self._attach(invocation, wait=wait)
 
     async def service_of(self, invocation: RawInvocationId) -> str | None:
-        """None for an unknown invocation. Raises Unanswered."""
+        """None for an unknown invocation. Raises LeaderTimeout."""
         table = SYS_INVOCATION_STATUS
         found = await self._calls.call(
             partition_key_of_id(invocation),
@@ -318,7 +320,7 @@ class InvocationClient:
         return found.rows[0][table.names.index("target_service_name")] if found.rows else None
 
     async def notify(self, invocation: RawInvocationId, signal: Entry) -> None:
-        """Send a signal to an invocation. Raises Unanswered."""
+        """Send a signal to an invocation. Raises LeaderTimeout."""
         await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: NotifyInvocation(partition, invocation, signal),

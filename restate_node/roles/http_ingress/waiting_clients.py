@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final, TypeVar
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.requests import ClientLeft
 from restate_node.runtime.asgi import Receive
@@ -59,7 +59,7 @@ class WaitingClients:
                 self._timer = self._loop.call_at(due_s, self._listen, due_s)
         try:
             return await request
-        except Unanswered as unanswered:
+        except LeaderTimeout as unanswered:
             raise _unconfirmed(unanswered, id_field) from None
         except asyncio.CancelledError:
             if (listener := self._listeners[task]) is not None and listener.done():
@@ -95,11 +95,11 @@ async def answered(request: Awaitable[_Answer], *headers: tuple[bytes, bytes]) -
     """The leader's answer to a request that nothing else interrupts. Raises Refused."""
     try:
         return await request
-    except Unanswered as unanswered:
+    except LeaderTimeout as unanswered:
         raise _unconfirmed(unanswered, *headers) from None
 
 
-def _unconfirmed(unanswered: Unanswered, *headers: tuple[bytes, bytes]) -> Refused:
+def _unconfirmed(unanswered: LeaderTimeout, *headers: tuple[bytes, bytes]) -> Refused:
     text = (
         f"not confirmed in time: {unanswered}; it may still happen. Ask again with the same "
         "idempotency key or workflow key, or attach by the id in x-restate-id"

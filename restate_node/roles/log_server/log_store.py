@@ -31,7 +31,7 @@ from restate_node.runtime.ports import (
     Clock,
     Disk,
     KeyValueStore,
-    StoreDamaged,
+    StoreCorrupted,
     StoreError,
     StoreOptions,
 )
@@ -168,7 +168,7 @@ class LogStore:
         disk.remove_tree(COMPLETE_COPY)
         try:
             return LogStore(disk.open_store(DIRECTORY, STORE_OPTIONS))
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             raise StoreError(f"{error}: {REPLACE_ADVICE}") from error
 
     def load(self, loglet: LogletId) -> LogletState:
@@ -274,7 +274,7 @@ class LogStore:
         try:
             await scrub(self.store, METADATA, clock)
             await scrub(self.store, DATA, clock, self.sound_run)
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             self.damage.note_files(error)
             raise
 
@@ -341,7 +341,7 @@ class LogStore:
     def _get(self, family: str, key: bytes) -> bytes | None:
         try:
             return self.store.get(family, key)
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             self.damage.note_files(error)
             raise
 
@@ -358,7 +358,7 @@ class LogStore:
             return self.store.scan(
                 DATA, start, end, rows_max=rows_max, reverse=reverse, keys_only=keys_only
             )
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             self.damage.note_files(error)
             raise
 

@@ -38,7 +38,7 @@ from restate_node.roles.log_server.log_store import (
 )
 from restate_node.roles.log_server.salvage import Salvage
 from restate_node.roles.log_server.writer import BUSY_PAUSE_S, Writer
-from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreDamaged, StoreError
+from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreCorrupted, StoreError
 from restate_node.types.ids import LogletId
 
 NEW_COPY: Final = f"{DIRECTORY}-new"
@@ -61,7 +61,7 @@ async def rewrite(
         _check_space(disk)
         async with store.writing_directly:
             await _replace(store, writer, disk, _pages(store, is_gapless))
-    except (StoreDamaged, CorruptStore) as error:
+    except (StoreCorrupted, CorruptStore) as error:
         raise Unrepaired(f"its seals are damaged ({error}): {REPLACE_ADVICE}") from None
     finally:
         await disk.discard(NEW_COPY)

@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import Final
 
 from restate_node.roles.log_server.log_store import DATA, Rows, position_of, run_key, tail_of_row
-from restate_node.runtime.ports import KeyValueStore, StoreDamaged
+from restate_node.runtime.ports import KeyValueStore, StoreCorrupted
 from restate_node.types.ids import LogletId
 from restate_node.types.log.offsets import OFFSET_MAX, OLDEST_OFFSET, LogletOffset
 
@@ -89,7 +89,7 @@ class Salvage:
     def _scan(self, first: int, rows_max: int) -> Rows | None:
         """The rows from this offset on; None if the scan meets damage."""
         start, end = run_key(self._loglet, first), run_key(self._loglet, OFFSET_MAX + 1)
-        with suppress(StoreDamaged):
+        with suppress(StoreCorrupted):
             return self._store.scan(
                 DATA, start, end, rows_max=rows_max, bytes_max=PAGE_BYTES_MAX, cached=False
             )
@@ -98,7 +98,7 @@ class Salvage:
     def _get(self, offset: int) -> Rows | None:
         """The row, if it exists. None if the read meets damage."""
         key = run_key(self._loglet, offset)
-        with suppress(StoreDamaged):
+        with suppress(StoreCorrupted):
             value = self._store.get(DATA, key)
             return [] if value is None else [(key, value)]
         return None

@@ -24,7 +24,7 @@ from restate_node.protocol.log.storage_start import (
     decide_start,
 )
 from restate_node.roles.log_server.log_store import DIRECTORY, REPLACE_ADVICE, LogStore
-from restate_node.runtime.ports import Clock, StoreDamaged
+from restate_node.runtime.ports import Clock, StoreCorrupted
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.data_format import UnsupportedFormat, objection
 from restate_node.types.ids import GenerationalNodeId
@@ -179,7 +179,7 @@ def _marker(store: LogStore) -> StorageMarker | None:
         if (raw := store.marker()) is None:
             return None
         marker = decode_marker(raw)
-    except (ValueError, StoreDamaged) as error:
+    except (ValueError, StoreCorrupted) as error:
         raise CannotStart(f"the log store is damaged ({error}): {REPLACE_ADVICE}") from None
     if (reason := objection(marker.format)) is not None:
         raise UnsupportedFormat(f"the log store of this node has {reason}")

@@ -29,7 +29,7 @@ from restate_node.runtime.full_disk import FULL_PAUSE_S
 from restate_node.runtime.ports import (
     KeyValueStore,
     StoreBusy,
-    StoreDamaged,
+    StoreCorrupted,
     StoreError,
     StoreFull,
     WriteBatch,
@@ -64,7 +64,7 @@ class Writer:
         self,
         store: KeyValueStore,
         on_failure: Callable[[StoreError], None],
-        on_damage: Callable[[StoreDamaged], None] = lambda _: None,
+        on_damage: Callable[[StoreCorrupted], None] = lambda _: None,
     ) -> None:
         self._store = store
         self._on_damage = on_damage
@@ -168,7 +168,7 @@ class Writer:
         self._syncing_since_s = self._loop.time()
         try:
             await self._store.sync()
-        except (StoreFull, StoreDamaged) as error:
+        except (StoreFull, StoreCorrupted) as error:
             self._written = syncing + self._written
             self._pause(error)
             return
@@ -181,8 +181,8 @@ class Writer:
             self._bytes -= staged.size_bytes
             staged.on_durable(True)
 
-    def _pause(self, error: StoreFull | StoreDamaged) -> None:
-        if isinstance(error, StoreDamaged):  # a compaction has met it
+    def _pause(self, error: StoreFull | StoreCorrupted) -> None:
+        if isinstance(error, StoreCorrupted):  # a compaction has met it
             self._on_damage(error)
         elif not self.is_paused:
             logger.warning("log server waiting for disk space", reason=str(error))
@@ -220,7 +220,7 @@ class Writer:
         except StoreBusy:
             self._staged = staged
             return
-        except (StoreFull, StoreDamaged) as error:
+        except (StoreFull, StoreCorrupted) as error:
             self._staged = staged
             self._pause(error)
             return

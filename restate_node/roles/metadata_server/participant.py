@@ -33,7 +33,7 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache
+from restate_node.cluster.metadata_cache import KEY_OF, ClusterMismatchError, MetadataCache
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
@@ -61,10 +61,10 @@ from restate_node.roles.metadata_server.storage import (
     RaftStorage,
     StorageMark,
 )
+from restate_node.runtime.cooperative import start_steps
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock, Disk, StoreError
-from restate_node.runtime.steps import start_steps
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import (
@@ -162,7 +162,7 @@ class Participant:
 
     async def open(self) -> None:
         """Open the database, and run its replica. Raises StoreError, CorruptMetadata, WrongStorage,
-        ForeignCluster.
+        ClusterMismatchError.
         """
         storage = await when_there_is_space(lambda: RaftStorage.open(self._disk))
         stored = storage.load()
@@ -248,7 +248,7 @@ class Participant:
                 yield
                 if self._last_applied[kind] is not blob:
                     return
-        except (CodecError, ForeignCluster) as error:
+        except (CodecError, ClusterMismatchError) as error:
             logger.warning("stored metadata unusable", kind=kind.name, reason=str(error))
 
     # ------------------------------------------------------------ standing

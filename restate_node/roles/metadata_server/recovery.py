@@ -22,7 +22,7 @@ from typing import Final, assert_never
 
 import msgspec
 
-from restate_node.cluster.metadata_cache import KEY_OF, ForeignCluster, MetadataCache
+from restate_node.cluster.metadata_cache import KEY_OF, ClusterMismatchError, MetadataCache
 from restate_node.protocol.metadata_kv import MetadataKv, decode_command, encode_command
 from restate_node.protocol.raft import recovery
 from restate_node.protocol.raft.ready import RestoredState
@@ -98,7 +98,7 @@ def newest_copies(
                 continue
             if kind is MetadataKind.NODES_CONFIGURATION:
                 cache.check_cluster(decode_nodes_configuration(blob))
-        except (CodecError, ForeignCluster) as error:
+        except (CodecError, ClusterMismatchError) as error:
             raise RecoveryRefused(f"the copy of {KEY_OF[kind]} is not usable: {error}") from None
         newest[kind] = blob
     return newest

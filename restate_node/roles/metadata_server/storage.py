@@ -28,18 +28,18 @@ import structlog
 
 from restate_node.protocol.raft.ready import Ready, RestoredState
 from restate_node.protocol.raft.recovery import GroupRecovery
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.full_disk import FULL_PAUSE_S
 from restate_node.runtime.ports import (
     Disk,
     KeyValueStore,
     StoreBusy,
-    StoreDamaged,
+    StoreCorrupted,
     StoreError,
     StoreFull,
     StoreOptions,
     WriteBatch,
 )
-from restate_node.runtime.steps import run_steps
 from restate_node.types.cluster.metadata_kv import ClusterIdentity
 from restate_node.types.cooperative import pause_if_large
 from restate_node.types.ids import PlainNodeId
@@ -127,7 +127,7 @@ class RaftStorage:
         """Open or create the database. Raises StoreError."""
         try:
             return RaftStorage(disk.open_store(DIRECTORY, StoreOptions((STATE, LOG))))
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             raise StoreError(f"{error}: {REPLACE_ADVICE}") from error
 
     # ------------------------------------------------------------ reading
@@ -139,7 +139,7 @@ class RaftStorage:
         self._check_complete()
         try:
             return self._load()
-        except (msgspec.MsgspecError, StoreDamaged) as error:
+        except (msgspec.MsgspecError, StoreCorrupted) as error:
             raise CorruptMetadata(
                 f"the metadata server's database cannot be read ({error}): {REPLACE_ADVICE}"
             ) from None

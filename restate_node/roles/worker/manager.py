@@ -46,7 +46,7 @@ from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
 from restate_node.roles.worker.snapshots.offers import Offers
 from restate_node.roles.worker.snapshots.taking import remove_leftovers
-from restate_node.runtime.ports import StoreDamaged
+from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import jittered
@@ -233,7 +233,7 @@ class PartitionManager:
         requests = self.processor(request.partition).work.requests
         try:
             HANDLERS[request.__class__](requests, request, reply)
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             raise _lost_to(error) from None
 
     async def _serve_create_snapshot(self, _: Peer, request: CreateSnapshot) -> SnapshotCreated:
@@ -272,7 +272,7 @@ class PartitionManager:
             began_s = clock.monotonic()
             try:
                 page = self.processor(request.partition).work.read_rows(request)
-            except StoreDamaged as error:
+            except StoreCorrupted as error:
                 raise _lost_to(error) from None
             budget.spend(clock.monotonic() - began_s)
             if request.table in TABLES_WITH_VALUES:
@@ -288,7 +288,7 @@ class PartitionManager:
         for read in request.reads:
             await budget.room_for(PAGE_S_MAX)
             began_s = clock.monotonic()
-            with suppress(RpcFailure, StoreDamaged):  # another node leads it now, or soon
+            with suppress(RpcFailure, StoreCorrupted):  # another node leads it now, or soon
                 if (at_ms := self.processor(read.partition).work.read_bound(read)) is not None:
                     times_ms[read.partition] = at_ms
             budget.spend(clock.monotonic() - began_s)
@@ -369,6 +369,6 @@ class PartitionManager:
         )
 
 
-def _lost_to(damage: StoreDamaged) -> RpcFailure:
+def _lost_to(damage: StoreCorrupted) -> RpcFailure:
     """Damage ends the term, and the caller repeats its request at the next leader."""
     return RpcFailure(RpcCode.CONNECTION_LOST, str(damage))

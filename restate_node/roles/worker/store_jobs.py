@@ -16,7 +16,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 import msgspec
 
 from restate_node.protocol.partition.rows.tables import CorruptTable
-from restate_node.runtime.ports import Disk, StoreDamaged, StoreError
+from restate_node.runtime.ports import Disk, StoreCorrupted, StoreError
 from restate_node.runtime.processes import Coprocess, ProcessEnded
 from restate_node.runtime.watch import Watch
 from restate_node.types.archives.backups import BackupError
@@ -57,7 +57,7 @@ class JobFailure(msgspec.Struct, frozen=True, array_like=True, tag="failure"):
 
     @classmethod
     def of(cls, error: Exception) -> JobFailure:
-        if isinstance(error, StoreDamaged | CorruptTable):
+        if isinstance(error, StoreCorrupted | CorruptTable):
             return cls(str(error), Cause.DAMAGE)
         return cls(str(error), Cause.MACHINE if isinstance(error, StoreError) else Cause.RECORD)
 

@@ -6,7 +6,7 @@
 
 botocore looks for credentials once, when it creates a client, and a client that got none never has
 any. A machine that has just booted may not answer that first question, or may get its role later.
-So our sessions give each client `FoundCredentials`, which look again:
+So our sessions give each client `LazyCredentials`, which look again:
 
     none found         at the next request, but not within a pause that grows
     refused: expired   once for that request, since a tool may have renewed the profile's file
@@ -14,7 +14,7 @@ So our sessions give each client `FoundCredentials`, which look again:
 Clients with keys from the node's own configuration never look.
 
 Everything here runs on the loop of an `AwsThread`. Driven by `objects.s3_client` and
-`services.function_clients`.
+`services.lambda_clients`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, TypeAlias
 
-from restate_node.runtime.trust import with_usual_trust
+from restate_node.runtime.trust_store import with_usual_trust
 from restate_node.types.backoff import Backoff
 
 PAUSE_SECONDS_MIN: Final = 0.5
@@ -41,7 +41,7 @@ Credentials: TypeAlias = Any
 """The library has no types that describe them."""
 
 
-class FoundCredentials:
+class LazyCredentials:
     """Credentials that botocore may find later, or replace."""
 
     method = "found"
@@ -135,7 +135,7 @@ def open_session(profile: str | None) -> Session:
     region = region_of(os.environ, session.get_scoped_config())
     session.set_config_variable("region", region)
     search = session.get_component("credential_provider").load_credentials
-    credentials = FoundCredentials(search)
+    credentials = LazyCredentials(search)
 
     async def on_answer(response: Any, attempts: int, **_: Any) -> float | None:
         """Seconds to the next attempt; None: there is none."""

@@ -8,7 +8,7 @@ another thread. Only complete results and pieces of bytes cross between the two 
     node's loop     start(activity) ─┐                     ┌─ Future of the result
     thread's loop                    └─ await activity ────┘
 
-Driven by `runtime.real.objects.s3_client` and `runtime.real.services.functions`.
+Driven by `runtime.real.objects.s3_client` and `runtime.real.services.lambda_transport`.
 """
 
 from __future__ import annotations

@@ -39,9 +39,9 @@ from restate_node.runtime.ports import (
     StoreOptions,
     Write,
 )
-from restate_node.runtime.real.courtesy import Courtesy
 from restate_node.runtime.real.direct_io import supports_direct_io
-from restate_node.runtime.real.file_pieces import make_directory, sync_directory, write_piece
+from restate_node.runtime.real.file_writes import make_directory, sync_directory, write_piece
+from restate_node.runtime.real.io_throttle import IoThrottle
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.rocksdb.store import RocksStore, store_error
 from restate_node.runtime.real.threads import finish_in_thread, in_own_thread
@@ -60,7 +60,7 @@ class RealDisk:
         self,
         base: Path,
         memory: StoreMemory | None = None,
-        courtesy: Courtesy | None = None,
+        courtesy: IoThrottle | None = None,
         *,
         direct_io: bool = True,
     ) -> None:
@@ -70,7 +70,7 @@ class RealDisk:
         self._base = base.absolute()
         self._direct_io = direct_io
         self.memory = memory or StoreMemory()
-        self.courtesy = courtesy or Courtesy()
+        self.courtesy = courtesy or IoThrottle()
         self._lock_descriptor: int | None = None
         self._stores: WeakValueDictionary[str, RocksStore] = WeakValueDictionary()
         with _mapped_errors(f"create data directory {base}"):

@@ -43,8 +43,8 @@ class RealProcesses:
         data_plane: DataPlane,
         stop_timeout_s: float = 2.5,
     ) -> None:
-        """`module` runs as `__main__`, and gets `settings` from `Inheritance.receive`. A child that
-        is asked to stop is killed after `stop_timeout_s`.
+        """`module` runs as `__main__`, and gets `settings` from `InheritedState.receive`. A child
+        that is asked to stop is killed after `stop_timeout_s`.
         """
         self._stop_timeout_s = stop_timeout_s
         self._module = module
@@ -111,7 +111,7 @@ class _RealChild:
 
 
 @dataclass(frozen=True, slots=True)
-class Inheritance:
+class InheritedState:
     """What a child gets from its parent."""
 
     settings: Any
@@ -120,7 +120,7 @@ class Inheritance:
     channel: SocketChannel
 
     @classmethod
-    def receive(cls) -> Inheritance:
+    def receive(cls) -> InheritedState:
         """Call it once, at the start of the child. Log lines then have the parent's context."""
         end = socket.socket(fileno=os.dup(sys.stdin.fileno()))
         settings, number, slots, log_context = pickle.loads(end.recv(_INHERITANCE_BYTES_MAX))

@@ -9,8 +9,8 @@ it waits while the process is paused, and is dropped if the process is dead.
 
 The connection keeps the guarantees of TCP: frames arrive whole and in order, once or not at all,
 and none is lost in the middle. When a connection breaks, a prefix of the frames in flight arrives.
-Its end (`End`) travels in the pipe like data, so each side gets it at a different time. If it never
-arrives, a keep-alive timer detects the loss.
+Its end (`CloseSegment`) travels in the pipe like data, so each side gets it at a different time. If
+it never arrives, a keep-alive timer detects the loss.
 
 Invariants: `connection_lost` is called once, after it no frame is delivered; a side of a dead
 incarnation neither sends nor receives. `SimNetwork` creates connections and decides about faults.
@@ -30,7 +30,7 @@ from restate_node.runtime.waiters import Waiters
 
 
 @dataclass(frozen=True, slots=True)
-class Data:
+class DataSegment:
     """Frames that left in one write."""
 
     frames: tuple[bytes, ...]
@@ -38,13 +38,13 @@ class Data:
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class CloseSegment:
     """The end of the connection; the receiver's `connection_lost` gets `reason`."""
 
     reason: str
 
 
-Segment: TypeAlias = Data | End
+Segment: TypeAlias = DataSegment | CloseSegment
 
 
 class SideState(Enum):
@@ -129,7 +129,7 @@ class SimConnection:
         if not self.usable:
             return
         self._flush()
-        self.pipe.add(End("closed by peer"))
+        self.pipe.add(CloseSegment("closed by peer"))
         self.lose(reason)
 
     # ------------------------------------------------------------ sending
@@ -138,7 +138,7 @@ class SimConnection:
         """Give what was sent in this turn to the kernel, unless the process died before."""
         frames, self._outbox = tuple(self._outbox), []
         if frames and self.usable:
-            self.pipe.add(Data(frames, sum(map(len, frames))))
+            self.pipe.add(DataSegment(frames, sum(map(len, frames))))
 
     def taken(self, size: int) -> None:
         """The peer's process took `size` bytes."""
@@ -166,7 +166,7 @@ class SimConnection:
         frames: list[bytes] = []
         while self._inbox and self.state is SideState.OPEN:
             segment = self._inbox.popleft()
-            if isinstance(segment, End):
+            if isinstance(segment, CloseSegment):
                 self._deliver(frames)
                 self.lose(segment.reason)
                 return
@@ -215,7 +215,7 @@ class SimConnection:
         for end in (self, self.twin):
             end.pipe.truncate()
             late_seconds = self.context.randomness.uniform(0, self.context.options.late_seconds_max)
-            end.pipe.add(End(reason), late_seconds)
+            end.pipe.add(CloseSegment(reason), late_seconds)
 
     def _tell(self, reason: str) -> None:
         assert self.receiver is not None
@@ -242,7 +242,7 @@ class Pipe:
         """Send a segment after all others that are in flight."""
         context, source = self._source.context, self._source
         link = context.links.link(source.me.host, source.twin.me.host)
-        size = segment.size if isinstance(segment, Data) else 0
+        size = segment.size if isinstance(segment, DataSegment) else 0
         self._free_at = max(self._free_at, context.now()) + size / link.bytes_per_second
         arrival = self._free_at + link.delay(context.randomness) + extra_seconds
         if context.chance(link.loss_probability):
@@ -276,7 +276,7 @@ class Pipe:
 
     def _take(self, segment: Segment, target: SimConnection) -> None:
         if target.state is SideState.OPEN:
-            if isinstance(segment, Data):
+            if isinstance(segment, DataSegment):
                 count = len(segment.frames)
                 text = f"{self._source!r} {count} frames {segment.size} bytes"
                 self._source.context.trace(text)

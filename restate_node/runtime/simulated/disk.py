@@ -17,15 +17,15 @@ from restate_node.runtime.ports import (
     Write,
 )
 from restate_node.runtime.simulated.hosts import Incarnation
-from restate_node.runtime.simulated.medium import SimMedium, is_below, normal
 from restate_node.runtime.simulated.sorted_map import SortedMap
 from restate_node.runtime.simulated.store import SimStore
+from restate_node.runtime.simulated.volume import SimVolume, is_below, normal
 
 
 class SimDisk:
     """The Disk port of one incarnation."""
 
-    def __init__(self, medium: SimMedium, incarnation: Incarnation) -> None:
+    def __init__(self, medium: SimVolume, incarnation: Incarnation) -> None:
         medium.attach(incarnation)
         self._medium = medium
         self._incarnation = incarnation

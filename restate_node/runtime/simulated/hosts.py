@@ -28,7 +28,7 @@ from contextvars import Context, ContextVar
 from enum import Enum
 
 
-class Life(Enum):
+class ProcessState(Enum):
     """What the loop does with callbacks of an incarnation."""
 
     RUNNING = "running"
@@ -37,7 +37,7 @@ class Life(Enum):
     DEAD = "dead"
 
 
-class Death(Enum):
+class CrashKind(Enum):
     """How a process ended. Only other hosts notice the difference."""
 
     KILLED = "killed"
@@ -46,7 +46,7 @@ class Death(Enum):
     """The machine: peers get no message, and data that was not on the disk is lost."""
 
 
-DeathListener = Callable[[Death], None]
+DeathListener = Callable[[CrashKind], None]
 
 
 class Incarnation:
@@ -66,7 +66,7 @@ class Incarnation:
     def __init__(self, host: str, number: int) -> None:
         self.host = host
         self.number = number
-        self.life = Life.RUNNING
+        self.life = ProcessState.RUNNING
         self.held: list[asyncio.Handle] = []
         self.step_seconds = 0.0
         self.keeps_order = False
@@ -81,7 +81,7 @@ class Incarnation:
 
     @property
     def alive(self) -> bool:
-        return self.life is not Life.DEAD
+        return self.life is not ProcessState.DEAD
 
     def at_death(self, listener: DeathListener) -> None:
         """Call `listener` outside of the incarnation when it dies; ports drop what it held."""
@@ -90,26 +90,26 @@ class Incarnation:
     def pause(self) -> None:
         """Hold all its callbacks while time goes on. No effect on a dead process."""
         if self.alive:
-            self.life = Life.PAUSED
+            self.life = ProcessState.PAUSED
 
     def work(self) -> None:
         """The callbacks that it has just run keep its processor busy until `resume`."""
-        if self.life is Life.RUNNING:
-            self.life = Life.BUSY
+        if self.life is ProcessState.RUNNING:
+            self.life = ProcessState.BUSY
 
-    def resume(self, after: Life) -> list[asyncio.Handle]:
+    def resume(self, after: ProcessState) -> list[asyncio.Handle]:
         """Continue. Returns the held callbacks, which the loop runs."""
         if self.life is not after:
             return []
-        self.life = Life.RUNNING
+        self.life = ProcessState.RUNNING
         held, self.held = self.held, []
         return held
 
-    def die(self, death: Death) -> list[asyncio.Handle]:
+    def die(self, death: CrashKind) -> list[asyncio.Handle]:
         """End it permanently. Returns the held callbacks, which the loop drops. Idempotent."""
         if not self.alive:
             return []
-        self.life = Life.DEAD
+        self.life = ProcessState.DEAD
         held, self.held = self.held, []
         listeners, self._listeners = self._listeners, []
         for listener in listeners:

@@ -65,7 +65,7 @@ class NetworkOptions:
 Path = tuple[str, str, Swimlane | None]
 
 
-class Links:
+class LinkTable:
     """The present rules. Source and target are host names; lane None means every lane."""
 
     def __init__(self, default: LinkOptions) -> None:

@@ -38,12 +38,17 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from restate_node.runtime.simulated.collector import COLLECTOR
-from restate_node.runtime.simulated.hosts import Death, Incarnation, Life, current_incarnation
-from restate_node.runtime.simulated.no_machine import NoMachine
-from restate_node.runtime.simulated.streams import Streams
+from restate_node.runtime.simulated.callback_order import shuffle
+from restate_node.runtime.simulated.garbage_collection import COLLECTOR
+from restate_node.runtime.simulated.hosts import (
+    CrashKind,
+    Incarnation,
+    ProcessState,
+    current_incarnation,
+)
+from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.trace import Trace, TraceSink
-from restate_node.runtime.simulated.turn_order import shuffle
+from restate_node.runtime.simulated.unsupported_io import NoIoLoop
 
 T = TypeVar("T")
 ExceptionHandler = Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object]
@@ -152,7 +157,7 @@ class SimTask(asyncio.Task[Any]):
         return self.number
 
 
-class SimLoop(NoMachine):
+class SimLoop(NoIoLoop):
     """Virtual time, seeded order, incarnations. Use `simulate` unless you need the parts."""
 
     def __init__(
@@ -162,7 +167,7 @@ class SimLoop(NoMachine):
         sink: TraceSink | None = None,
     ) -> None:
         self.options = options or LoopOptions()
-        self.streams = Streams(seed)
+        self.streams = RandomStreams(seed)
         self.log = Trace(sink=sink)
         self.steps = 0
         self._order = self.streams.stream(f"loop/order{self.options.order or ''}")
@@ -208,13 +213,13 @@ class SimLoop(NoMachine):
     def resume(self, incarnation: Incarnation) -> None:
         """Continue it: the held callbacks become ready at once."""
         self.trace(f"resume {incarnation}")
-        self._go_on(incarnation, Life.PAUSED)
+        self._go_on(incarnation, ProcessState.PAUSED)
 
-    def _go_on(self, incarnation: Incarnation, after: Life = Life.BUSY) -> None:
+    def _go_on(self, incarnation: Incarnation, after: ProcessState = ProcessState.BUSY) -> None:
         held = incarnation.resume(after)
         self._ready.extend(handle for handle in held if isinstance(handle, (SimHandle, SimTimer)))
 
-    def kill(self, incarnation: Incarnation, death: Death = Death.KILLED) -> None:
+    def kill(self, incarnation: Incarnation, death: CrashKind = CrashKind.KILLED) -> None:
         """End it: no callback, no `finally`, no timer of it runs ever again. Idempotent."""
         if not incarnation.alive:
             return
@@ -361,14 +366,14 @@ class SimLoop(NoMachine):
         if handle.cancelled():
             return
         owner = handle.incarnation
-        if owner is None or owner.life is Life.RUNNING:
+        if owner is None or owner.life is ProcessState.RUNNING:
             self.steps += 1
             if self.steps % self.options.collect_steps == 0:
                 gc.collect()
             if owner is not None and owner.step_seconds:
                 self._worked[owner] = self._worked.get(owner, 0) + 1
             handle.run()
-        elif owner.life is Life.DEAD:
+        elif owner.life is ProcessState.DEAD:
             self._buried.append(handle)
         else:
             owner.held.append(handle)
@@ -559,7 +564,7 @@ def _unheard() -> Generator[None]:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome(Generic[T]):
+class SimulationResult(Generic[T]):
     """The result of a run."""
 
     value: T
@@ -584,7 +589,7 @@ def simulate(
     main: Callable[[SimLoop], Coroutine[Any, Any, T]],
     options: LoopOptions | None = None,
     sink: TraceSink | None = None,
-) -> Outcome[T]:
+) -> SimulationResult[T]:
     """Run `main` to its end on a new simulated loop.
 
     Raises the exception of `main`, or SimulationFailed for an unhandled error.
@@ -594,4 +599,4 @@ def simulate(
         gc.collect()
         if loop.failure is not None:
             raise loop.failure
-        return Outcome(value, loop.log.digest(), loop.steps, loop.time())
+        return SimulationResult(value, loop.log.digest(), loop.steps, loop.time())

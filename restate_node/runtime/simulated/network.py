@@ -30,23 +30,23 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 
 from restate_node.runtime.ports import (
+    ConnectionRefused,
     FrameAcceptor,
     FrameConnection,
     FrameLimits,
     FrameReceiver,
-    NoListener,
     Route,
     Swimlane,
     Unreachable,
 )
 from restate_node.runtime.simulated.connection import (
-    End,
+    CloseSegment,
     Endpoint,
     SideState,
     SimConnection,
     SimMachine,
 )
-from restate_node.runtime.simulated.hosts import Death, Incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.links import LinkOptions, NetworkOptions, Path
 from restate_node.runtime.simulated.network_context import NetworkContext
 from restate_node.runtime.simulated.trace import Tracer
@@ -55,7 +55,7 @@ Lookup = Callable[[str], tuple[str, ...]]
 """Returns the addresses that a host now gets for a name."""
 
 
-class Knock(Enum):
+class ConnectResult(Enum):
     """The result of a connection attempt."""
 
     SILENCE = "silence"
@@ -102,19 +102,19 @@ class SimNetwork:
         incarnation.at_death(lambda death: self._died(machine, incarnation, death))
         return transport
 
-    def _died(self, machine: SimMachine, incarnation: Incarnation, death: Death) -> None:
-        machine.powered = death is Death.KILLED
+    def _died(self, machine: SimMachine, incarnation: Incarnation, death: CrashKind) -> None:
+        machine.powered = death is CrashKind.KILLED
         for side in self._open_sides():
             if side.me.incarnation is incarnation:
                 self._hang_up(side, death)
 
-    def _hang_up(self, side: SimConnection, death: Death) -> None:
+    def _hang_up(self, side: SimConnection, death: CrashKind) -> None:
         """End the connection of a dead process, as its peer notices it."""
         side.pipe.truncate()
         match death:
-            case Death.KILLED:
-                side.pipe.add(End("connection reset by peer"))
-            case Death.POWER_LOST:
+            case CrashKind.KILLED:
+                side.pipe.add(CloseSegment("connection reset by peer"))
+            case CrashKind.POWER_LOST:
                 self._after_keepalive(lambda: side.twin.lose(KEEPALIVE))
         side.lose("its process died")
 
@@ -189,15 +189,15 @@ class SimNetwork:
 
     # ------------------------------------------------------------ connecting
 
-    def knock(self, source: str, address: str, lane: Swimlane) -> Knock:
+    def knock(self, source: str, address: str, lane: Swimlane) -> ConnectResult:
         """The result that a connection attempt from `source` would have now."""
         listener = self._transports.get(authority(address))
         if listener is None or not listener.me.machine.powered:
-            return Knock.SILENCE
+            return ConnectResult.SILENCE
         target = listener.me.host
         if self.links.is_cut(source, target, lane) or self.links.is_cut(target, source, lane):
-            return Knock.SILENCE
-        return Knock.LISTENING if listener.listening else Knock.REFUSED
+            return ConnectResult.SILENCE
+        return ConnectResult.LISTENING if listener.listening else ConnectResult.REFUSED
 
     def is_known(self, address: str) -> bool:
         return authority(address) in self._transports
@@ -304,12 +304,12 @@ class SimTransport:
         while True:
             await self._travel(address)
             match network.knock(self.me.host, address, lane):
-                case Knock.LISTENING:
+                case ConnectResult.LISTENING:
                     return
-                case Knock.REFUSED:
+                case ConnectResult.REFUSED:
                     await self._travel(address)
-                    raise NoListener(f"{address}: connection refused; retry when it listens")
-                case Knock.SILENCE:
+                    raise ConnectionRefused(f"{address}: connection refused; retry when it listens")
+                case ConnectResult.SILENCE:
                     left = deadline - context.now()
                     await asyncio.sleep(min(left, context.retransmit_seconds()))
             if context.now() >= deadline:

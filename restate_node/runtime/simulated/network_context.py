@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextvars import Context
 
 from restate_node.runtime.simulated.hosts import Incarnation
-from restate_node.runtime.simulated.links import Links, NetworkOptions
+from restate_node.runtime.simulated.links import LinkTable, NetworkOptions
 from restate_node.runtime.simulated.trace import Tracer
 
 
@@ -27,7 +27,7 @@ class NetworkContext:
     ) -> None:
         self.randomness = randomness
         self.options = options
-        self.links = Links(options.link)
+        self.links = LinkTable(options.link)
         self._loop = loop
         self._tracer = tracer
         self._world = Context()

@@ -1,8 +1,8 @@
 """An object store in memory, and the faults that a nemesis may use.
 
 `SimBucket` is the service and outlives every process; `mount` gives each incarnation its
-`SimObjects`, the port. A request travels to the bucket, takes effect at one instant, and its answer
-travels back: the faults sit at these three places.
+`SimObjectStore`, the port. A request travels to the bucket, takes effect at one instant, and its
+answer travels back: the faults sit at these three places.
 
 Legal faults, and why:
 
@@ -12,8 +12,8 @@ Legal faults, and why:
     short       a read ends early and says nothing: proxies do this, and restored such files
     slow        other tenants
 
-Those strike single requests. `ObjectHabits` are traits of real services, and last until a nemesis
-changes `habits`.
+Those strike single requests. `ObjectStoreQuirks` are traits of real services, and last until a
+nemesis changes `habits`.
 
 Not legal, hence impossible here: half a put, an upload that is visible before it is complete, a
 stale read, two winners of one conditional put. All supported services exclude these.
@@ -68,7 +68,7 @@ class ObjectFaults:
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectHabits:
+class ObjectStoreQuirks:
     """What a service does with every request, for as long as it has the habit."""
 
     lists_unordered: bool = False
@@ -101,7 +101,7 @@ class SimBucket:
     ) -> None:
         self.objects: dict[str, bytes] = {}
         self.faults = ObjectFaults()
-        self.habits = ObjectHabits()
+        self.habits = ObjectStoreQuirks()
         self.archived: set[str] = set()
         """The keys of objects that are listed, but cannot be read."""
         self.outage = False
@@ -112,9 +112,9 @@ class SimBucket:
         self._tracer = tracer
         self._link_free_at = 0.0
 
-    def mount(self, incarnation: Incarnation) -> SimObjects:
+    def mount(self, incarnation: Incarnation) -> SimObjectStore:
         """The port of one process."""
-        return SimObjects(self, incarnation)
+        return SimObjectStore(self, incarnation)
 
     def tamper(self, key: str) -> None:
         """Change one byte in place, silently."""
@@ -200,7 +200,7 @@ class SimBucket:
         return probability > 0 and self._randomness.random() < probability
 
 
-class SimObjects:
+class SimObjectStore:
     """The ObjectStore port of one incarnation."""
 
     def __init__(self, bucket: SimBucket, incarnation: Incarnation) -> None:

@@ -41,12 +41,12 @@ from restate_node.runtime.services import (
     ServiceError,
     ServiceUnreachable,
 )
-from restate_node.runtime.simulated.hosts import Death, Incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.trace import Tracer
 from restate_node.runtime.waiters import Waiters
 
 
-class CallerGone(Exception):
+class CallerDisconnected(Exception):
     """The node has aborted the exchange or died, so the response is not needed."""
 
 
@@ -69,11 +69,11 @@ class SimServiceOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class _End:
+class _EndOfStream:
     """Nothing follows."""
 
 
-_Item: TypeAlias = bytes | ResponseHead | _End | ServiceError
+_Item: TypeAlias = bytes | ResponseHead | _EndOfStream | ServiceError
 
 
 class _Pipe:
@@ -137,7 +137,7 @@ class _Pipe:
             self._waiters.wake()
         if self._finished and not self._unsent and not self.is_closed:
             self.is_closed = True
-            self._travel(_End())
+            self._travel(_EndOfStream())
 
     def _travel(self, item: _Item) -> None:
         services = self._services
@@ -194,7 +194,7 @@ class _Pipe:
         match item:
             case ResponseHead():
                 self.head = item
-            case _End():
+            case _EndOfStream():
                 self.ended = True
             case ServiceError():
                 self.error = item
@@ -217,11 +217,11 @@ class ServiceCall:
         self._response = response
 
     async def receive(self) -> bytes:
-        """Next bytes of the request, b"" at its end; raises CallerGone."""
+        """Next bytes of the request, b"" at its end; raises CallerDisconnected."""
         try:
             return await self._request.receive()
         except ServiceError as error:
-            raise CallerGone(str(error)) from error
+            raise CallerDisconnected(str(error)) from error
 
     def start(self, status: int, headers: Headers = ()) -> None:
         """Head of the response; once, before any of its bytes."""
@@ -341,7 +341,7 @@ class SimServices:
         """Exchanges that are not over on the side of the node."""
         return sum(not exchange.is_over for exchange in self._exchanges)
 
-    def _died(self, incarnation: Incarnation, death: Death) -> None:
+    def _died(self, incarnation: Incarnation, death: CrashKind) -> None:
         for exchange, (_, owner) in list(self._exchanges.items()):
             if owner is incarnation:
                 exchange.lose(FailureCause.CLOSED, f"the node is gone ({death.value})")
@@ -383,7 +383,7 @@ class SimServices:
     ) -> None:
         try:
             await service(call)
-        except CallerGone as gone:
+        except CallerDisconnected as gone:
             self.trace(f"{address.uri} noticed: {gone}")
         except Exception as error:
             self.trace(f"{address.uri} failed: {error!r}")

@@ -25,18 +25,18 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 
-from restate_node.runtime.ports import StoreDamaged, StoreError, StoreFull, WriteBatch
+from restate_node.runtime.ports import StoreCorrupted, StoreError, StoreFull, WriteBatch
 from restate_node.runtime.simulated.hosts import Incarnation
-from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.sorted_map import Row, SortedMap
 from restate_node.runtime.simulated.store_image import SimBatch, StoreImage
+from restate_node.runtime.simulated.volume import SimVolume
 
 
 class GroupCommit:
     """One fsync at a time. Callers that come while it runs share the next one."""
 
     def __init__(
-        self, medium: SimMedium, syncs: int, begin: Callable[[], int], end: Finish
+        self, medium: SimVolume, syncs: int, begin: Callable[[], int], end: Finish
     ) -> None:
         """A round takes as long as `syncs` syncs of the medium."""
         self._medium = medium
@@ -95,7 +95,7 @@ Finish = Callable[[int], StoreError | None]
 class SimStore:
     """The KeyValueStore port: one process's handle on an image."""
 
-    def __init__(self, medium: SimMedium, owner: Incarnation, path: str, image: StoreImage) -> None:
+    def __init__(self, medium: SimVolume, owner: Incarnation, path: str, image: StoreImage) -> None:
         self._medium = medium
         self._owner = owner
         self._path = path
@@ -150,11 +150,11 @@ class SimStore:
 
     def _check_block(self, family: str, key: bytes) -> None:
         if self._image.bad_blocks and (family, key) in self._image.bad_blocks:
-            raise StoreDamaged(f"{self._path}: block checksum mismatch")
+            raise StoreCorrupted(f"{self._path}: block checksum mismatch")
 
     def _rows(self, family: str) -> SortedMap:
         if self._image.is_damaged:
-            raise StoreDamaged(f"{self._path}: block checksum mismatch")
+            raise StoreCorrupted(f"{self._path}: block checksum mismatch")
         rows = self._image.families.get(family)
         assert rows is not None, f"{self._path} has no family {family}: name it in StoreOptions"
         return rows

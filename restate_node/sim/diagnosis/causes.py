@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
 from restate_node.roles.worker.replica.partition_store import store_path
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.sim.faults.injection import carry_out
 from restate_node.sim.faults.links import CutLink
 from restate_node.sim.faults.nemesis import Crash, Direction, Fault, Isolation, Pause, Stall
@@ -49,7 +49,9 @@ def _faults(make: Callable[[Scene], Sequence[Fault]]) -> Callable[[Scene], Await
 
 
 def _crashes(count: int) -> Callable[[Scene], Awaitable[None]]:
-    return _faults(lambda s: [Crash(0, h, Death.KILLED, ALWAYS_SECONDS) for h in s.hosts[:count]])
+    return _faults(
+        lambda s: [Crash(0, h, CrashKind.KILLED, ALWAYS_SECONDS) for h in s.hosts[:count]]
+    )
 
 
 def _isolation(scene: Scene) -> list[Fault]:
@@ -72,7 +74,7 @@ def _repository(scene: Scene) -> list[Fault]:
 
 async def _lose_vote(scene: Scene) -> None:
     world, host = scene.console.world, scene.hosts[0]
-    world.crash(host, Death.KILLED)
+    world.crash(host, CrashKind.KILLED)
     world.medium(host).lose(METADATA_STORE)
     world.start(host)
 
@@ -83,7 +85,7 @@ async def _raise_replication(scene: Scene) -> None:
     wanted.bifrost_provider.replication_property.replication_property = str(len(world.hosts))
     await write_configuration(scene.console, wanted, force=False)
     await asyncio.sleep(3)
-    world.crash(scene.hosts[0], Death.KILLED)
+    world.crash(scene.hosts[0], CrashKind.KILLED)
 
 
 async def _damage_all_replicas(scene: Scene) -> None:

@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Final
 
-from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
 from restate_node.protocol.diagnosis.catalog import Code
 from restate_node.protocol.diagnosis.documents import joined
 from restate_node.protocol.diagnosis.judge import judge
-from restate_node.runtime.simulated.hosts import Life, SimClock
+from restate_node.runtime.simulated.hosts import ProcessState, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
 from restate_node.sim.checkers import nodesets_satisfy, outage_ends, redundancy_returns
 from restate_node.sim.checkers.checker import violations
 from restate_node.sim.diagnosis.causes import CAUSES, Cause, Scene
@@ -99,7 +99,7 @@ class _Trial:
         self._tasks.append(self._loop.spawn(life.incarnation, work, "trial"))
         return self._tasks[-1]
 
-    def substitutions(self) -> Sequence[Substitution]:
+    def substitutions(self) -> Sequence[Patch]:
         return self.scenario.pace.substitutions()
 
     def logged(self, who: str, level: str, text: str) -> None:
@@ -137,7 +137,9 @@ class _Trial:
 
     async def _diagnose(self) -> Diagnosis:
         """Diagnose like `restatectl doctor`: one node asks all, and the others answer directly."""
-        lives = [life for life in self._world.lives if life.incarnation.life is not Life.PAUSED]
+        lives = [
+            life for life in self._world.lives if life.incarnation.life is not ProcessState.PAUSED
+        ]
         self._rng.shuffle(lives)
         first = await self._spawn(lives[0], lives[0].node.doctor.collect())
         silent = {silence.name for silence in first.silences}
@@ -169,7 +171,7 @@ async def _write(life: NodeLife) -> None:
         if partition is None:
             continue
         request = PatchState(partition.id, state_writes.SERVICE, key, {})
-        with suppress(Unanswered, OutcomeUnknown, TimeoutError):
+        with suppress(LeaderTimeout, OutcomeUnknown, TimeoutError):
             async with asyncio.timeout(WRITE_SECONDS):
                 calls, to = life.node.parts.calls, partition_key_of_key(key)
                 done = await calls.call(to, lambda _, sent=request: sent, Proposed, once=True)

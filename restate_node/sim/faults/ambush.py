@@ -26,8 +26,8 @@ from restate_node.bifrost.reader import LogReader
 from restate_node.protocol.gossip.peer import BUSY_FACTOR
 from restate_node.protocol.leadership import Leadership
 from restate_node.runtime.simulated.hosts import current_incarnation
-from restate_node.runtime.simulated.objects import SimBucket, SimObjects
-from restate_node.runtime.simulated.substitution import Original, Substitution, around
+from restate_node.runtime.simulated.objects import SimBucket, SimObjectStore
+from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.sim.history.events import FaultBegan, FaultEnded
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.bucket_watch import LATEST
@@ -71,12 +71,12 @@ class Ambush:
         self._claims_left = self._puts_left = self._downloads_left = AMBUSHES_MAX
         self._slow_until: dict[str, float] = {}
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         """Functions of the product that detect the moment, and that slow the node down."""
         return [
             around(Leadership, "claimed", self._watch_claims),
             around(LogReader, "next", self._slow_reads),
-            around(SimObjects, "put", self._watch_puts),
+            around(SimObjectStore, "put", self._watch_puts),
             around(SimBucket, "short_at", self._watch_downloads),
         ]
 
@@ -88,7 +88,7 @@ class Ambush:
         return inner(leadership, epoch)
 
     async def _watch_puts(
-        self, inner: Original, objects: SimObjects, key: str, content: bytes, condition: Any
+        self, inner: Original, objects: SimObjectStore, key: str, content: bytes, condition: Any
     ) -> str:
         incarnation = current_incarnation.get()
         host = incarnation.host if incarnation is not None and key.endswith(LATEST) else None

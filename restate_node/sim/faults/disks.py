@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final, TypeAlias
 
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 
 SLOW_SECONDS: Final = (0.4, 0.6, 0.9)
 HANG_PROBABILITY: Final = 0.6
@@ -53,14 +53,14 @@ def draw_failing_disk(rng: Random, hosts: Sequence[str], at: float, seconds: flo
     return SlowDisk(at, host, rng.choice(SLOW_SECONDS), seconds)
 
 
-async def hang(fault: HungDisk, medium: SimMedium) -> None:
+async def hang(fault: HungDisk, medium: SimVolume) -> None:
     medium.stall(fault.seconds)
     medium.are_buffers_full = True
     await asyncio.sleep(fault.seconds)
     medium.are_buffers_full = False
 
 
-async def slow_down(fault: SlowDisk, medium: SimMedium) -> None:
+async def slow_down(fault: SlowDisk, medium: SimVolume) -> None:
     medium.slow_seconds = fault.sync_seconds
     await asyncio.sleep(fault.seconds)
     medium.slow_seconds = 0.0

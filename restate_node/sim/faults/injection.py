@@ -13,10 +13,10 @@ from typing import Final, assert_never
 
 from restate_node.node.disk_watch import RESERVED_FILE
 from restate_node.roles.worker.replica.partition_store import store_path
-from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
+from restate_node.runtime.simulated.volume import DiskFaults, SimVolume
 from restate_node.sim.faults.disks import HungDisk, SlowDisk, hang, slow_down
 from restate_node.sim.faults.links import CutLink, cut_link
 from restate_node.sim.faults.nemesis import (
@@ -161,7 +161,7 @@ async def _trouble_objects(fault: ObjectTrouble, bucket: SimBucket) -> None:
     bucket.faults, bucket.outage = ObjectFaults(), False
 
 
-async def _fill_disk(fault: FullDisk, medium: SimMedium) -> None:
+async def _fill_disk(fault: FullDisk, medium: SimVolume) -> None:
     """Fill the disk for a while. The node must neither end nor log an error, and must continue
     without an operator."""
     reserved_bytes = len(medium.files.get(RESERVED_FILE, b""))
@@ -172,7 +172,7 @@ async def _fill_disk(fault: FullDisk, medium: SimMedium) -> None:
 
 async def _black_out(fault: Blackout, world: World) -> None:
     for host in fault.hosts:
-        world.crash(host, Death.POWER_LOST)
+        world.crash(host, CrashKind.POWER_LOST)
     passed = 0.0
     returns = sorted(zip(fault.down_seconds, fault.hosts, strict=True))
     for seconds, host in returns:
@@ -214,7 +214,7 @@ async def _break_disk(fault: DiskError, world: World) -> None:
     world.excuse(fault.host, True)
     medium.faults = DISK_FAULTS[fault.operation]
     await asyncio.sleep(fault.seconds)
-    world.crash(fault.host, Death.KILLED)
+    world.crash(fault.host, CrashKind.KILLED)
     medium.faults = DiskFaults()
     world.excuse(fault.host, False)
     world.start(fault.host)

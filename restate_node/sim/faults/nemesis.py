@@ -32,8 +32,8 @@ from enum import Enum
 from random import Random
 from typing import Final, TypeAlias
 
-from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.streams import Streams
+from restate_node.runtime.simulated.hosts import CrashKind
+from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.disks import FailingDisk, HungDisk, SlowDisk, draw_failing_disk
 from restate_node.sim.faults.links import CutLink, plan_cut
@@ -63,7 +63,7 @@ class DiskOperation(Enum):
 class Crash:
     at: float
     host: str
-    death: Death
+    death: CrashKind
     seconds: float
 
     def __str__(self) -> str:
@@ -226,7 +226,7 @@ def plan(
 
 
 def plan_all(
-    streams: Streams, hosts: Sequence[str], budget: Budget, scenario: Scenario
+    streams: RandomStreams, hosts: Sequence[str], budget: Budget, scenario: Scenario
 ) -> tuple[Fault, ...]:
     """The schedule of a run. Each kind has its own random stream, so it does not affect others."""
     given = _long_fault(streams.stream("nemesis/long cut"), hosts, budget, scenario)
@@ -269,7 +269,7 @@ def _companion(rng: Random, loss: StoreLoss, hosts: Sequence[str], budget: Budge
     other = rng.choice([host for host in hosts if host != loss.host])
     at = max(0.0, loss.at - rng.uniform(0.01, 0.2))
     seconds = min(loss.seconds + rng.uniform(1.0, 3.0), budget.seconds - at)
-    return Crash(round(at, 3), other, Death.POWER_LOST, round(seconds, 3))
+    return Crash(round(at, 3), other, CrashKind.POWER_LOST, round(seconds, 3))
 
 
 def _fits(fault: Fault, others: list[Fault], budget: Budget, recovery: float) -> bool:
@@ -321,7 +321,7 @@ def _kinds(
         return BadLink(at(), pair(), rng.choice(delay), rng.choice(loss), rng.choice(reset), down())
 
     return [
-        (lambda: on_host(Crash, list(Death)), 6),
+        (lambda: on_host(Crash, list(CrashKind)), 6),
         (blackout, 2),
         (lambda: on_host(Pause), 3),
         (lambda: on_host(Isolation, [Direction.BOTH, *Direction], [None, None, *Swimlane]), 4),

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.sim.faults.storage import Rollback
 from restate_node.sim.history.events import CopyDamaged
 from restate_node.sim.world import LOG_STORE, NodeLife, World
@@ -27,15 +27,15 @@ async def roll_back(fault: Rollback, world: World) -> None:
     host, medium = fault.host, world.medium(fault.host)
     absent, *others = (name for name in world.hosts if name != host)
     was_whole = _all_vote(world)
-    world.crash(host, Death.KILLED)
+    world.crash(host, CrashKind.KILLED)
     copy = medium.copy()
     world.start(host)
     if not was_whole or not await _all_learn_of_restart(world, host):
         return
-    world.crash(absent, Death.POWER_LOST)
+    world.crash(absent, CrashKind.POWER_LOST)
     await asyncio.sleep(fault.seconds)
     for name in (host, *others):
-        world.crash(name, Death.POWER_LOST)
+        world.crash(name, CrashKind.POWER_LOST)
     medium.restore(copy, None if fault.is_whole else LOG_STORE)
     world.machines[host].has_lost_store = True
     world.recorder.add(CopyDamaged(world.recorder.now(), host, LOG_STORE))

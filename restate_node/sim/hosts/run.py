@@ -20,9 +20,9 @@ from typing import Final
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.roles.admin.controller.epochs import read_epochs
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.site import NodeDied, NotReached, Site, SiteOptions, until
@@ -82,7 +82,7 @@ class _HostsRun(StagedRun):
         await asyncio.sleep(self.rng.uniform(0, FAULT_SECONDS_MAX))
         lost = self.rng.choice(HOSTS)
         for machine in self._members_of(lost):
-            self._world.crash(machine, Death.POWER_LOST)
+            self._world.crash(machine, CrashKind.POWER_LOST)
         await asyncio.sleep(self.rng.uniform(0, FAULT_SECONDS_MAX))
         busy.cancel()
         await self._check_bookings()
@@ -111,7 +111,7 @@ class _HostsRun(StagedRun):
         await asyncio.sleep(self.rng.uniform(0, FAULT_SECONDS_MAX))
         victims, death = (
             self._members_of(self.rng.choice(self.machines)),
-            self.rng.choice(list(Death)),
+            self.rng.choice(list(CrashKind)),
         )
         self.timeline.add(self.loop.time(), "nemesis", "fault", f"{death.value} {victims}")
         for machine in victims:
@@ -136,7 +136,7 @@ class _HostsRun(StagedRun):
                 answer = await self._site.ask(self._admin(), step)
                 if all(one.name == "removal" for one in answer.steps):
                     for one in leaving:
-                        self._world.crash(one, Death.KILLED)
+                        self._world.crash(one, CrashKind.KILLED)
                 if not answer.steps:
                     self.machines = [one for one in self.machines if one not in leaving]
                     return
@@ -177,7 +177,7 @@ class _HostsRun(StagedRun):
         raise NotReached("the metadata store does not answer")
 
 
-def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
+def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> Outcome:
     """A whole run."""
     run = run_to_end(lambda loop: _HostsRun(loop, sink), seed, bug)
     return Outcome(run.first_findings(), run.member_count, len(run.bank.transfers))

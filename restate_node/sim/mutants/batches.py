@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restate_node.protocol.invocation import call_chains
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.batches import BatchAction
 

@@ -19,7 +19,7 @@ from restate_node.roles.admin.controller.cluster_state import (
     NodeEntry,
 )
 from restate_node.roles.admin.controller.driver import Controller
-from restate_node.runtime.simulated.substitution import Original, around, replaced
+from restate_node.runtime.simulated.patching import Original, around, replaced
 from restate_node.sim.mutant import Mutant, mutant
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn

@@ -7,7 +7,7 @@ from dataclasses import replace
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.worker.manager import PartitionManager
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restate_node.protocol.partition.commands import workflow_restart
 from restate_node.protocol.partition.invocations import incidents
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.incidents import Incident
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from restate_node.cluster.address_round import AddressRound
+from restate_node.cluster.peer_discovery import PeerDiscovery
 from restate_node.protocol import formation
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 
 
-@mutant(AddressRound, "_resolve")
+@mutant(PeerDiscovery, "_resolve")
 async def name_is_one_node(
-    inner: Original, asking: AddressRound, address: str
+    inner: Original, asking: PeerDiscovery, address: str
 ) -> tuple[str, ...] | str:
     """Of the addresses behind a name only the first is asked: the node's own."""
     found = await inner(asking, address)

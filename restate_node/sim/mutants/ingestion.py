@@ -6,7 +6,7 @@ from restate_node.protocol.dedup import Number
 from restate_node.protocol.partition.commands import ingest
 from restate_node.protocol.partition.rows.backlog_table import Backlog
 from restate_node.roles.worker.leader import requests
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.ingestion import IngestReply
 

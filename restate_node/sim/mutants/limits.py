@@ -5,7 +5,7 @@ from __future__ import annotations
 from restate_node.protocol.partition.flow.scheduler import Scheduler
 from restate_node.protocol.partition.flow.token_bucket import TokenBucket
 from restate_node.protocol.partition.flow.tree import Counter, TreeNode
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.rules import Limits
 

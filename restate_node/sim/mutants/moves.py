@@ -7,7 +7,7 @@ from restate_node.protocol.partition.commands import repin
 from restate_node.protocol.partition.invocations.lifecycle import run
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.wal import Repinning
 

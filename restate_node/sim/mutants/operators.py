@@ -10,7 +10,7 @@ from restate_node.protocol.partition.invocations import lifecycle
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
 from restate_node.protocol.partition.rows.tables import TableReader
-from restate_node.runtime.simulated.substitution import (
+from restate_node.runtime.simulated.patching import (
     Original,
     replaced,
     substituted,

@@ -24,7 +24,7 @@ from restate_node.protocol.raft.read_index import ReadQueue
 from restate_node.roles.log_server import service as log_server_service
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import KeyValueStore, StoreError
-from restate_node.runtime.simulated.substitution import Original, replaced
+from restate_node.runtime.simulated.patching import Original, replaced
 from restate_node.sim.mutant import Mutant, mutant
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset

@@ -5,7 +5,7 @@ from __future__ import annotations
 from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands import schedules
 from restate_node.protocol.schedules.recurrence import NextFireTimes, Recurrence
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.schedules import FireTime, Resume, ScheduleRecord, Update
 

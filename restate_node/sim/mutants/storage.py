@@ -19,7 +19,7 @@ from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, Replay
 from restate_node.roles.worker.snapshots import transfer as snapshot_transfer
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.runtime.ports import Unconditional
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn

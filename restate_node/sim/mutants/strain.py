@@ -8,7 +8,7 @@ from restate_node.cluster.membership import Membership
 from restate_node.protocol.controller import leaders
 from restate_node.protocol.gossip import peer as gossip_peer
 from restate_node.protocol.gossip.peer import DetectorTimeouts, PeerRecord
-from restate_node.runtime.simulated.substitution import Original, replaced
+from restate_node.runtime.simulated.patching import Original, replaced
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.gossip import Gossip
 

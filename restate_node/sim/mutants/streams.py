@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from restate_node.protocol.invocation.stream_writers import StreamWriters
 from restate_node.protocol.partition.invocations import stream_commits
 from restate_node.roles.worker.invoker import run
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.stream_rows import StreamWrite
 

@@ -13,7 +13,7 @@ from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.services import EndpointAddress, ExchangeBroken, FailureCause
-from restate_node.runtime.simulated.substitution import Original
+from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.workers import WorkerState
 from restate_node.workers import link_exchange

@@ -9,7 +9,7 @@ from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.commands.invoke import invoke
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.schedules.runs import MOMENT_HEADER, NAME_HEADER
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
 from restate_node.sim.history.ingestion import OffsetInvoked
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.schedules import MomentInvoked
@@ -18,7 +18,7 @@ from restate_node.types.execution.invocations import id_text
 from restate_node.types.wal import Invoke
 
 
-def arrival_probe(recorder: Recorder) -> Substitution:
+def arrival_probe(recorder: Recorder) -> Patch:
     """Records `MomentInvoked` and `OffsetInvoked`."""
 
     def note(machine: ApplyContext, command: Invoke) -> None:
@@ -32,4 +32,4 @@ def arrival_probe(recorder: Recorder) -> Substitution:
             recorder.add(OffsetInvoked(*where, producer, int(call.argument), id_text(call.id)))
         invoke(machine, command)
 
-    return Substitution(apply, "_COMMANDS", lambda commands: {**commands, Invoke: note})
+    return Patch(apply, "_COMMANDS", lambda commands: {**commands, Invoke: note})

@@ -33,7 +33,7 @@ from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
 from restate_node.runtime.simulated.hosts import current_incarnation
-from restate_node.runtime.simulated.substitution import Original, Substitution, around
+from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.sim.history.cluster import StoreDeleted
 from restate_node.sim.history.events import (
     CommandApplied,
@@ -87,7 +87,7 @@ class Probes:
         self._hashes = WeakKeyDictionary[PartitionStore, StateHash]()
         self._commits = count(1)
 
-    def substitutions(self) -> list[Substitution]:
+    def substitutions(self) -> list[Patch]:
         return [
             around(RaftCore, "take_ready", self._take_ready),
             around(replay, "apply", self._apply),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from posixpath import dirname
 
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.sim.history.cluster import DiskSeen, DisksSeen
 from restate_node.sim.world import LOG_STORE, RECORDS, World
 
@@ -16,7 +16,7 @@ def survey_disks(world: World) -> None:
     world.recorder.add(DisksSeen(world.recorder.now(), disks))
 
 
-def _disk(medium: SimMedium) -> DiskSeen:
+def _disk(medium: SimVolume) -> DiskSeen:
     rows = medium.stores[LOG_STORE].families[RECORDS]
     logs = Counter(int.from_bytes(rows.key_at(index)[:4]) for index in range(len(rows)))
     directories = {*map(dirname, medium.files), *medium.stores}

@@ -18,7 +18,7 @@ from random import Random
 from typing import Final
 
 from restate_node.bifrost.errors import LogError
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.node import Node
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows import tables
@@ -131,7 +131,7 @@ class Bank:
             client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
             invocation = client.invocation(request)
             transfer.invocation = invocation.id
-            with suppress(Unanswered):  # Here, because the caller may have been cancelled.
+            with suppress(LeaderTimeout):  # Here, because the caller may have been cancelled.
                 await client.submit(invocation, wait=False)
                 return True
             return False

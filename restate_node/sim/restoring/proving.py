@@ -27,8 +27,8 @@ from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.restoration import restore
 from restate_node.roles.worker.backup.workshop import FAILURES
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.simulated.hosts import Death
-from restate_node.runtime.simulated.objects import ObjectHabits, SimBucket
+from restate_node.runtime.simulated.hosts import CrashKind
+from restate_node.runtime.simulated.objects import ObjectStoreQuirks, SimBucket
 from restate_node.sim.restoring.bank import Bank
 from restate_node.sim.restoring.site import BACKUP, URL, NodeDied, NotReached, SiteOptions, until
 from restate_node.sim.restoring.stage import StagedRun
@@ -50,10 +50,10 @@ TIMES: Final = 8
 TOLERANCE_SECONDS: Final = 0.5
 STEPS_MS: Final = (3_600_000, -3_600_000, 30_000, -30_000, 400 * 86_400_000)
 HABITS: Final = {
-    "412": ObjectHabits(refuses_writes_with=412),
-    "409": ObjectHabits(refuses_writes_with=409),
-    "expired": ObjectHabits(has_expired_credentials=True),
-    "slow": ObjectHabits(link_bytes_per_second=2000),
+    "412": ObjectStoreQuirks(refuses_writes_with=412),
+    "409": ObjectStoreQuirks(refuses_writes_with=409),
+    "expired": ObjectStoreQuirks(has_expired_credentials=True),
+    "slow": ObjectStoreQuirks(link_bytes_per_second=2000),
 }
 FAULT_NAMES: Final = (*HABITS, "clock", "clock", "clock", "lose", "lose", "tamper", "archive")
 UNHEALTHY: Final = frozenset(
@@ -78,7 +78,7 @@ class ProvingRun(StagedRun):
         self._bucket = bucket = self._site.world.bucket
         self._bank = Bank(self._site, self.loop.streams.stream("bank"), self.findings)
         self._unseen_until_s = 0.0
-        self._lasting = bucket.habits = ObjectHabits(
+        self._lasting = bucket.habits = ObjectStoreQuirks(
             lists_unordered=self.rng.random() < 0.7, wants_bare_etags=self.rng.random() < 0.5
         )
         await until(lambda: self._site.has_replicas(1), "the cluster starts")
@@ -123,7 +123,7 @@ class ProvingRun(StagedRun):
         """Sometimes while the machine is down, so that no uploader sees it."""
         world = self._site.world
         if restarts := self.rng.random() < 0.3:
-            world.crash("n1", Death.KILLED)
+            world.crash("n1", CrashKind.KILLED)
         world.turn_clock("n1", by_ms)
         if restarts:
             world.start("n1")

@@ -26,9 +26,9 @@ from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.restoration import restore
 from restate_node.roles.worker.backup.workshop import FAILURES
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.objects import ObjectFaults
-from restate_node.runtime.simulated.substitution import Substitution, replaced
+from restate_node.runtime.simulated.patching import Patch, replaced
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.messages import wrong_messages
@@ -134,7 +134,7 @@ class _RestoringRun(StagedRun):
         self.timeline.add(self.loop.time(), "nemesis", "fault", f"{fault} {host}")
         match fault:
             case "kill" | "power":
-                world.crash(host, Death.KILLED if fault == "kill" else Death.POWER_LOST)
+                world.crash(host, CrashKind.KILLED if fault == "kill" else CrashKind.POWER_LOST)
             case "freeze":
                 world.pause(host)
             case "isolation":
@@ -150,7 +150,7 @@ class _RestoringRun(StagedRun):
         world.bucket.faults = READ_FAULTS
         if self.rng.random() < 0.5:
             dies_after = self.rng.uniform(0, 3)
-            world.later(dies_after, lambda: world.crash(founder, Death.POWER_LOST))
+            world.later(dies_after, lambda: world.crash(founder, CrashKind.POWER_LOST))
             world.later(dies_after + 0.2, lambda: world.start(founder))
         for _ in range(RESTORES_MAX):
             try:
@@ -182,7 +182,7 @@ class _RestoringRun(StagedRun):
         await self._check(site, bank, inf, inf)
 
 
-def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None) -> Outcome:
+def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> Outcome:
     """A run that loses its cluster. Every third seed cuts all values into pieces. In every
     second one, the leaders upload even the smallest round.
     """
@@ -199,7 +199,7 @@ def run_seed(seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = No
 
 
 def prove_seed(
-    seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None
+    seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None
 ) -> tuple[int, tuple[str, ...]]:
     """A run of `proving`. Returns the number of its restores, and its findings."""
     run = run_to_end(lambda loop: ProvingRun(loop, sink), seed, bug)

@@ -11,7 +11,7 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.node import Node
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.scenario import PLAIN, Scenario
@@ -91,7 +91,7 @@ class Site:
     def lose(self) -> None:
         """All machines are gone."""
         for host in self.world.hosts:
-            self.world.crash(host, Death.POWER_LOST)
+            self.world.crash(host, CrashKind.POWER_LOST)
 
     async def ask(self, host: str, work: Callable[[Node], Coroutine[Any, Any, Result]]) -> Result:
         """Run work in the process of a node, ready or not. Raises NodeDied, and what it raises."""

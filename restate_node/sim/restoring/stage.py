@@ -13,8 +13,8 @@ from restate_node.roles.worker.store_jobs import StoreJobs
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed
-from restate_node.runtime.simulated.medium import SimMedium
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
 from restate_node.sim.restoring.site import (
@@ -66,7 +66,7 @@ class Stage:
 
     def workshop(self) -> Workshop:
         """An empty directory on the operator's machine."""
-        disk = SimDisk(SimMedium("operator", self.rng), self.operator)
+        disk = SimDisk(SimVolume("operator", self.rng), self.operator)
         return Workshop(disk, "replay", Progress(), StoreJobs(disk))
 
 
@@ -86,7 +86,7 @@ class StagedRun(Stage, ABC):
         except NotReached as failure:
             self.findings.append(f"{self.progress_code} violated: {failure}")
 
-    def substitutions(self) -> Sequence[Substitution]:
+    def substitutions(self) -> Sequence[Patch]:
         return PACE.substitutions()
 
     def failed(self, error: SimulationFailed) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.services import Headers, RequestHead
-from restate_node.runtime.simulated.services import CallerGone, Service, ServiceCall
+from restate_node.runtime.simulated.services import CallerDisconnected, Service, ServiceCall
 
 MANIFEST_TYPE: Final = "application/vnd.restate.endpointmanifest.v4+json"
 
@@ -27,7 +27,7 @@ class _AsgiCall(ServiceCall):
     async def receive(self) -> bytes:
         message = await self._receive()
         if message["type"] == "http.disconnect":
-            raise CallerGone("the node has ended the attempt")
+            raise CallerDisconnected("the node has ended the attempt")
         return message["body"]
 
     def start(self, status: int, headers: Headers = ()) -> None:
@@ -48,7 +48,7 @@ def application_of(services: Sequence[Mapping[str, object]], invoke: Service) ->
     manifest = json.dumps({"protocolMode": "BIDI_STREAM", **versions, "services": services})
 
     async def answer(call: _AsgiCall) -> None:
-        with suppress(CallerGone):
+        with suppress(CallerDisconnected):
             if call.head.path == "/discover":
                 call.start(200, (("content-type", MANIFEST_TYPE),))
                 call.send(manifest.encode())

@@ -19,7 +19,7 @@ from restate_node.application.attempts import Handlers
 from restate_node.application.client import LinkedIngress
 from restate_node.application.kept_link import KeptLink
 from restate_node.protocol.workers.leases import LEASE_S
-from restate_node.runtime.simulated.hosts import Death, SimClock
+from restate_node.runtime.simulated.hosts import CrashKind, SimClock
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.sim.restoring.site import until
 from restate_node.sim.workers.application import application_of
@@ -135,7 +135,7 @@ class Rollouts:
         for _ in range(self.rng.randint(1, 4)):
             pod = await self._start(version)
             await asyncio.sleep(self.rng.uniform(0, 1))
-            self.world.loop.kill(pod.life, Death.KILLED)
+            self.world.loop.kill(pod.life, CrashKind.KILLED)
             for call in (call for call in self.calls if call.pod is pod):
                 call.ready_s = max(call.ready_s, self.world.loop.time() + LEASE_S + call.sleep_s)
             await asyncio.sleep(self.rng.choice(READY_SECONDS))

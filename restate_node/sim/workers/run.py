@@ -19,9 +19,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.substitution import Substitution
+from restate_node.runtime.simulated.patching import Patch
 from restate_node.sim.faults.budget import Budget
 from restate_node.sim.faults.injection import carry_out
 from restate_node.sim.faults.links import plan_cut
@@ -83,7 +83,7 @@ class _WorkersRun(StagedRun):
         self._has_unproven = False
         self.fault_count = 0
 
-    def substitutions(self) -> Sequence[Substitution]:
+    def substitutions(self) -> Sequence[Patch]:
         """None: frequent trims would only cost time here."""
         return ()
 
@@ -175,7 +175,7 @@ class _WorkersRun(StagedRun):
             await self._reset(host, self.rng.uniform(0.5, 1.5))
         life = self.rng.choice(self._world.lives)
         self._note(f"{life.host} is killed")
-        self._world.crash(life.host, Death.KILLED)
+        self._world.crash(life.host, CrashKind.KILLED)
         await asyncio.sleep(self.rng.uniform(0, CALM_SECONDS_MAX))
         self._world.start(life.host)
         await until(lambda: self._site.has_replicas(COPIES), f"{life.host} returns")
@@ -197,7 +197,9 @@ class _WorkersRun(StagedRun):
         rng = self.loop.streams.stream(f"nemesis/{host}")
         faults = [rng.choice((self._freeze, self._cut, self._cut, self._reset)), self._reset]
         if host in WORKERS:
-            faults[1] = rng.choice((self._leave, *(partial(self._end, death) for death in Death)))
+            faults[1] = rng.choice(
+                (self._leave, *(partial(self._end, death) for death in CrashKind))
+            )
         for fault in rng.sample(faults, len(faults)):
             await asyncio.sleep(rng.uniform(0, CALM_SECONDS_MAX))
             await fault(host, rng.choice(ABSENT_SECONDS))
@@ -208,7 +210,7 @@ class _WorkersRun(StagedRun):
         await asyncio.sleep(seconds)
         self._start(host)
 
-    async def _end(self, death: Death, host: str, seconds: float) -> None:
+    async def _end(self, death: CrashKind, host: str, seconds: float) -> None:
         self._note(f"{host} {death.value}, back after {seconds}s")
         self.loop.kill(self._processes[host].life, death)
         await asyncio.sleep(seconds)
@@ -250,9 +252,7 @@ class _WorkersRun(StagedRun):
         await until(is_settled, "all calls end, and only the newest version stays")
 
 
-def run_seed(
-    seed: int, bug: Sequence[Substitution] = (), sink: Sink | None = None
-) -> WorkersOutcome:
+def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> WorkersOutcome:
     """A whole run."""
     run = run_to_end(lambda loop: _WorkersRun(loop, sink), seed, bug)
     orders, trace_hash = run.shop.orders.values(), run.loop.log.digest()

@@ -24,7 +24,7 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.simulated.hosts import SimClock
-from restate_node.runtime.simulated.services import CallerGone, ServiceCall
+from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
 from restate_node.runtime.step_host import STEP_HOST, StepCall
 from restate_node.sim.workers.application import application_of
 from restate_node.sim.workers.step_ledger import StepLedger
@@ -164,5 +164,5 @@ async def _run_hosted(ctx: Conversation, work: Callable[[], Awaitable[bytes]]) -
     try:
         await ctx.run(partial(host.run_step, StepCall(0, "step", work, is_async=True)))
     except asyncio.CancelledError:
-        raise CallerGone("the attempt has ended during its step") from None
+        raise CallerDisconnected("the attempt has ended during its step") from None
     host.forget_step(0)

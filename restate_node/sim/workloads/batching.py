@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.roles.admin.call_chains import CHAIN_COLUMNS
 from restate_node.roles.admin.invocation_control import InvocationControl
@@ -137,14 +137,14 @@ class _Traveller:
             return
         trip = f"t{self._life.recorder.next_number()}"
         call = self._client.invocation(CallRequest(handler, f"{trip}.", trip.encode()))
-        with suppress(Unanswered):
+        with suppress(LeaderTimeout):
             await self._client.submit(call, wait=action is BatchAction.RESTART)
             self._trips.append((trip, action))
 
     async def run_batch(self) -> None:
         rng = self._life.rng
         trip, action = rng.choice(self._trips[-RECENT_TRIPS:])
-        with suppress(Unanswered, RequestRefused, TimeoutError):
+        with suppress(LeaderTimeout, RequestRefused, TimeoutError):
             async with asyncio.timeout(rng.choice(PATIENCE_SECONDS)):
                 rows = [row for row in await self._rows(trip) if _needs(row, action)]
                 request = BatchRequest(action, Selection(service=SERVICE))

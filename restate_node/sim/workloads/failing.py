@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.simulated.services import SimServices
@@ -101,7 +101,7 @@ class _Operator:
             return
         key = f"o{self._life.recorder.next_number()}"
         call = self._client.invocation(CallRequest(handler, key, b""))
-        with suppress(Unanswered):
+        with suppress(LeaderTimeout):
             await self._client.submit(call, wait=False)
             invocation = call.id
             while invocation is not None and await self._fails(invocation) and self._stage.writing:
@@ -119,7 +119,7 @@ class _Operator:
             said = await self._control.control(
                 ControlRequest(ControlAction.RESTART_AS_NEW, former, *kept, key=key)
             )
-        except Unanswered:
+        except LeaderTimeout:
             return None
         self._life.record(RestartAnswered, key, said.status.name)
         return said.new_invocation

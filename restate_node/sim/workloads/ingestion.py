@@ -16,7 +16,7 @@ from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.protocol.ingestion import calls, stream
 from restate_node.protocol.partition.commands import ingest
 from restate_node.roles.worker.leader import ingestion
-from restate_node.runtime.simulated.substitution import replaced
+from restate_node.runtime.simulated.patching import replaced
 from restate_node.sim.history.ingestion import OffsetsCommitted
 from restate_node.sim.workloads.workload import Stage, pause
 from restate_node.sim.world import NodeLife

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.sim.history.invocations import (
     InvocationAcknowledged,
@@ -146,7 +146,7 @@ class Caller:
                 await self._submit(call)
             if call.number in self._book.open and self._life.rng.random() >= LEAVE_PROBABILITY:
                 await self._attach(call)
-        except Unanswered:
+        except LeaderTimeout:
             pass
         call.owner = None
 
@@ -177,7 +177,7 @@ class Caller:
         self._wondering += 1
         try:
             attached = await self._client.attach(call.invocation.id, wait=False)
-        except Unanswered:
+        except LeaderTimeout:
             return
         finally:
             self._wondering -= 1

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.sim.history.invocations import (
     ControlOrdered,
@@ -58,7 +58,7 @@ class Meddler:
         self._life.record(ControlOrdered, number, id_text(invocation), control.name)
         try:
             said = await self._control.control(ControlRequest(control, invocation))
-        except Unanswered:
+        except LeaderTimeout:
             return None
         self._life.record(ControlSaid, number, said.status.name)
         return said

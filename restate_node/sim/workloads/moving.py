@@ -16,7 +16,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.replays import replay_checks
 from restate_node.roles.admin.replay.checks import CheckRefused
 from restate_node.runtime.simulated.services import ServiceCall, SimServices
@@ -88,6 +88,6 @@ async def run(life: NodeLife, stage: Stage) -> None:
         if not book.planned_calls and book.under_way(SERVICE, "") < OPEN_MAX:
             book.planned_calls.append(PlannedCall(SERVICE, "run", waits=False))
         source, to = life.rng.sample(list(RELEASES), 2)
-        with suppress(CheckRefused, Unanswered):
+        with suppress(CheckRefused, LeaderTimeout):
             await checks.move_all(source, MoveInvocations(to))
         await pause(life.rng, PAUSE_SECONDS)

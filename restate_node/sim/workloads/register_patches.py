@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.sim.history.invocations import RegisterPatched
 from restate_node.sim.load import Kind
@@ -35,5 +35,5 @@ async def run(life: NodeLife, stage: Stage) -> None:
         recorder.add(RegisterPatched(recorder.now(), life.name, key, value))
         try:
             await patcher.patch(REGISTER, key, {"value": value.encode()}, None)
-        except (Unanswered, OutcomeUnknown):
+        except (LeaderTimeout, OutcomeUnknown):
             continue

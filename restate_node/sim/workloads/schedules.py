@@ -9,7 +9,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
 from restate_node.sim.history.recorder import Recorder
@@ -45,7 +45,7 @@ class ScheduleLoad:
         """The client of one node."""
         control = schedule_control(life.node, self._rng)
         while stage.writing:
-            with suppress(ScheduleRefused, Unanswered):
+            with suppress(ScheduleRefused, LeaderTimeout):
                 for new in self._schedules:
                     await self._operate(control, new)
             await pause(self._rng, PAUSE_SECONDS)

@@ -10,7 +10,7 @@ import asyncio
 from itertools import count
 from typing import Final
 
-from restate_node.cluster.partition_calls import OutcomeUnknown, PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown, PartitionClient
 from restate_node.sim.history.events import PatchAcknowledged
 from restate_node.sim.workloads.sealing import seal_soon
 from restate_node.sim.workloads.workload import Stage, pause
@@ -79,7 +79,7 @@ class StateWriter:
 
 
 async def write_to(
-    life: NodeLife, calls: PartitionCalls, partition: Partition, filling: bytes = b""
+    life: NodeLife, calls: PartitionClient, partition: Partition, filling: bytes = b""
 ) -> bool:
     """Write a key of this partition, wherever its leader is. Returns whether that was confirmed."""
     table = life.node.cache.partition_table.value
@@ -89,7 +89,7 @@ async def write_to(
     request = PatchState(partition.id, SERVICE, key, state | {"filling": filling})
     try:
         await calls.call(partition_key_of_key(key), lambda _: request, Proposed, once=True)
-    except (Unanswered, OutcomeUnknown):
+    except (LeaderTimeout, OutcomeUnknown):
         return False
     return True
 

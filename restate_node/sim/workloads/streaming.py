@@ -17,7 +17,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.cluster.stream_reader import next_events
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
 from restate_node.roles.http_ingress.answers import Refused
@@ -179,7 +179,7 @@ class Stories:
         if (handler := life.node.cache.schema.value.handler("Story", "tell")) is None:
             return
         call = client.invocation(CallRequest(handler, None, b""))
-        with suppress(Unanswered):
+        with suppress(LeaderTimeout):
             await client.submit(call, wait=False)
             for _ in range(2):
                 self._readers[self._recorder.next_number()] = _Reader(call.id)
@@ -192,7 +192,7 @@ class Stories:
             assert missing.status == 404, f"the id of a reader was refused: {missing}"
             del self._readers[number]  # Its retention is over.
             return
-        except Unanswered:
+        except LeaderTimeout:
             pass
         reader.at = None
         if reader.events and (end := reader.events[-1]).kind == "end":

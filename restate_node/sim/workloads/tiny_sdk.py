@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from restate_node.runtime.simulated.services import CallerGone, Service, ServiceCall
+from restate_node.runtime.simulated.services import CallerDisconnected, Service, ServiceCall
 from restate_node.sim.workloads.attempt_ends import (
     Broken,
     Cancelled,
@@ -108,7 +108,7 @@ class Conversation:
         while known is None or len(frames) < known + 1:
             data = await self._call.receive()
             if not data:
-                raise CallerGone("the journal is incomplete")
+                raise CallerDisconnected("the journal is incomplete")
             frames += [Entry(f.kind, f.payload) for f in self._decoder.receive(data)]
             if known is None and frames:
                 known = self._started(pb.StartMessage.FromString(frames[0].payload))
@@ -146,7 +146,7 @@ class Conversation:
         return self._completions
 
     async def result(self, identity: NotificationId) -> Outcome | None:
-        """Wait for a notification. Raises Suspends, Cancelled, CallerGone."""
+        """Wait for a notification. Raises Suspends, Cancelled, CallerDisconnected."""
         return (await self.results(identity))[0]
 
     async def results(self, *awaited: NotificationId) -> list[Outcome | None]:

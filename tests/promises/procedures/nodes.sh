@@ -28,7 +28,7 @@ trap 'exit 143' TERM INT
 
 fail() { echo "FAILED: $*" >&2; for log in "$SCRATCH"/*.log; do echo "--- $log"; tail -n 12 "$log"; done >&2; exit 1; }
 step() { printf '\n# %s\n' "$*"; }
-free_port() { python3 -c 'from restate_node.runtime.real.sockets.front_address import free_port; print(free_port("127.0.0.1"))'; }
+free_port() { python3 -c 'from restate_node.runtime.real.sockets.listen_address import free_port; print(free_port("127.0.0.1"))'; }
 
 node() {
     local number=$1 roles=${2:-} tables=${3:-}

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import LeaderEpoch, PartitionId
@@ -99,7 +99,7 @@ def test_patch_without_a_leader_ends_at_its_deadline() -> None:
         bench.lead(2)
         bench.liveness.set(life(2), Believed.DEAD)
         started = asyncio.get_running_loop().time()
-        with pytest.raises(Unanswered, match="has no leader"):
+        with pytest.raises(LeaderTimeout, match="has no leader"):
             await bench.patcher.patch("Box", "k", {}, None)
         assert 9.9 < asyncio.get_running_loop().time() - started < 10.5
         assert bench.asked == []

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from restate_node.access.gate import Gate
-from restate_node.cluster.partition_calls import CallPatience, PartitionCalls
+from restate_node.access.auth_middleware import Authenticator
+from restate_node.cluster.partition_client import CallTimeouts, PartitionClient
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.streams import StreamContext, StreamRoutes
@@ -176,8 +176,8 @@ class Bench:
             self._serve(node)
         host = self.world.hosts[1]
         host.cache.install(MetadataKind.SCHEMA, SCHEMA)
-        self.calls = PartitionCalls(
-            host.cache, self.liveness, host.fabric, CallPatience(unanswered_s=6, round_s=10)
+        self.calls = PartitionClient(
+            host.cache, self.liveness, host.fabric, CallTimeouts(unanswered_s=6, round_s=10)
         )
         self.calls.start(host.tasks)
         client = InvocationClient(
@@ -193,7 +193,7 @@ class Bench:
             self.memory,
             lambda: self.no_room,
             cut_off=lambda: self.cut_off,
-            gate=Gate("ingress", self.world.clock, Meters()),
+            gate=Authenticator("ingress", self.world.clock, Meters()),
             streams=StreamRoutes(
                 StreamContext(self.calls, no_addresses, ALL_FEATURES, 1, lambda: 1)
             ),

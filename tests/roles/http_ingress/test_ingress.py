@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.cluster.partition_calls import LEADERS_MOVE_S
+from restate_node.cluster.partition_client import LEADERS_MOVE_S
 from restate_node.types.execution.invocations import (
     Failure,
     Header,

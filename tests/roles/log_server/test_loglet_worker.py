@@ -20,9 +20,9 @@ from restate_node.roles.log_server.loglet_worker import (
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
+from restate_node.runtime.simulated.volume import DiskFaults, SimVolume
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -74,7 +74,7 @@ def store(first: int, count: int, *, known: int = 1, repair: bool = False) -> St
 class Server:
     """Store, writer and worker of one process; `reborn` makes the next one on the same disk."""
 
-    def __init__(self, loop: SimLoop, medium: SimMedium, kept: list[Server]) -> None:
+    def __init__(self, loop: SimLoop, medium: SimVolume, kept: list[Server]) -> None:
         kept.append(self)  # a task without a reference is collected while it waits
         self.loop, self.medium, self.kept = loop, medium, kept
         self.process = loop.boot("node-1")
@@ -89,7 +89,7 @@ class Server:
         self.worker.fail_safe()
 
     def reborn(self) -> Server:
-        self.loop.kill(self.process, Death.POWER_LOST)
+        self.loop.kill(self.process, CrashKind.POWER_LOST)
         return Server(self.loop, self.medium, self.kept)
 
     def send(self, message: Store | Seal | TrimLoglet) -> asyncio.Future[LogletHeader]:
@@ -149,7 +149,7 @@ def tell(story: Callable[[Server], Awaitable[None]], seeds: range = range(4)) ->
     for seed in seeds:
 
         async def main(loop: SimLoop) -> None:
-            medium = SimMedium("node-1", loop.streams.stream("disk"))
+            medium = SimVolume("node-1", loop.streams.stream("disk"))
             await story(Server(loop, medium, kept))
 
         simulate(seed, main)

@@ -20,7 +20,7 @@ from restate_node.roles.log_server.log_store import (
 )
 from restate_node.roles.log_server.rewrite import DAMAGED, rewrite
 from restate_node.roles.log_server.writer import Writer
-from restate_node.runtime.ports import StoreDamaged, StoreError
+from restate_node.runtime.ports import StoreCorrupted, StoreError
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.types.messages.log import StoredRun
@@ -84,7 +84,7 @@ def test_only_the_rows_of_a_bad_block_are_lost(
         store, failures = LogStore.open(disk), list[StoreError]()
         writer = Writer(store.store, failures.append, store.damage.note_files)
         running = asyncio.create_task(writer.run())
-        with suppress(StoreDamaged):
+        with suppress(StoreCorrupted):
             await (store.scrub(RealClock()) if finder == "scrubber" else store.store.compact())
         writing = asyncio.create_task(write(writer, files[2]))
         await store.damage.changes.until(lambda _: store.damage.files is not None)
@@ -120,7 +120,7 @@ def test_only_a_damaged_run_of_a_blob_file_is_lost(tmp_path: Path) -> None:
         store, failures = LogStore.open(disk), list[StoreError]()
         writer = Writer(store.store, failures.append, store.damage.note_files)
         running = asyncio.create_task(writer.run())
-        with pytest.raises(StoreDamaged):
+        with pytest.raises(StoreCorrupted):
             await store.scrub(RealClock())
         await rewrite(store, writer, disk, lambda _: True)
         kept = dict(store.store.scan(DATA, b"", b"\xff", rows_max=1000))

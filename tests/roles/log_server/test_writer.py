@@ -9,7 +9,7 @@ from restate_node.roles.log_server.writer import GATHERED_BYTES_MAX, Writer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 from tests.worlds import simulated
 
 ROW = Put(METADATA, b"key", b"value")
@@ -22,7 +22,7 @@ async def test_stopped_writer_touches_a_closed_store_no_more(loop: SimLoop) -> N
 
     What was staged, before and after, is denied, and the write that was due does nothing.
     """
-    disk = SimDisk(SimMedium("host", loop.streams.stream("disk")), loop.boot("host"))
+    disk = SimDisk(SimVolume("host", loop.streams.stream("disk")), loop.boot("host"))
     store = LogStore.open(disk)
     failures: list[StoreError] = []
     writer = Writer(store.store, failures.append)
@@ -39,7 +39,7 @@ async def test_stopped_writer_touches_a_closed_store_no_more(loop: SimLoop) -> N
 @simulated()
 async def test_only_many_bytes_are_written_before_their_round(loop: SimLoop) -> None:
     """Goal: small rows share a write, and large ones do not pile up. How: no round begins."""
-    disk = SimDisk(SimMedium("host", loop.streams.stream("disk")), loop.boot("host"))
+    disk = SimDisk(SimVolume("host", loop.streams.stream("disk")), loop.boot("host"))
     store = LogStore.open(disk).store
     answers: list[object] = []
     writer = Writer(store, answers.append)

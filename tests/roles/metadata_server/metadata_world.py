@@ -13,9 +13,9 @@ from restate_node.cluster.metadata_client import MetadataClient, MetadataUnavail
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.medium import DiskOptions
+from restate_node.runtime.simulated.volume import DiskOptions
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import (
@@ -238,7 +238,7 @@ class World(SimWorld):
         self.loop.spawn(machine.incarnation, self.join(host))
         return machine
 
-    def kill(self, host: str, death: Death = Death.KILLED) -> None:
+    def kill(self, host: str, death: CrashKind = CrashKind.KILLED) -> None:
         self.loop.kill(self.machines[host].incarnation, death)
 
     def leader(self) -> Machine | None:

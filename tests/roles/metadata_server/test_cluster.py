@@ -9,7 +9,7 @@ import pytest
 from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisioned
 from restate_node.roles.metadata_server.keeper import VoteKeeper
 from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion
 from restate_node.types.execution.schema import Schema
@@ -93,9 +93,9 @@ async def test_a_blank_disk_of_a_provisioned_node_founds_nothing(loop: SimLoop) 
     assert not await world.provision(n1)
 
 
-@pytest.mark.parametrize("death", list(Death))
+@pytest.mark.parametrize("death", list(CrashKind))
 @simulated(3)
-async def test_all_restart_from_disk(loop: SimLoop, death: Death) -> None:
+async def test_all_restart_from_disk(loop: SimLoop, death: CrashKind) -> None:
     """Goal: acknowledged writes survive a crash of all voters. How: kill all three at once.
     After the restart they find each other from their disks alone, elect a leader, and serve the
     value."""

@@ -8,9 +8,9 @@ import random
 import pytest
 
 from restate_node.cluster.metadata_client import MetadataUnavailable, PreconditionNotMet
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import DiskFaults
+from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.sim.linearizability import (
     CompareAndSwap,
     Read,
@@ -88,7 +88,7 @@ class Trouble:
     async def kill(self) -> None:
         hosts = {self._host() for _ in range(self._rng.randint(1, 3))}
         for host in sorted(hosts):
-            self._world.kill(host, self._rng.choice(list(Death)))
+            self._world.kill(host, self._rng.choice(list(CrashKind)))
         await asyncio.sleep(self._rng.uniform(0.1, 3.0))
         for host in sorted(hosts):
             await self._world.restart(host, HOSTS)

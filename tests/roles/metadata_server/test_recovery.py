@@ -15,7 +15,7 @@ from restate_node.roles.metadata_server.recovery import (
     RecoveryRefused,
 )
 from restate_node.roles.metadata_server.recovery_handlers import RecoveryHandlers
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
@@ -54,8 +54,8 @@ async def bereaved(world: World) -> Machine:
     assert server is not None and server.replica is not None
     replica = server.replica
     await until(lambda: replica.kv.version(LOGS_KEY) == 1)
-    world.kill("n1", Death.POWER_LOST)
-    world.kill("n3", Death.POWER_LOST)
+    world.kill("n1", CrashKind.POWER_LOST)
+    world.kill("n3", CrashKind.POWER_LOST)
     await until(lambda: replica.leader is None)
     return n2
 
@@ -96,7 +96,7 @@ async def test_the_survivor_goes_on_with_what_it_has(loop: SimLoop) -> None:
     gone = MetadataServerState.STANDBY
     assert states(n2) == [gone, MetadataServerState.MEMBER, gone]
     await world.run(n2, n2.client.put("key", value(2), MatchesVersion(Version(1))))
-    world.kill("n2", Death.POWER_LOST)
+    world.kill("n2", CrashKind.POWER_LOST)
     n2 = await world.boot("n2")
     await until(lambda: n2.leads)
     assert await world.run(n2, n2.client.get("key")) == value(2)
@@ -112,7 +112,7 @@ async def test_a_crash_leaves_one_group_or_the_other(loop: SimLoop, seed: int) -
     assert n2.server is not None
     loop.spawn(n2.incarnation, n2.server.recover({}))
     await asyncio.sleep(loop.streams.stream("crash").uniform(0.0, 0.02))
-    world.kill("n2", Death.POWER_LOST)
+    world.kill("n2", CrashKind.POWER_LOST)
     n2 = await world.boot("n2")
     assert n2.server is not None and n2.server.replica is not None
     voters = set(n2.server.status().voters)
@@ -228,7 +228,7 @@ async def test_an_ordinary_leader_never_gives_up(loop: SimLoop) -> None:
         leader = world.leader()
         assert leader is not None
         await world.join(leader.host)
-        world.kill(leader.host, Death.POWER_LOST)
+        world.kill(leader.host, CrashKind.POWER_LOST)
         await until(lambda: world.leader() is not None)
         await world.restart(leader.host, HOSTS)
         await until(lambda host=leader.host: world.is_settled_member(host), 60)
@@ -303,7 +303,7 @@ async def test_of_two_survivors_the_one_with_more_is_named(loop: SimLoop) -> Non
     assert leader is not None
     behind = "n2" if leader.host != "n2" else "n3"
     ahead = "n4" if leader.host != "n4" else "n5"
-    world.kill(behind, Death.POWER_LOST)
+    world.kill(behind, CrashKind.POWER_LOST)
     for version in range(1, 4):
         wanted = DoesNotExist() if version == 1 else MatchesVersion(Version(version - 1))
         await world.run(leader, leader.client.put("key", value(version), wanted))
@@ -313,7 +313,7 @@ async def test_of_two_survivors_the_one_with_more_is_named(loop: SimLoop) -> Non
     await until(lambda: replica.kv.version("key") == 3)
     for host in hosts:
         if host not in (behind, ahead):
-            world.kill(host, Death.POWER_LOST)
+            world.kill(host, CrashKind.POWER_LOST)
     server = (await world.boot(behind)).server
     assert server is not None
     standing = await world.run(world.machines[behind], server.recovery_standing())

@@ -19,7 +19,7 @@ from restate_node.roles.metadata_server.storage import (
 from restate_node.runtime.ports import StoreOptions
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
+from restate_node.runtime.simulated.volume import DiskFaults, SimVolume
 from restate_node.types.cluster.metadata_kv import ClusterIdentity
 from restate_node.types.ids import PlainNodeId, Version
 from restate_node.types.raft import (
@@ -56,7 +56,7 @@ async def test_what_is_written_is_loaded(loop: SimLoop) -> None:
     """Goal: each kind of write, after a restart. How: blank, mark, entries, replaced entries,
     compaction, installed snapshot; reload after each.
     """
-    medium = SimMedium("n1", random.Random(1))
+    medium = SimVolume("n1", random.Random(1))
 
     def reopen() -> RaftStorage:
         loop.kill(lives["n1"])
@@ -91,7 +91,7 @@ async def test_founding_is_all_or_nothing(loop: SimLoop, seed: int) -> None:
     """Goal: no half cluster after a crash. How: die right after the write, before its sync; a
     restart sees a blank storage or the whole foundation.
     """
-    medium = SimMedium("n1", loop.streams.stream("disk"))
+    medium = SimVolume("n1", loop.streams.stream("disk"))
     life = loop.boot("n1")
     storage = RaftStorage.open(SimDisk(medium, life))
     mark = StorageMark(7, PlainNodeId(1), ClusterIdentity("test", 5))
@@ -109,7 +109,7 @@ async def test_founding_is_all_or_nothing(loop: SimLoop, seed: int) -> None:
 @simulated()
 async def test_a_busy_store_is_waited_for(loop: SimLoop) -> None:
     """Goal: a pause of the store is no failure. How: it is busy half of the time."""
-    medium = SimMedium("n1", random.Random(1))
+    medium = SimVolume("n1", random.Random(1))
     storage = RaftStorage.open(SimDisk(medium, loop.boot("n1")))
     medium.faults = DiskFaults(busy_probability=0.5)
     for index in range(1, 20):
@@ -123,7 +123,7 @@ def test_a_full_disk_is_waited_for() -> None:
     """
 
     async def main(loop: SimLoop) -> None:
-        medium = SimMedium("n1", loop.streams.stream("disk"))
+        medium = SimVolume("n1", loop.streams.stream("disk"))
         life = loop.boot("n1")
         storage = RaftStorage.open(SimDisk(medium, life))
         await storage.persist(ready(entry(1), entry(2)))
@@ -145,7 +145,7 @@ def test_a_full_disk_is_waited_for() -> None:
 @simulated()
 async def test_damage_is_reported_with_the_way_out(loop: SimLoop) -> None:
     """Goal: never vote from garbage. How: a value that is no entry."""
-    medium = SimMedium("n1", random.Random(1))
+    medium = SimVolume("n1", random.Random(1))
     disk = SimDisk(medium, loop.boot("n1"))
     store = disk.open_store(DIRECTORY, StoreOptions(("state", LOG)))
     batch = store.batch()
@@ -158,7 +158,7 @@ async def test_damage_is_reported_with_the_way_out(loop: SimLoop) -> None:
 @simulated()
 async def test_a_later_format_names_the_way_out(loop: SimLoop) -> None:
     """Goal: after a downgrade, the error names the way out. How: a mark of a later release."""
-    medium = SimMedium("n1", random.Random(1))
+    medium = SimVolume("n1", random.Random(1))
     store = SimDisk(medium, loop.boot("n1")).open_store(DIRECTORY, StoreOptions(("state", LOG)))
     batch = store.batch()
     batch.put("state", b"mark", msgspec.msgpack.encode(["metadata-storage-2", 1]))

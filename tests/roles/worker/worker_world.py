@@ -32,11 +32,11 @@ from restate_node.roles.worker.snapshots.repository import (
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death, Incarnation, SimClock
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.objects import SimBucket
 from restate_node.runtime.simulated.services import SimServices
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.tracing import Tracer
 from restate_node.runtime.watch import Watch
@@ -312,7 +312,7 @@ class Worker:
         self.meters = Meters()
         self.events: list[str] = []
         loop = world.loop
-        self.medium = SimMedium(self.host, loop.streams.stream(self.host), None, loop.trace)
+        self.medium = SimVolume(self.host, loop.streams.stream(self.host), None, loop.trace)
         self.process: Incarnation
         self.manager: PartitionManager
         self.router: Router
@@ -411,7 +411,7 @@ class Worker:
         self.events.append(f"follower {partition}")
 
     def kill(self) -> None:
-        self.world.loop.kill(self.process, Death.KILLED)
+        self.world.loop.kill(self.process, CrashKind.KILLED)
 
     async def shut_down(self) -> None:
         """An orderly stop."""

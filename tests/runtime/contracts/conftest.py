@@ -24,18 +24,18 @@ import pytest
 from restate_node.runtime.ports import Clock, Disk, FrameLimits, ObjectStore, Transport
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
-from restate_node.runtime.real.objects.checked import CheckedObjects
+from restate_node.runtime.real.objects.capability_probe import ProbingObjectStore
 from restate_node.runtime.real.objects.clouds import open_cloud
-from restate_node.runtime.real.objects.file import FileObjects
-from restate_node.runtime.real.objects.s3 import S3Objects
-from restate_node.runtime.real.sockets.certificates import Certificates
+from restate_node.runtime.real.objects.file import FileObjectStore
+from restate_node.runtime.real.objects.s3 import S3ObjectStore
+from restate_node.runtime.real.sockets.certificates import CertificateStore
 from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
-from restate_node.runtime.real.sockets.tls import TlsCalls
+from restate_node.runtime.real.sockets.tls import ClientTls
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock
-from restate_node.runtime.simulated.medium import SimMedium
 from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.runtime.simulated.objects import ObjectHabits, ObjectOptions, SimBucket
+from restate_node.runtime.simulated.objects import ObjectOptions, ObjectStoreQuirks, SimBucket
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.tls import TlsOptions
 from tests.runtime.authority import Authority
@@ -102,7 +102,7 @@ async def tcp_link(directory: Path) -> AsyncIterator[Link]:
 async def tls_link(directory: Path) -> AsyncIterator[Link]:
     authority = Authority(directory)
     certificate, key = authority.sign("node")
-    found = Certificates(
+    found = CertificateStore(
         TlsOptions(cert_file=certificate, key_file=key, ca_files=(str(authority.file),))
     ).newest
     server = DataPlane(DataPlaneOptions(frames=FRAME_LIMITS))
@@ -111,7 +111,7 @@ async def tls_link(directory: Path) -> AsyncIterator[Link]:
         lambda: _Listener(server), "127.0.0.1", 0, ssl=found.for_nodes
     )
     port = listening.sockets[0].getsockname()[1]
-    calls = TlsCalls(lambda: found.calling, is_required=False, are_allowed=lambda _: True)
+    calls = ClientTls(lambda: found.calling, is_required=False, are_allowed=lambda _: True)
     client = DataPlane(DataPlaneOptions(frames=FRAME_LIMITS), calls)
     try:
         yield Link(client, server, f"https://127.0.0.1:{port}/", "https://127.0.0.1:1")
@@ -157,7 +157,7 @@ async def real_machine(directory: Path) -> AsyncIterator[Machine]:
 
 @asynccontextmanager
 async def simulated_machine(directory: Path) -> AsyncIterator[Machine]:
-    medium, process = SimMedium("node-1", random.Random(1)), Incarnation("node-1", 1)
+    medium, process = SimVolume("node-1", random.Random(1)), Incarnation("node-1", 1)
 
     def fail_power(path: str, left: str) -> None:
         image = medium.stores[left] = deepcopy(replace(medium.stores[path], owner=None))
@@ -186,7 +186,7 @@ class Bucket:
 
 @asynccontextmanager
 async def directory_bucket(directory: Path) -> AsyncIterator[Bucket]:
-    objects, others = FileObjects(directory), FileObjects(directory)
+    objects, others = FileObjectStore(directory), FileObjectStore(directory)
     try:
         yield Bucket(objects, others)
     finally:
@@ -199,7 +199,7 @@ async def s3_bucket(directory: Path) -> AsyncIterator[Bucket]:
     with s3_service() as options:
         name = "bucket"
         await create_bucket(name, options)
-        objects, others = (S3Objects(name, options, random.Random(n)) for n in (1, 2))
+        objects, others = (S3ObjectStore(name, options, random.Random(n)) for n in (1, 2))
         try:
             yield Bucket(objects, others)
         finally:
@@ -239,9 +239,9 @@ async def simulated_bucket(directory: Path) -> AsyncIterator[Bucket]:
 
 Client: TypeAlias = Literal["simulated", "s3", "gs"]
 HABITS = {
-    "unordered": ObjectHabits(lists_unordered=True),
-    "bare_etags": ObjectHabits(wants_bare_etags=True),
-    "slow_link": ObjectHabits(link_bytes_per_second=200_000_000),
+    "unordered": ObjectStoreQuirks(lists_unordered=True),
+    "bare_etags": ObjectStoreQuirks(wants_bare_etags=True),
+    "slow_link": ObjectStoreQuirks(link_bytes_per_second=200_000_000),
 }
 """Those under which every promise holds. `test_object_habits` has the others."""
 
@@ -249,7 +249,7 @@ HABITS = {
 @asynccontextmanager
 async def checked_bucket(objects: ObjectStore, others: ObjectStore) -> AsyncIterator[Bucket]:
     try:
-        yield Bucket(CheckedObjects(objects, ""), CheckedObjects(others, ""))
+        yield Bucket(ProbingObjectStore(objects, ""), ProbingObjectStore(others, ""))
     finally:
         await objects.close()
         await others.close()
@@ -263,7 +263,7 @@ async def habit_bucket(client: Client, service: HabitService) -> AsyncIterator[B
     async with service.serving() as url:
         if client == "s3":
             options = replace(OPTIONS, aws_endpoint_url=url)
-            bare = Bucket(*(S3Objects("b", options, random.Random(n)) for n in (1, 2)))
+            bare = Bucket(*(S3ObjectStore("b", options, random.Random(n)) for n in (1, 2)))
         else:
             bare = cloud_bucket("gs", "b", {"base_url": url, "bearer_token": "made-up"})
         async with checked_bucket(bare.objects, bare.others) as opened:
@@ -286,7 +286,7 @@ def weed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SnapshotOptions]:
 async def server_bucket(access: SnapshotOptions) -> AsyncIterator[Bucket]:
     name = f"contract-{uuid.uuid4().hex}"
     await create_bucket(name, access)
-    stores = (S3Objects(name, access, random.Random(n)) for n in (1, 2))
+    stores = (S3ObjectStore(name, access, random.Random(n)) for n in (1, 2))
     async with checked_bucket(*stores) as opened:
         yield opened
 

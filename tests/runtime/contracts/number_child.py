@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.runtime.real.processes import Inheritance
+from restate_node.runtime.real.processes import InheritedState
 from restate_node.runtime.real.sockets.data_plane import DataPlane
 
 
@@ -20,6 +20,6 @@ class NumberTeller:
 
 
 if __name__ == "__main__":
-    inherited, plane = Inheritance.receive(), DataPlane()
+    inherited, plane = InheritedState.receive(), DataPlane()
     plane.accept(lambda connection: NumberTeller(connection, inherited.number))
     asyncio.run(inherited.serve(plane))

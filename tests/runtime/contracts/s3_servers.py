@@ -22,7 +22,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from restate_node.runtime.ports import ObjectStoreError, Unconditional
-from restate_node.runtime.real.objects.s3 import S3Objects
+from restate_node.runtime.real.objects.s3 import S3ObjectStore
 from restate_node.types.options.snapshots import SnapshotOptions
 from tests.ports import free_ports
 from tests.process.node_processes import HOST, eventually, guarded, http
@@ -99,7 +99,7 @@ def _run_aside(access: SnapshotOptions) -> bool:
 
 
 async def _takes_writes(access: SnapshotOptions) -> bool:
-    objects = S3Objects(BUCKET, access, Random(1))
+    objects = S3ObjectStore(BUCKET, access, Random(1))
     try:
         with suppress(ClientError):  # It exists already, or the server is still starting.
             await create_bucket(BUCKET, access)

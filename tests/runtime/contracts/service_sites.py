@@ -16,10 +16,10 @@ import zstandard
 
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
-from restate_node.runtime.real.services.function_clients import LambdaOptions
-from restate_node.runtime.real.services.functions import LambdaTransport
+from restate_node.runtime.real.services.lambda_clients import LambdaOptions
+from restate_node.runtime.real.services.lambda_transport import LambdaTransport
 from restate_node.runtime.real.services.transport import RealServiceTransport
-from restate_node.runtime.request_identity import Unsigned
+from restate_node.runtime.request_identity import NullSigner
 from restate_node.runtime.services import (
     EndpointAddress,
     Headers,
@@ -28,7 +28,7 @@ from restate_node.runtime.services import (
     ServiceTransport,
 )
 from restate_node.runtime.simulated.hosts import Incarnation
-from restate_node.runtime.simulated.services import CallerGone, ServiceCall, SimServices
+from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall, SimServices
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
@@ -80,7 +80,7 @@ class Services:
             while data := await call.receive():
                 call.send(data)
                 await call.drained()
-        except CallerGone:
+        except CallerDisconnected:
             self.gone.set()
             raise
 
@@ -156,7 +156,7 @@ class LinkServiceCall:
         try:
             return await self._stream.receive()
         except StreamBroken:
-            raise CallerGone from None
+            raise CallerDisconnected from None
 
     def start(self, status: int, headers: Headers = ()) -> None:
         self._stream.start(status, headers)
@@ -167,7 +167,7 @@ async def link_site() -> AsyncIterator[Site]:
     services, loop, tasks = Services(), asyncio.get_running_loop(), set[asyncio.Task[None]]()
 
     async def serve(stream: LinkStream) -> None:
-        with suppress(CallerGone, RuntimeError):
+        with suppress(CallerDisconnected, RuntimeError):
             await services.serve(cast("ServiceCall", LinkServiceCall(stream)))
             stream.finish()
             await stream.drained()
@@ -181,7 +181,7 @@ async def link_site() -> AsyncIterator[Site]:
     centre = TaskCenter()
     transport = WorkerPool(None, Watch(Schema(Version(0))), centre)
     address = EndpointAddress("connect://site")
-    transport.local.add(Worker(LinkedProcess(near, Unsigned()), address.uri, frozenset(), None))
+    transport.local.add(Worker(LinkedProcess(near, NullSigner()), address.uri, frozenset(), None))
     yield Site(transport, address, address, services)
     await transport.close()
     await centre.stop(timeout_s=1)
@@ -236,7 +236,7 @@ async def function_site() -> AsyncIterator[Site]:
 
     async with function_api() as api:
         api.functions[arn] = serve
-        transport = LambdaTransport(LambdaOptions(), Unsigned(), (), 4 * 1024 * 1024)
+        transport = LambdaTransport(LambdaOptions(), NullSigner(), (), 4 * 1024 * 1024)
         yield Site(transport, address, absent, services)
         await transport.close()
 

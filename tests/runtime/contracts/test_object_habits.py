@@ -26,9 +26,9 @@ from restate_node.runtime.ports import (
     PreconditionFailed,
     Unconditional,
 )
-from restate_node.runtime.real.objects import patience
-from restate_node.runtime.real.objects.s3 import S3Objects
-from restate_node.runtime.simulated.objects import ObjectHabits
+from restate_node.runtime.real.objects import timeouts
+from restate_node.runtime.real.objects.s3 import S3ObjectStore
+from restate_node.runtime.simulated.objects import ObjectStoreQuirks
 from tests.runtime.contracts.conftest import Client, habit_bucket
 from tests.runtime.contracts.habit_service import HabitService, refusal
 from tests.runtime.contracts.s3_service import OPTIONS
@@ -61,17 +61,17 @@ async def test_lasting_refusals(
     conditional = PreconditionFailed if client == "simulated" else ObjectStoreDenied
     statuses: tuple[Literal[409, 412], ...] = (409, 412)
     for status, key, condition in zip(statuses, "nk", (IfAbsent(), IfMatches(etag)), strict=True):
-        service.bucket.habits = ObjectHabits(refuses_writes_with=status)
+        service.bucket.habits = ObjectStoreQuirks(refuses_writes_with=status)
         with pytest.raises(ObjectStoreDenied, match="a policy forbids"):
             await objects.put("k", b"w", Unconditional())
         with pytest.raises(ObjectStoreDenied, match="a policy forbids"):
             await objects.upload("k", pieces(b"w"))
         with pytest.raises(conditional, match="a policy forbids"):
             await objects.put(key, b"w", condition)
-    service.bucket.habits = ObjectHabits(has_expired_credentials=True)
+    service.bucket.habits = ObjectStoreQuirks(has_expired_credentials=True)
     with pytest.raises(ObjectStoreDenied, match="ExpiredToken"):
         await objects.get("k")
-    service.bucket.habits = ObjectHabits()
+    service.bucket.habits = ObjectStoreQuirks()
     await objects.put("k", b"w", IfMatches(etag))
     assert service.bucket.objects == {"k": b"w"}
 
@@ -96,7 +96,7 @@ async def test_archived_and_lost_objects(objects: ObjectStore, service: HabitSer
 async def test_etags_without_quotes(objects: ObjectStore, service: HabitService) -> None:
     """Goal: the store follows the service. How: it gets the habit while the store is in use."""
     etag = await objects.put("k", b"1", IfAbsent())
-    service.bucket.habits = ObjectHabits(wants_bare_etags=True)
+    service.bucket.habits = ObjectStoreQuirks(wants_bare_etags=True)
     with pytest.raises(ObjectStoreDenied, match="If-Match"):
         await objects.put("k", b"2", IfMatches(etag))
     await objects.put("k", b"2", IfMatches(etag))
@@ -163,12 +163,12 @@ async def test_puts_pass_large_files(objects: ObjectStore, service: HabitService
 async def test_only_silence_times_out(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a slow link is no failure, a silent one is. How: bodies that need several times the
     limit for silence, and then a link that carries nothing."""
-    monkeypatch.setattr(patience, "SILENCE_SECONDS_MAX", 1.0)
+    monkeypatch.setattr(timeouts, "SILENCE_SECONDS_MAX", 1.0)
     async with habit_bucket(client, service := HabitService()) as bucket:
-        service.bucket.habits = ObjectHabits(link_bytes_per_second=3 * MEBIBYTE)
+        service.bucket.habits = ObjectStoreQuirks(link_bytes_per_second=3 * MEBIBYTE)
         await bucket.objects.upload("large", pieces(*[bytes(MEBIBYTE)] * 9))
         await bucket.objects.put("small", bytes(6 * MEBIBYTE), Unconditional())
-        service.bucket.habits = ObjectHabits(link_bytes_per_second=1)
+        service.bucket.habits = ObjectStoreQuirks(link_bytes_per_second=1)
         with pytest.raises(ObjectStoreUnavailable):
             await bucket.objects.put("small", bytes(1000), Unconditional())
 
@@ -188,7 +188,9 @@ async def test_a_credential_process_that_fails(
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     async with service.serving() as url:
         access = replace(OPTIONS, aws_access_key_id=None, aws_secret_access_key=None)
-        objects = S3Objects("b", replace(access, aws_endpoint_url=url, aws_profile="p"), Random(1))
+        objects = S3ObjectStore(
+            "b", replace(access, aws_endpoint_url=url, aws_profile="p"), Random(1)
+        )
         with pytest.raises(ObjectStoreDenied, match="renew the credentials"):
             await objects.get("k")
         await objects.close()

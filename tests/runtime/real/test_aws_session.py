@@ -16,8 +16,8 @@ from botocore.exceptions import NoCredentialsError
 
 from restate_node.runtime.ports import ObjectStoreDenied, Unconditional
 from restate_node.runtime.real import aws_session
-from restate_node.runtime.real.aws_session import FoundCredentials, region_of
-from restate_node.runtime.real.objects.s3 import S3Objects
+from restate_node.runtime.real.aws_session import LazyCredentials, region_of
+from restate_node.runtime.real.objects.s3 import S3ObjectStore
 from restate_node.types.options.snapshots import SnapshotOptions
 from tests.runtime.aws_service import Asked, Aws, aws, refusal
 from tests.runtime.contracts.s3_service import OPTIONS
@@ -28,10 +28,10 @@ UNSET = replace(OPTIONS, aws_region=None, aws_access_key_id=None, aws_secret_acc
 @asynccontextmanager
 async def bucket(
     service: Aws, options: SnapshotOptions = UNSET, **how: Any
-) -> AsyncIterator[S3Objects]:
+) -> AsyncIterator[S3ObjectStore]:
     endpoint = options.aws_endpoint_url or service.url
     options = replace(options, aws_endpoint_url=endpoint)
-    objects = S3Objects("bucket", options, random.Random(1), **how)
+    objects = S3ObjectStore("bucket", options, random.Random(1), **how)
     try:
         yield objects
     finally:
@@ -77,7 +77,7 @@ async def test_searches_for_credentials_are_few(monkeypatch: pytest.MonkeyPatch)
         searches += 1
         await asyncio.sleep(0)
 
-    credentials = FoundCredentials(search)
+    credentials = LazyCredentials(search)
     requests = [credentials.get_frozen_credentials() for _ in range(50)]
     results = await asyncio.gather(*requests, return_exceptions=True)
     assert {type(result) for result in results} == {NoCredentialsError}

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from restate_node.runtime.real.courtesy import BUSY_BYTES_PER_S_MAX, POLL_SECONDS_MIN, Courtesy
+from restate_node.runtime.real.io_throttle import BUSY_BYTES_PER_S_MAX, POLL_SECONDS_MIN, IoThrottle
 
 PIECE_BYTES = BUSY_BYTES_PER_S_MAX // 64
 
@@ -23,7 +23,7 @@ class Machine:
         self.syncs_per_s = syncs_per_s
         self.computed_s = 0.0
         self.syncs = 0.0
-        self.courtesy = Courtesy(lambda: self.now, self.rest)
+        self.courtesy = IoThrottle(lambda: self.now, self.rest)
         self.courtesy.observe(lambda: self.computed_s)
 
     def pass_by(self, seconds: float) -> None:
@@ -96,7 +96,7 @@ def test_threads_rest_by_turns() -> None:
         resting -= 1
 
     now, together = [1000.0], threading.Event()
-    courtesy = Courtesy(lambda: now[0], rest)
+    courtesy = IoThrottle(lambda: now[0], rest)
     courtesy.observe(lambda: now[0])
     now[0] += POLL_SECONDS_MIN
     threads = [threading.Thread(target=courtesy.wait, args=(1,)) for _ in range(3)]
@@ -112,7 +112,7 @@ async def test_the_loop_is_known_by_its_thread() -> None:
     until it does not.
     """
     rests: list[float] = []
-    courtesy = Courtesy(rest=rests.append)
+    courtesy = IoThrottle(rest=rests.append)
     courtesy.observe()
     async with asyncio.timeout(20):
         while not rests:

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from restate_node.runtime.real.file_pieces import WRITE_BYTES_MAX, write_piece
+from restate_node.runtime.real.file_writes import WRITE_BYTES_MAX, write_piece
 
 MORE_THAN_ANY_CALL = 8 * WRITE_BYTES_MAX
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.runtime.real.late import Late
+from restate_node.runtime.real.lazy import Lazy
 
 
 async def test_a_part_is_built_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -18,7 +18,7 @@ async def test_a_part_is_built_once(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     source = "import threading\nTHREAD = threading.current_thread().name"
     (tmp_path / "late_part.py").write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
-    late = Late("late_part", lambda: [sys.modules["late_part"].THREAD])
+    late = Lazy("late_part", lambda: [sys.modules["late_part"].THREAD])
     assert "late_part" not in sys.modules
     leaving, *others = (asyncio.create_task(late.get()) for _ in range(3))
     await asyncio.sleep(0)

@@ -6,7 +6,7 @@ import gc
 import sys
 import weakref
 
-from restate_node.runtime.simulated.collector import Collector
+from restate_node.runtime.simulated.garbage_collection import GcController
 
 
 class Cycle:
@@ -19,7 +19,7 @@ class Cycle:
 
 def test_former_simulations_are_freed_when_the_heap_has_grown() -> None:
     """Goal: memory does not grow with each simulation. How: one leaves much garbage."""
-    collector = Collector()
+    collector = GcController()
     with collector.paused():
         kept = Cycle(blocks=sys.getallocatedblocks() // 2)
         gc.collect()
@@ -31,7 +31,7 @@ def test_former_simulations_are_freed_when_the_heap_has_grown() -> None:
 
 def test_small_simulations_cause_no_full_collection() -> None:
     """Goal: short simulations stay quick in a large process. How: one leaves one object."""
-    collector = Collector()
+    collector = GcController()
     with collector.paused():
         kept = Cycle()
         gc.collect()

@@ -17,9 +17,9 @@ from restate_node.runtime.ports import (
     StoreOptions,
 )
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.runtime.simulated.hosts import Death, Incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import DiskFaults, DiskOptions, SimMedium
+from restate_node.runtime.simulated.volume import DiskFaults, DiskOptions, SimVolume
 
 LOGGED = StoreOptions(families=("data", "meta"))
 UNLOGGED = StoreOptions(families=("data", "meta"), write_ahead_log=False)
@@ -31,11 +31,11 @@ class Host:
 
     def __init__(self, loop: SimLoop) -> None:
         self.loop = loop
-        self.medium = SimMedium("node-1", loop.streams.stream("disk"), EXACT, loop.trace)
+        self.medium = SimVolume("node-1", loop.streams.stream("disk"), EXACT, loop.trace)
         self.process: Incarnation = loop.boot("node-1")
         self.disk: SimDisk = SimDisk(self.medium, self.process)
 
-    def crash(self, death: Death = Death.KILLED) -> None:
+    def crash(self, death: CrashKind = CrashKind.KILLED) -> None:
         self.loop.kill(self.process, death)
         self.process = self.loop.boot("node-1")
         self.disk = SimDisk(self.medium, self.process)
@@ -63,9 +63,9 @@ def content(store: KeyValueStore, family: str = "data") -> dict[str, str]:
 # ---------------------------------------------------------------- durability
 
 
-@pytest.mark.parametrize("death", list(Death))
+@pytest.mark.parametrize("death", list(CrashKind))
 @pytest.mark.parametrize("seed", range(10))
-def test_crash_keeps_a_prefix_of_batches(seed: int, death: Death) -> None:
+def test_crash_keeps_a_prefix_of_batches(seed: int, death: CrashKind) -> None:
     """Goal: synced batches survive, unsynced ones as a prefix, each whole.
 
     How: sync three of ten batches, each of two rows, crash, count.

@@ -11,17 +11,22 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.runtime.simulated.hosts import Death, Life, SimClock, current_incarnation
+from restate_node.runtime.simulated.hosts import (
+    CrashKind,
+    ProcessState,
+    SimClock,
+    current_incarnation,
+)
 from restate_node.runtime.simulated.loop import (
     Deadlock,
     Livelock,
     LoopOptions,
-    Outcome,
     SimLoop,
     SimulationFailed,
+    SimulationResult,
     simulate,
 )
-from restate_node.runtime.simulated.no_machine import NotInSimulation
+from restate_node.runtime.simulated.unsupported_io import NotInSimulation
 
 DAY = 86_400
 
@@ -447,21 +452,21 @@ def test_restart_is_another_incarnation() -> None:
     async def whoami(names: list[str]) -> None:
         names.append(repr(current_incarnation.get()))
 
-    async def main(loop: SimLoop) -> tuple[list[str], list[Death], Life]:
+    async def main(loop: SimLoop) -> tuple[list[str], list[CrashKind], ProcessState]:
         names: list[str] = []
-        deaths: list[Death] = []
+        deaths: list[CrashKind] = []
         first = loop.boot("node-1")
         first.at_death(deaths.append)
         await loop.spawn(first, whoami(names))
-        loop.kill(first, Death.POWER_LOST)
+        loop.kill(first, CrashKind.POWER_LOST)
         loop.kill(first)
         await loop.spawn(loop.boot("node-1"), whoami(names))
         return names, deaths, first.life
 
     names, deaths, life = simulate(1, main).value
     assert names == ["node-1#1", "node-1#2"]
-    assert deaths == [Death.POWER_LOST]
-    assert life is Life.DEAD
+    assert deaths == [CrashKind.POWER_LOST]
+    assert life is ProcessState.DEAD
 
 
 def test_clocks_are_skewed_apart() -> None:
@@ -489,7 +494,7 @@ def test_outcome_tells_the_run() -> None:
 
     lines: list[str] = []
     outcome = simulate(1, main, sink=lines.append)
-    assert outcome == Outcome("value", outcome.trace_hash, outcome.steps, 3.0)
+    assert outcome == SimulationResult("value", outcome.trace_hash, outcome.steps, 3.0)
     assert outcome.steps > 0
     assert [line.split()[0] for line in lines] == ["3.000000"]
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from restate_node.runtime.ports import FrameConnection, Swimlane, Unreachable
-from restate_node.runtime.simulated.hosts import Death, Incarnation
+from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.links import LinkOptions, NetworkOptions
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork, SimTransport
@@ -218,10 +218,10 @@ def test_unknown_host() -> None:
 
 @pytest.mark.parametrize(
     ("death", "message", "seconds_min", "seconds_max"),
-    [(Death.KILLED, "refused", 0.0, 0.5), (Death.POWER_LOST, "no answer", 4.9, 6.0)],
+    [(CrashKind.KILLED, "refused", 0.0, 0.5), (CrashKind.POWER_LOST, "no answer", 4.9, 6.0)],
 )
 def test_connect_to_the_dead(
-    death: Death, message: str, seconds_min: float, seconds_max: float
+    death: CrashKind, message: str, seconds_min: float, seconds_max: float
 ) -> None:
     """Goal: a dead process refuses at once, a dead machine is silent until the timeout."""
 
@@ -312,7 +312,7 @@ def test_power_loss_is_silent() -> None:
 
     async def main(world: World) -> None:
         connection, log = await world.connect()
-        world.loop.kill(world.two, Death.POWER_LOST)
+        world.loop.kill(world.two, CrashKind.POWER_LOST)
         connection.send(b"into the void")
         await asyncio.sleep(14)
         assert log.lost == []
@@ -327,7 +327,7 @@ def test_restarted_host_answers_with_reset() -> None:
 
     async def main(world: World) -> None:
         connection, log = await world.connect()
-        world.loop.kill(world.two, Death.POWER_LOST)
+        world.loop.kill(world.two, CrashKind.POWER_LOST)
         await asyncio.sleep(1)
         world.boot("node-2")
         connection.send(b"for the former one")

@@ -17,10 +17,10 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
     fetch,
 )
-from restate_node.runtime.simulated.hosts import Death
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.services import (
-    CallerGone,
+    CallerDisconnected,
     ServiceCall,
     SimServiceOptions,
     SimServices,
@@ -53,7 +53,7 @@ class World:
             while data := await call.receive():
                 call.send(data)
             self.ends.append("finished")
-        except CallerGone:
+        except CallerDisconnected:
             self.ends.append("gone")
             raise
 
@@ -130,8 +130,8 @@ def test_cut_breaks_both_sides(seed: int) -> None:
     run(main, seed, SimServiceOptions(cut_probability=1))
 
 
-@pytest.mark.parametrize("death", list(Death))
-def test_service_outlives_its_caller(death: Death) -> None:
+@pytest.mark.parametrize("death", list(CrashKind))
+def test_service_outlives_its_caller(death: CrashKind) -> None:
     """Goal: nothing of a dead node goes on, its services do. How: kill the node in the middle of
     an exchange; the service notices, a new incarnation is served.
     """

@@ -8,7 +8,7 @@ from random import Random
 from restate_node.protocol.leadership import Leadership
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.objects import SimObjects
+from restate_node.runtime.simulated.objects import SimObjectStore
 from restate_node.sim.faults.ambush import AMBUSHES_MAX, FROZEN_SECONDS, Ambush
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
@@ -73,7 +73,7 @@ async def test_who_makes_a_snapshot_known_is_struck_too(loop: SimLoop) -> None:
     recorder = Recorder(loop, Timeline(loop.trace, None))
     ambush = Ambush(hosts, recorder, AlwaysLow(0), lambda seconds, act: None)
     substitution = ambush.substitutions()[2]
-    assert (substitution.owner, substitution.name) == (SimObjects, "put")
+    assert (substitution.owner, substitution.name) == (SimObjectStore, "put")
 
     async def stored(objects: object, key: str, content: bytes, condition: object) -> str:
         return key

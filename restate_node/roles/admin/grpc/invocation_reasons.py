@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.roles.admin.grpc.invocation_waits import JOURNAL_COLUMNS, OpenSteps, Row
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
@@ -50,7 +50,7 @@ _FUTURES: Final = ("suspended_waiting_future_json", "last_awaiting_on_future_jso
 class InvocationReasons:
     """The handler; errors are GrpcErrors."""
 
-    def __init__(self, calls: PartitionCalls, schema: Watch[Schema]) -> None:
+    def __init__(self, calls: PartitionClient, schema: Watch[Schema]) -> None:
         self._calls = calls
         self._schema = schema
 
@@ -59,7 +59,7 @@ class InvocationReasons:
     ) -> ExplainInvocationResponse:
         with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
             parse_id_text(request.id)
-        with as_status(StatusCode.UNAVAILABLE, Unanswered):
+        with as_status(StatusCode.UNAVAILABLE, LeaderTimeout):
             queued = await self._row(SYS_VQUEUES, request.id, _QUEUE_COLUMNS)
             first = await self._standing(request.id, queued) if queued else None
         if not queued or not first:
@@ -72,7 +72,7 @@ class InvocationReasons:
             chain=[first],
             is_incomplete=True,
         )
-        with suppress(Unanswered, TimeoutError):
+        with suppress(LeaderTimeout, TimeoutError):
             async with asyncio.timeout(FOLLOWING_S_MAX):
                 await self._follow(answer)
         return answer

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
 from restate_node.types.execution.schedule_models import NewSchedule, ScheduleView
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
@@ -70,6 +70,6 @@ async def _document(asked: Awaitable[object]) -> Document:
         return Document(json=msgspec.json.encode(await asked))
     except ScheduleRefused as refused:
         raise GrpcError(_CODES[refused.status], str(refused)) from None
-    except Unanswered as error:
+    except LeaderTimeout as error:
         text = f"not confirmed: {error}"
         raise GrpcError(StatusCode.UNAVAILABLE, text) from None

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.protocol.invocation.repeated_calls import RestartEffect, RestartGraph
@@ -111,7 +111,7 @@ class Activity:
         try:
             restarts = RestartGraph(await with_callers(self._controls, BatchAction.RESTART, links))
             found = await with_journals(self._controls, restarts, restarts.repetition, links)
-        except Unanswered as unanswered:
+        except LeaderTimeout as unanswered:
             raise QueryFailed(f"cannot check the invocations: {unanswered}; try again") from None
         return [row for row in failed if found[row["id"]] is not RestartEffect.REPEATED]
 

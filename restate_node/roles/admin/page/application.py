@@ -33,7 +33,7 @@ from google.protobuf.json_format import MessageToDict
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from restate_node.access.gate import Gates
+from restate_node.access.auth_middleware import Authenticators
 from restate_node.protocol.access.credentials import credentials_of
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.diagnosis.judge import judge
@@ -92,7 +92,7 @@ class PageSources:
     reasons: InvocationReasons
     streams: StreamEvents
     clock: Clock
-    gates: Gates
+    gates: Authenticators
     ingress: AsgiApplication
     """Behind `gates.page_calls`, which takes the page's credentials, and removes them."""
     admin_api: AsgiApplication

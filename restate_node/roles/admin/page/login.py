@@ -13,8 +13,8 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.access.audit import Change, address_of, audited
-from restate_node.access.gate import Gate
+from restate_node.access.audit import AuditRecord, address_of, audited
+from restate_node.access.auth_middleware import Authenticator
 from restate_node.protocol.access.credentials import COOKIE, cookies_for
 from restate_node.protocol.access.keyring import SIGNED_BYTES_MAX
 from restate_node.protocol.access.principals import Principal
@@ -38,7 +38,7 @@ class _Login(_Logout, kw_only=True):
 class Logins:
     """The handlers, and what the page shows of its user."""
 
-    def __init__(self, admin: Gate, calls: Gate) -> None:
+    def __init__(self, admin: Authenticator, calls: Authenticator) -> None:
         """`calls` is the gate of the calls that the page starts."""
         self._admin = admin
         self._calls = calls
@@ -54,7 +54,9 @@ class Logins:
         if len(token) > SIGNED_BYTES_MAX or not _TOKEN.fullmatch(token):
             allowed = f"at most {SIGNED_BYTES_MAX} letters, digits and marks of base64"
             raise RequestRefused(400, f"this token does not fit into a cookie: use {allowed}")
-        with audited(Change(caller.name, address_of(request.scope), "page", "log_in", [], "ok")):
+        with audited(
+            AuditRecord(caller.name, address_of(request.scope), "page", "log_in", [], "ok")
+        ):
             return _with_cookie(request, wanted.root, token)
 
     async def log_out(self, request: Request) -> Response:

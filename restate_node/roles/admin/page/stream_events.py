@@ -12,7 +12,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
@@ -30,7 +30,7 @@ WAIT_S_MAX: Final = 2.0
 class StreamEvents:
     """The route."""
 
-    calls: PartitionCalls
+    calls: PartitionClient
     cluster_format: ClusterFormat
     fingerprint: int
     is_ready: Callable[[], bool]
@@ -49,7 +49,7 @@ class StreamEvents:
             raise RequestRefused(400, str(error)) from None
         except StreamUnavailable as missing:
             raise RequestRefused(missing.status, str(missing)) from None
-        except Unanswered as error:
+        except LeaderTimeout as error:
             raise RequestRefused(503, str(error)) from None
         encoder = ResponseEncoder(request.headers.get("accept-encoding", ""), first)
         body = self._events(request, reading, first, encoder)
@@ -62,7 +62,7 @@ class StreamEvents:
         while not reading.has_ended and self.is_ready() and not await request.is_disconnected():
             try:
                 events = await asyncio.wait_for(next_events(self.calls, reading), WAIT_S_MAX)
-            except (TimeoutError, Unanswered):
+            except (TimeoutError, LeaderTimeout):
                 events = HEARTBEAT
             yield encoder.encode(events)
         yield encoder.finish()

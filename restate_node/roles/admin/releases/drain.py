@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 
 import structlog
 
-from restate_node.access.audit import Change, audited
+from restate_node.access.audit import AuditRecord, audited
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.workers.draining import (
     ROUND_S,
@@ -68,7 +68,7 @@ class ReleaseContext:
 
 def audit(what: str, version: Deployment, **details: object) -> None:
     """Write what the reconciler has done to the audit trail."""
-    with audited(Change(RECONCILER, "node", "workers", what, [version.uri], "ok")) as change:
+    with audited(AuditRecord(RECONCILER, "node", "workers", what, [version.uri], "ok")) as change:
         change.details |= details
 
 

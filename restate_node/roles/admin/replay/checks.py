@@ -26,7 +26,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from restate_node.cluster.partition_calls import PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.check_scope import (
     CheckScope,
@@ -109,7 +109,7 @@ class Follower(Protocol):
     def wants(self, one: Listed) -> bool: ...
 
     async def judged(self, one: Listed, verdict: Verdict) -> None:
-        """None: it has moved. Raises Unanswered."""
+        """None: it has moved. Raises LeaderTimeout."""
         ...
 
 
@@ -128,7 +128,7 @@ def refusing() -> Generator[None]:
         yield
     except DiscoveryFailed as failed:
         raise CheckRefused(HTTPStatus.BAD_GATEWAY, str(failed)) from None
-    except Unanswered as error:
+    except LeaderTimeout as error:
         text = f"no leader answered: {error}; try again"
         raise CheckRefused(HTTPStatus.SERVICE_UNAVAILABLE, text) from None
 
@@ -153,10 +153,12 @@ class _MovePosition(msgspec.Struct, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Checks:
-    """Checks, moves and exports journals. Raises CheckRefused, DiscoveryFailed and Unanswered."""
+    """Checks, moves and exports journals. Raises CheckRefused, DiscoveryFailed and
+    LeaderTimeout.
+    """
 
     stored: StoredInvocations
-    calls: PartitionCalls
+    calls: PartitionClient
     schema: Watch[Schema]
     schedules: ScheduleControl
     transport: ServiceTransport
@@ -400,7 +402,7 @@ class _Page:
             async with task_group() as group:
                 for _ in range(min(len(listed), REPLAYS_MAX)):
                     group.create_task(work())
-        except* (Unanswered, CheckRefused) as failures:
+        except* (LeaderTimeout, CheckRefused) as failures:
             raise failures.exceptions[0] from None
 
     async def _final_verdict(self, one: Listed) -> Verdict:

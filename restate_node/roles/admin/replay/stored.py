@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.protocol.partition.invocations.operations import NOTED
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.runtime.watch import Watch
@@ -69,9 +69,9 @@ class Listed(NamedTuple):
 
 
 class StoredInvocations:
-    """Reads invocations and journals from the leaders. All methods raise Unanswered."""
+    """Reads invocations and journals from the leaders. All methods raise LeaderTimeout."""
 
-    def __init__(self, calls: PartitionCalls, table: Watch[PartitionTable]) -> None:
+    def __init__(self, calls: PartitionClient, table: Watch[PartitionTable]) -> None:
         self._calls = calls
         self._table = table
         self._large = asyncio.Lock()

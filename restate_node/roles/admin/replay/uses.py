@@ -11,7 +11,7 @@ from restate_node.types.execution.schema import Deployment
 
 
 async def deployment_uses(checks: Checks) -> DeploymentUsageList:
-    """What uses each deployment. Raises Unanswered."""
+    """What uses each deployment. Raises LeaderTimeout."""
     schema = checks.schema.value
     pinned, waiting, scheduled = Counter[str](), Counter[str](), Counter[str]()
     for (service, handler, deployment), count in (await checks.stored.count_open()).items():

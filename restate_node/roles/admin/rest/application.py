@@ -36,7 +36,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Match, Route
 
-from restate_node.access.gate import Gate
+from restate_node.access.auth_middleware import Authenticator
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.registry import SchemaRegistry
@@ -82,7 +82,7 @@ class AdminSources:
 
     about: About
     defaults: Watch[HandlerDefaults]
-    gate: Gate
+    gate: Authenticator
     nodes: Watch[NodesConfiguration]
     registry: SchemaRegistry
     services: ServiceTransport

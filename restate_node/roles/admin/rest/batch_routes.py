@@ -17,7 +17,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.roles.admin.call_chains import CHAIN_COLUMNS, portions
@@ -105,7 +105,7 @@ class BatchRoutes:
     async def _read(self, condition: Condition, limit: int, reading: Reading) -> list[SelectedRow]:
         try:
             return await self._listed.selected(condition, limit, reading)
-        except Unanswered as error:
+        except LeaderTimeout as error:
             raise RequestRefused(503, f"cannot select the invocations: {error}") from None
 
     async def _query(self, condition: str, rows_max: int) -> list[ChainRow]:

@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation import call_chains
 from restate_node.protocol.invocation.call_chains import ChainRow
@@ -421,7 +421,7 @@ class Batches:
                 _count(results, control, subject.id, await self._act(part, subject, by))
             except RequestRefused as refused:
                 results.refusals.append(ItemRejection(subject.id, refused.message))
-            except Unanswered as unanswered:
+            except LeaderTimeout as unanswered:
                 error = f"{subject.id} is not confirmed: {unanswered}; try again"
                 results.refusals.append(ItemRejection(subject.id, error, is_unconfirmed=True))
 
@@ -520,7 +520,7 @@ def _shown(name: str | None) -> str:
 def _reading() -> Generator[None]:
     try:
         yield
-    except Unanswered as unanswered:
+    except LeaderTimeout as unanswered:
         raise RequestRefused(
             503, f"cannot check the invocations: {unanswered}; try again"
         ) from None

@@ -42,8 +42,8 @@ from restate_node.roles.admin.rest.views import (
     detailed_deployment_view,
     registration_view,
 )
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.service_addresses import parse_service_uri, without_credentials
-from restate_node.runtime.steps import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.cooperative import mapped

@@ -12,8 +12,8 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.access.audit import Change, address_of, audited
-from restate_node.access.gate import Denied, Gate, Visit
+from restate_node.access.audit import AuditRecord, address_of, audited
+from restate_node.access.auth_middleware import AccessDenied, AuthContext, Authenticator
 from restate_node.protocol.access.principals import Denial, Principal
 from restate_node.roles.admin.rest.exchange import ErrorAnswer, Handler, answering, json_response
 from restate_node.roles.admin.rest.paths import AdminPath
@@ -36,7 +36,7 @@ class Relayed:
     """What it says about itself, for the audit trail."""
 
 
-def guarded(path: AdminPath, gate: Gate) -> Handler:
+def guarded(path: AdminPath, gate: Authenticator) -> Handler:
     """The handler of the path, for callers with its role."""
     handler = answering(path.handler)
     is_change = path.method != "GET" and path.role not in (None, AccessRole.READ)
@@ -57,18 +57,18 @@ def guarded(path: AdminPath, gate: Gate) -> Handler:
     return answer
 
 
-def closed(gate: Gate, scope: Scope) -> Response | None:
+def closed(gate: Authenticator, scope: Scope) -> Response | None:
     """The refusal of a request that no path serves. Only readers may learn that there is none."""
     return _refusal(_visit(gate, scope), AccessRole.READ)
 
 
-def forbidden(gate: Gate, scope: Scope, objection: str) -> Response:
+def forbidden(gate: Authenticator, scope: Scope, objection: str) -> Response:
     """Refuse a request that a web page may not send, whatever its role is."""
     gate.visit(scope).report(Denial(403, objection))
     return json_response(403, ErrorAnswer(objection))
 
 
-def visit_of(request: Request) -> Visit:
+def visit_of(request: Request) -> AuthContext:
     """The caller of a request that has passed its guard."""
     return request.scope[_VISIT]
 
@@ -83,7 +83,7 @@ def operator_of(request: Request) -> str:
 
 def audit(request: Request, *targets: str, **details: object) -> None:
     """Add to the event of a change what the path does not say. Never pass payloads or secrets."""
-    change: Change = request.scope[_CHANGE]
+    change: AuditRecord = request.scope[_CHANGE]
     change.targets += targets
     change.details |= {name: value for name, value in details.items() if value}
 
@@ -92,15 +92,15 @@ def _relayed(scope: Scope) -> Relayed | None:
     return scope.get(RELAYED)
 
 
-def _visit(gate: Gate, scope: Scope) -> Visit:
+def _visit(gate: Authenticator, scope: Scope) -> AuthContext:
     relayed = _relayed(scope)
-    return gate.visit(scope) if relayed is None else Visit(gate, scope, relayed.principal, [])
+    return gate.visit(scope) if relayed is None else AuthContext(gate, scope, relayed.principal, [])
 
 
-def _change(path: AdminPath, request: Request, visit: Visit) -> Change:
+def _change(path: AdminPath, request: Request, visit: AuthContext) -> AuditRecord:
     via = "page" if "origin" in request.headers else "admin-api"
     what = path.name or f"{path.method} {path.path}"
-    change = Change(
+    change = AuditRecord(
         visit.who, address_of(request.scope), via, what, [*request.path_params.values()]
     )
     if (relayed := _relayed(request.scope)) is not None:
@@ -109,10 +109,10 @@ def _change(path: AdminPath, request: Request, visit: Visit) -> Change:
     return change
 
 
-def _refusal(visit: Visit, role: AccessRole) -> Response | None:
+def _refusal(visit: AuthContext, role: AccessRole) -> Response | None:
     try:
         visit.require(role)
-    except Denied as denied:
+    except AccessDenied as denied:
         headers = dict([denied.header])
         return json_response(denied.status, ErrorAnswer(str(denied)), headers)
     return None

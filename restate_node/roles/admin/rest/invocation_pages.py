@@ -9,7 +9,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
 from restate_node.roles.admin.rest.paths import Parameter, serves
@@ -77,6 +77,6 @@ class InvocationPages:
         wanted = msgspec.convert(filters, Selection)
         try:
             listed = await self._invocations.newest(wanted, int(limit))
-        except Unanswered as error:
+        except LeaderTimeout as error:
             raise RequestRefused(503, f"no leader answered: {error}; try again") from None
         return json_response(200, ListedInvocations([*map(ListedInvocation.of, listed)]))

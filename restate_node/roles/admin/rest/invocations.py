@@ -26,7 +26,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
 from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
 from restate_node.roles.admin.rest.guard import audit, operator_of
@@ -289,7 +289,7 @@ class Invocations:
     async def _control(self, wanted: ControlRequest) -> ControlReply:
         try:
             return await self._controls.control(wanted)
-        except Unanswered as unanswered:
+        except LeaderTimeout as unanswered:
             raise RequestRefused(503, f"not confirmed: {unanswered}; try again") from None
 
     async def _resumed(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
@@ -325,7 +325,7 @@ class Invocations:
     async def _standing(self, invocation: RawInvocationId) -> PinnedService:
         try:
             standing = await self._controls.standing_of(invocation)
-        except Unanswered as unanswered:
+        except LeaderTimeout as unanswered:
             raise RequestRefused(503, f"not confirmed: {unanswered}; try again") from None
         if standing is None:
             raise _unknown(invocation)

@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.cluster.metadata_errors import MetadataError, MetadataRejected
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
 from restate_node.protocol.rule_validation import allows_nothing, mistake_in
 from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
@@ -88,7 +88,7 @@ class LimitHandlers:
             raise RequestRefused(409, str(error)) from None
         except (RuleBookFull, MetadataRejected) as error:
             raise RequestRefused(422, str(error)) from None
-        except (NotUpgraded, MetadataError, Unanswered) as error:
+        except (NotUpgraded, MetadataError, LeaderTimeout) as error:
             raise RequestRefused(503, str(error)) from None
         except CodecError as error:
             raise RequestRefused(500, f"the stored rule book is unreadable: {error}") from None

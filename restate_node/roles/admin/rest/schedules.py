@@ -9,7 +9,7 @@ import xxhash
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
 from restate_node.roles.admin.rest.guard import audit
 from restate_node.roles.admin.rest.paths import Parameter, serves
@@ -105,5 +105,5 @@ async def _answer(asked: Awaitable[Answer]) -> Answer:
         return await asked
     except ScheduleRefused as refused:
         raise RequestRefused(refused.status.value, str(refused)) from None
-    except Unanswered as error:
+    except LeaderTimeout as error:
         raise RequestRefused(503, f"not confirmed: {error}") from None

@@ -13,7 +13,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
 from restate_node.protocol.schema_registration import ServiceChange
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.deployments import changing
@@ -28,7 +28,7 @@ from restate_node.roles.admin.rest.views import (
     service_view,
     service_views,
 )
-from restate_node.runtime.steps import run_steps
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.handler_durations import read_durations, with_durations
@@ -167,7 +167,7 @@ class ServiceHandlers:
             await self._patcher.patch(name, wanted.object_key, new_state, wanted.version, scope)
         except OutcomeUnknown as error:
             raise RequestRefused(503, str(error)) from None
-        except Unanswered as error:
+        except LeaderTimeout as error:
             raise RequestRefused(503, f"nothing was written: {error}; try again later") from None
         return Response(status_code=202)
 

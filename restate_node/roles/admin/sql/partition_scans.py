@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from restate_node.roles.admin.sql.planning.read_plan import plan_reads
 from restate_node.roles.admin.sql.sources import Missing, OnlyByKey, Restriction, RowScan
-from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.memory_budget import Reservation
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
 from restate_node.types.partitions import PartitionTable
@@ -54,7 +54,7 @@ def open_scan(
     table: SqlTable,
     restriction: Restriction,
     partitions: PartitionTable,
-    memory: Share,
+    memory: Reservation,
     find_bounds: FindBounds,
 ) -> RowScan:
     """Open the scan that the restriction requests. Raises OnlyByKey."""
@@ -96,7 +96,7 @@ class PartitionScan:
     is_narrow = True
 
     def __init__(
-        self, read_page: ReadPage, reads: list[ReadRows], memory: Share, *, is_exact: bool
+        self, read_page: ReadPage, reads: list[ReadRows], memory: Reservation, *, is_exact: bool
     ) -> None:
         """`is_exact`: reject rows that were not read in the requested way."""
         self._read_page = read_page

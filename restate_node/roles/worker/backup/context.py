@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from restate_node.bifrost.log import Bifrost
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.worker.backup.archive import Archive, History
 from restate_node.roles.worker.backup.proofs import Proofs
@@ -33,7 +33,7 @@ class BackupContext:
     cache: MetadataCache
     log: Bifrost
     fabric: Fabric
-    calls: PartitionCalls
+    calls: PartitionClient
     alive: Watch[frozenset[GenerationalNodeId]]
     leaders: Watch[Mapping[PartitionId, Leadership]]
     full_disks: Callable[[], Collection[PlainNodeId]]

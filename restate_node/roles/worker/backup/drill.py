@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.context import BackupContext
@@ -90,7 +90,7 @@ async def _hash_live_rows(
 
     async def ask(partition: Partition) -> None:
         key, request = partition.key_range.start, HashStore(partition.id, number)
-        with suppress(Unanswered):
+        with suppress(LeaderTimeout):
             while partition.id not in found:
                 if (answer := await cluster.calls.call(key, lambda _: request, StoreHashed)).hashes:
                     found[partition.id] = answer

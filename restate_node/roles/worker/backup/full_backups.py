@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from restate_node.cluster.partition_calls import Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.worker.backup.archive import History, number_text
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.snapshots.transfer import side_by_side
@@ -81,7 +81,7 @@ async def _copy_stores(
         try:
             while answer.copy is None:
                 answer = await context.calls.call(key, lambda _: request, StoreCopied)
-        except Unanswered as error:
+        except LeaderTimeout as error:
             is_unset = error.code is RpcCode.UNKNOWN_METHOD
             reason = "set backup.destination on every worker" if is_unset else error
             raise BackupError(f"partition {partition.id} was not copied: {reason}") from None

@@ -32,7 +32,7 @@ from restate_node.roles.worker.backup.record_files import RecordFiles
 from restate_node.roles.worker.backup.sharing import Sharing
 from restate_node.roles.worker.backup.versions import Versions
 from restate_node.roles.worker.snapshots.transfer import side_by_side
-from restate_node.runtime.steps import run_steps
+from restate_node.runtime.cooperative import run_steps
 from restate_node.types.archives.backups import (
     BackupError,
     ClockStep,

@@ -29,8 +29,8 @@ from restate_node.roles.worker.comparison.hashing import ReadRows, RowsRead
 from restate_node.roles.worker.snapshots.exports import DiskDirectory
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.roles.worker.store_jobs import Cause, JobFailure
-from restate_node.runtime.ports import StoreDamaged
-from restate_node.runtime.steps import run_steps
+from restate_node.runtime.cooperative import run_steps
+from restate_node.runtime.ports import StoreCorrupted
 from restate_node.types.archives.backups import (
     BackupError,
     CorruptBackup,
@@ -112,7 +112,7 @@ class Reconstruction:
             await self._reach_floor(copy)
             try:
                 traffic[copy.partition] = await self._survey(copy)
-            except (StoreDamaged, CorruptTable) as error:
+            except (StoreCorrupted, CorruptTable) as error:
                 raise _damaged(copy, str(error)) from None
             if not keeps_stores:
                 await self._workshop.disk.discard(self.path_of(copy.partition))

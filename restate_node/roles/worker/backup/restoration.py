@@ -26,7 +26,7 @@ from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
 from restate_node.roles.worker.backup.reconstruction import Reconstruction
 from restate_node.roles.worker.backup.splitting import deliver_outboxes, divide
 from restate_node.roles.worker.backup.workshop import Workshop
-from restate_node.runtime.steps import run_steps
+from restate_node.runtime.cooperative import run_steps
 from restate_node.types.archives.backups import (
     BackupError,
     CorruptBackup,

@@ -19,7 +19,7 @@ from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.roles.worker.snapshots.exports import exported
 from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES
 from restate_node.roles.worker.store_jobs import Cause, JobFailure, StoreJobs
-from restate_node.runtime.ports import StoreDamaged
+from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.archives.backups import StoreCheckpoint
 from restate_node.types.ids import PartitionId
@@ -130,5 +130,5 @@ class StoreCopies:
             return read
         if read.cause is not Cause.DAMAGE:
             raise RpcFailure(RpcCode.FAILED, read.reason)
-        store.damage.set(StoreDamaged(read.reason))
+        store.damage.set(StoreCorrupted(read.reason))
         raise RpcFailure(RpcCode.NOT_READY, f"its store is damaged: {read.reason}")

@@ -14,7 +14,7 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.snapshots.exports import Export, export_path
 from restate_node.roles.worker.store_jobs import Cause, JobFailure
-from restate_node.runtime.ports import StoreDamaged, StoreError
+from restate_node.runtime.ports import StoreCorrupted, StoreError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
@@ -70,7 +70,7 @@ class RowCopy:
         job = HashCopy(self._export.path, request)
         hashed = self._failure or await self._context.jobs.run(job, RowHashes)
         if isinstance(hashed, JobFailure) and hashed.cause is Cause.DAMAGE:
-            self._store.damage.set(StoreDamaged(hashed.reason))
+            self._store.damage.set(StoreCorrupted(hashed.reason))
         return hashed
 
     async def _keep(self) -> None:

@@ -13,8 +13,8 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.replica.buffered_rows import BufferedRows
 from restate_node.roles.worker.replica.partition_store import STORE_OPTIONS
 from restate_node.roles.worker.store_jobs import Report
+from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.ports import Disk, StoreError
-from restate_node.runtime.steps import run_steps
 from restate_node.types.cooperative import Steps
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn

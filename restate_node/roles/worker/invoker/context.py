@@ -11,7 +11,7 @@ from typing import Protocol, TypeAlias
 
 import structlog
 
-from restate_node.cluster.destination import Destination, Destinations
+from restate_node.cluster.destination import Destination, DestinationResolver
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.invocation.failure_counter import FailureCounter
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
@@ -22,7 +22,7 @@ from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.slots import Slots
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.surge_pace import Portions
-from restate_node.runtime.memory_budget import MemoryBudget, Share
+from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Exchange, RequestHead, ServiceTransport
@@ -98,7 +98,7 @@ class RunContext:
         self.rng = rng
         self.loop = asyncio.get_running_loop()
         self.timeouts = Timeouts(self.loop)
-        self.destinations = Destinations(services.schema, services.defaults)
+        self.destinations = DestinationResolver(services.schema, services.defaults)
         self.session_options = SessionOptions(services.options.message_size_limit_bytes)
         self._logger = structlog.get_logger().bind()
 
@@ -112,7 +112,7 @@ class Run(Protocol):
     invocation: RawInvocationId
     number: int
     deployment: str | None
-    memory: Share
+    memory: Reservation
     last_failure: AttemptFailure | None
 
     def open(self, destination: Destination, head: RequestHead) -> Awaitable[Exchange]:

@@ -30,7 +30,7 @@ from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.runtime.services import (
-    Dispatch,
+    DispatchInfo,
     Exchange,
     FailureCause,
     RequestHead,
@@ -70,7 +70,7 @@ class Dispatcher:
         self._has_waited = False
         self.follows_unseen_crash = False
         """If so, the log must show that an attempt has begun, before that can end this node."""
-        self.dispatch: Dispatch = leases.dispatch
+        self.dispatch: DispatchInfo = leases.dispatch
         """That of the next attempt."""
 
     async def choose(

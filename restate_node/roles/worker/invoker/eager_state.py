@@ -27,7 +27,7 @@ from restate_node.protocol.partition.rows.tables import (
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.protocol.partition.rows.value_table import size_of
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.memory_budget import Reservation
 
 PAGE_ROWS_MAX: Final = 512
 READ_BYTES_PER_TURN_MAX: Final = 1024 * 1024
@@ -84,7 +84,7 @@ class EagerState:
         """The entries, for `SessionStart.state`."""
         return b"".join(self._entries.values())
 
-    async def read(self, memory: Share) -> None:
+    async def read(self, memory: Reservation) -> None:
         """Read all pages, and hold memory for them. A small state needs neither."""
         if self._wanted is None and (small := self._store.small_state(self._prefix)) is not None:
             if page := small.all():

@@ -162,7 +162,7 @@ class Invoker:
     # ------------------------------------------------------------ inside
 
     def _requeue_if_cancelled(self, run: InvocationRun, effect: EntriesStored) -> None:
-        """See `Dispatch.is_cancelled`. The new run keeps the slot."""
+        """See `DispatchInfo.is_cancelled`. The new run keeps the slot."""
         arrived = map(self._context.services.journal.notification_id, effect.notifications)
         if SignalIndex(CANCEL_SIGNAL) in arrived:
             task, holder = self._tasks[run.invocation]

@@ -17,7 +17,7 @@ from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.protocol.partition.rows.journal_table import read_notification
 from restate_node.protocol.partition.rows.tables import TableReader
-from restate_node.runtime.services import Dispatch
+from restate_node.runtime.services import DispatchInfo
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import (
@@ -59,7 +59,7 @@ class TermLeases:
         self._store = store
         self._schema = schema
         self._now_s = asyncio.get_running_loop().time
-        self.dispatch = Dispatch(partition.id, epoch)
+        self.dispatch = DispatchInfo(partition.id, epoch)
         self.unreleased: dict[RawInvocationId, tuple[str, float]] = {}
         """The process of each such attempt, and the time of its end."""
         self._fenced: set[GenerationalNodeId] = set()

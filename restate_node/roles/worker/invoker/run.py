@@ -55,9 +55,9 @@ from restate_node.roles.worker.invoker.spans import (
     InvocationSpans,
 )
 from restate_node.roles.worker.leader.observer import InvocationObserver
-from restate_node.runtime.ports import StoreDamaged
+from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.services import (
-    Dispatch,
+    DispatchInfo,
     Exchange,
     FailureCause,
     Headers,
@@ -394,7 +394,7 @@ class InvocationRun:
         return last.suspicion if last else 0
 
     async def _drive(
-        self, record: InvocationRecord, destination: Destination, dispatch: Dispatch | None
+        self, record: InvocationRecord, destination: Destination, dispatch: DispatchInfo | None
     ) -> AttemptResult:
         services = self._context.services
         began_s = self._observer.attempt_began()
@@ -407,7 +407,7 @@ class InvocationRun:
         attempt = self.attempt = Attempt(self, destination, self._context)
         try:
             result = await attempt.drive(head)
-        except (RunIsOver, StoreDamaged):
+        except (RunIsOver, StoreCorrupted):
             raise  # Damage ends the term, and the next leader continues the run.
         except Exception as error:
             result = self._unexpected(error)

@@ -25,7 +25,7 @@ from restate_node.roles.worker.invoker.spans import (
     HEADERS_SEARCHED_BYTES,
     trace_headers,
 )
-from restate_node.runtime.memory_budget import Share
+from restate_node.runtime.memory_budget import Reservation
 from restate_node.runtime.services import Headers
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import SessionStart
@@ -57,7 +57,7 @@ class RunJournal:
     """The rows of one run. Its methods raise RunIsOver."""
 
     def __init__(
-        self, invocation: RawInvocationId, run: int, context: RunContext, memory: Share
+        self, invocation: RawInvocationId, run: int, context: RunContext, memory: Reservation
     ) -> None:
         self._invocation = invocation
         self._run = run

@@ -22,7 +22,7 @@ from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.context import Services
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
-from restate_node.runtime.tracing import Span, Step, enter_trace
+from restate_node.runtime.tracing import Span, SpanType, enter_trace
 from restate_node.types.execution.invocations import Failure, Origin, Outcome, RawInvocationId
 from restate_node.types.execution.trace_context import (
     TRACE_HEADERS,
@@ -57,7 +57,7 @@ class InvocationSpans:
 
     def attempt(self, invocation: RawInvocationId, record: InvocationRecord) -> AttemptSpan:
         """Begin the span of an attempt."""
-        span = self._child(Step.ATTEMPT, invocation, record)
+        span = self._child(SpanType.ATTEMPT, invocation, record)
         span.attributes = {"rpc.system": "restate"}
         return AttemptSpan(span, self._services, self._clock, self._rng)
 
@@ -67,7 +67,7 @@ class InvocationSpans:
         """Export the end span."""
         if record.trace is None and not record.entries and invocation not in self._begun:
             return  # the journal is deleted, and with it the headers that may name the trace
-        span = self._child(Step.END, invocation, record)
+        span = self._child(SpanType.END, invocation, record)
         del self._begun[invocation]
         if isinstance(outcome, Failure):
             span.error = outcome.message
@@ -80,7 +80,7 @@ class InvocationSpans:
             span.is_ok, span.attributes = True, {"restate.invocation.result": "success"}
         self._tracer.export(span)
 
-    def _child(self, step: Step, invocation: RawInvocationId, record: InvocationRecord) -> Span:
+    def _child(self, step: SpanType, invocation: RawInvocationId, record: InvocationRecord) -> Span:
         """A span that begins now, below the start span."""
         start = (self._begun.get(invocation) or self._begin(invocation, record)).start
         own, now_ms = start.child(self._rng.getrandbits(64)), self._clock.unix_ms()
@@ -92,7 +92,9 @@ class InvocationSpans:
             self._begun.popitem(last=False)
         if not _shows_attempt(record):
             times = record.created_at_ms, self._clock.unix_ms()
-            span = Span(Step.START, invocation, record.target, trace.start, trace.cause, *times, {})
+            span = Span(
+                SpanType.START, invocation, record.target, trace.start, trace.cause, *times, {}
+            )
             self._tracer.export(span)
         return trace
 

@@ -27,7 +27,7 @@ from restate_node.protocol.partition.rows.value_table import large_value_in, pie
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.log import Log, LogAppender
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.piece_window import PieceWindow
+from restate_node.runtime.transfer_limiter import TransferLimiter
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.large_values import LargeValue, Piece
 from restate_node.types.ids import LogId
@@ -59,7 +59,7 @@ class Outbox:
         term: Term,
         log: Log,
         table: Watch[PartitionTable],
-        window: PieceWindow,
+        window: TransferLimiter,
     ) -> None:
         self._partition = partition
         self._store = store

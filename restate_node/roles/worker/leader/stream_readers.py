@@ -37,7 +37,7 @@ from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.streams import Activity, ReadStatus, ReadStream, StreamPage
 
 ROUND_S: Final = 15.0
-"""Shorter than a round of `PartitionCalls`, and than the time that proxies allow for silence."""
+"""Shorter than a round of `PartitionClient`, and than the time that proxies allow for silence."""
 WAITING_MAX: Final = 100_000
 PAGE_BYTES_MAX: Final = 64 * 1024
 """A page ends with the row that reaches this size."""

@@ -58,7 +58,7 @@ from restate_node.roles.worker.queries.invocation_rows import (
     status_values,
 )
 from restate_node.roles.worker.queries.large_cells import LargeCell, cell_of
-from restate_node.runtime.steps import run_steps
+from restate_node.runtime.cooperative import run_steps
 from restate_node.types import introspection as sql
 from restate_node.types.execution.failure_messages import failure_text
 from restate_node.types.execution.invocations import (

@@ -25,7 +25,7 @@ from typing import Any, Final
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, RUNNING
 from restate_node.protocol.partition.rows.overlay import Overlay
 from restate_node.protocol.partition.rows.tables import KIND_BYTES, MACHINE, rows_of
-from restate_node.runtime.ports import KeyValueStore, StoreDamaged
+from restate_node.runtime.ports import KeyValueStore, StoreCorrupted
 from restate_node.runtime.watch import Watch
 
 FAMILY: Final = "data"
@@ -46,7 +46,7 @@ class BufferedRows:
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
-        self.damage: Watch[StoreDamaged | None] = Watch(None)
+        self.damage: Watch[StoreCorrupted | None] = Watch(None)
         """What a read has found. Readers such as queries only report it to their callers."""
         self._unwritten = Overlay()
         self._unwritten_bytes = 0
@@ -65,7 +65,7 @@ class BufferedRows:
             return None
         try:
             row = self._store.get(FAMILY, key)
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             self.damage.set(error)
             raise
         self._remember(key, row)
@@ -87,7 +87,7 @@ class BufferedRows:
         )
         try:
             rows = self._unwritten.scan_over(scan, start, end, rows_max, reverse=reverse)
-        except StoreDamaged as error:
+        except StoreCorrupted as error:
             self.damage.set(error)
             raise
         return [(key, b"") for key, _ in rows] if keys_only else rows

@@ -283,7 +283,7 @@ class PartitionStore:
         return applied
 
     async def scrub(self, clock: Clock) -> None:
-        """Read all files slowly. Raises StoreDamaged, StoreError."""
+        """Read all files slowly. Raises StoreCorrupted, StoreError."""
         await scrub(self._store, FAMILY, clock)
 
     async def close(self) -> None:

@@ -49,7 +49,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.replay import Replay
 from restate_node.roles.worker.snapshots.peers import PeerStores
 from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES, PartitionSnapshots
-from restate_node.runtime.ports import StoreDamaged, StoreError, StoreFull
+from restate_node.runtime.ports import StoreCorrupted, StoreError, StoreFull
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
@@ -145,7 +145,7 @@ class ProcessorLife:
             self.duty.stop()
 
     async def _watch_store(self, caught_up: Callable[[], Awaitable[None]]) -> None:
-        """Raise StoreDamaged as soon as any reader of the store has met damage."""
+        """Raise StoreCorrupted as soon as any reader of the store has met damage."""
         await self.replay.has_caught_up.wait()
         await caught_up()
         damage = await self.store.damage.until(lambda found: found is not None)
@@ -153,7 +153,9 @@ class ProcessorLife:
         raise damage
 
     async def _keep_scrubbed(self) -> None:
-        """Read the whole store after each opening, and then at an interval. Raises StoreDamaged."""
+        """Read the whole store after each opening, and then at an interval. Raises
+        StoreCorrupted.
+        """
         await self.replay.has_caught_up.wait()
         while interval_ms := self._context.options.scrub_interval_ms:
             async with self._context.scrubbing:
@@ -383,7 +385,7 @@ class PartitionProcessor:
 
     def _pause_after(self, cause: BaseException) -> float:
         """Remember and log why a life has ended. Returns the pause before the next one."""
-        if isinstance(cause, StoreDamaged):
+        if isinstance(cause, StoreCorrupted):
             return self._pause_before_rebuild(DamagedStore(cause), str(cause))
         if isinstance(cause, StoreAheadOfLog):
             return self._pause_before_rebuild(cause, "it is ahead of its log")

@@ -24,7 +24,7 @@ from restate_node.roles.worker.context import Neighbours, WorkerContext
 from restate_node.roles.worker.replica.bootstrap import DAMAGED
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.snapshots.taking import DOWNLOADS
-from restate_node.runtime.ports import StoreDamaged, StoreError
+from restate_node.runtime.ports import StoreCorrupted, StoreError
 from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
@@ -87,7 +87,7 @@ class StoreCleanup:
                 return
             try:
                 store = await PartitionStore.open(self._context.disk, partition)
-            except (StoreDamaged, CorruptTable, UnsupportedFormat) as error:
+            except (StoreCorrupted, CorruptTable, UnsupportedFormat) as error:
                 self._applied[partition] = None
                 logger.warning(
                     "unused store unreadable",

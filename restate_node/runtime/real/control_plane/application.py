@@ -22,8 +22,8 @@ from urllib.parse import quote, unquote
 import structlog
 
 from restate_node.runtime.asgi import Headers, Message, Receive, Scope, Send
-from restate_node.runtime.real.control_plane.handlers import AnyHandler, Page, PageHandler
-from restate_node.runtime.real.late import Late, LateApplication
+from restate_node.runtime.real.control_plane.handlers import AnyHandler, PageHandler, PlainResponse
+from restate_node.runtime.real.lazy import Lazy, LazyApplication
 from restate_node.types.messages.grpc_methods import COMMAND_HEADER, USER_HEADER
 from restate_node.types.messages.grpc_status import StatusCode
 
@@ -66,17 +66,17 @@ class Application:
 
     def __init__(
         self,
-        handlers: Sequence[AnyHandler] | Late[Sequence[AnyHandler]],
+        handlers: Sequence[AnyHandler] | Lazy[Sequence[AnyHandler]],
         pages: Mapping[str, PageHandler],
         *,
         message_bytes_max: int,
         body_timeout_ms: int,
         is_admitted: IsAdmitted | None = None,
     ) -> None:
-        self._late = handlers if isinstance(handlers, Late) else None
-        self._handlers = {} if isinstance(handlers, Late) else _by_path(handlers)
+        self._late = handlers if isinstance(handlers, Lazy) else None
+        self._handlers = {} if isinstance(handlers, Lazy) else _by_path(handlers)
         self._pages = dict(pages)
-        self._endpoints = LateApplication(GRPC_MODULE, partial(self._grpc, message_bytes_max))
+        self._endpoints = LazyApplication(GRPC_MODULE, partial(self._grpc, message_bytes_max))
         self._body_timeout_s = body_timeout_ms / 1000
         self._is_admitted = is_admitted
 
@@ -116,22 +116,22 @@ class Application:
             await answer_status(send, StatusCode.UNAUTHENTICATED, UNKNOWN_CALLER)
         elif scope["path"] == HEALTH:
             page = await self._page(HEALTH, scope["method"])
-            await answer_page(send, Page(page.status, TEXT, b""))
+            await answer_page(send, PlainResponse(page.status, TEXT, b""))
         else:
-            await answer_page(send, Page(401, TEXT, f"{UNKNOWN_CALLER}\n".encode()))
+            await answer_page(send, PlainResponse(401, TEXT, f"{UNKNOWN_CALLER}\n".encode()))
 
-    async def _page(self, path: str, http_method: str) -> Page:
+    async def _page(self, path: str, http_method: str) -> PlainResponse:
         handler = self._pages.get(path)
         if handler is None:
-            return Page(404, TEXT, b"not found\n")
+            return PlainResponse(404, TEXT, b"not found\n")
         if http_method not in ("GET", "HEAD"):
-            return Page(405, TEXT, b"use GET\n")
+            return PlainResponse(405, TEXT, b"use GET\n")
         try:
             async with asyncio.timeout(PAGE_TIMEOUT_S):
                 return await handler()
         except Exception as error:
             logger.error("control plane page failed", path=path, reason=repr(error))
-            return Page(500, TEXT, b"internal error: see the log of this node\n")
+            return PlainResponse(500, TEXT, b"internal error: see the log of this node\n")
 
 
 def _by_path(handlers: Sequence[AnyHandler]) -> dict[str, AnyHandler]:
@@ -198,7 +198,7 @@ def error_answer(status: int, message: str) -> tuple[Headers, bytes]:
     return [(b"content-type", TEXT.encode())], f"{message}\n".encode()
 
 
-async def answer_page(send: Send, page: Page) -> None:
+async def answer_page(send: Send, page: PlainResponse) -> None:
     """Answer with a plain HTTP page."""
     headers = [
         (b"content-type", page.content_type.encode()),

@@ -42,7 +42,7 @@ AnyHandler: TypeAlias = UnaryHandler[Any, Any] | StreamHandler[Any, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class PlainResponse:
     """An answer to a plain HTTP GET."""
 
     status: int
@@ -50,4 +50,4 @@ class Page:
     body: bytes
 
 
-PageHandler: TypeAlias = Callable[[], Awaitable[Page]]
+PageHandler: TypeAlias = Callable[[], Awaitable[PlainResponse]]

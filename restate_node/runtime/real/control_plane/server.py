@@ -17,7 +17,7 @@ from restate_node.runtime.real.control_plane.application import (
 )
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, PageHandler
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
-from restate_node.runtime.real.late import Late
+from restate_node.runtime.real.lazy import Lazy
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class ControlPlane(HttpServer):
 
     def __init__(
         self,
-        handlers: Sequence[AnyHandler] | Late[Sequence[AnyHandler]],
+        handlers: Sequence[AnyHandler] | Lazy[Sequence[AnyHandler]],
         pages: Mapping[str, PageHandler],
         socket_path: Path | None,
         options: ControlPlaneOptions | None = None,

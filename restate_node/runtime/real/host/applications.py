@@ -19,11 +19,11 @@ from typing import Any, Final, NamedTuple
 _TARGET: Final = re.compile(r"(?:([^:]*/[^:]*\.py)|(\w[\w.-]*?)(?:\.py)?)(?::(\w+))?")
 
 
-class NoApplication(Exception):
+class AppImportError(Exception):
     """The text names no application. The message is one line that says what to change."""
 
 
-class NamedApplication(NamedTuple):
+class ImportTarget(NamedTuple):
     """Where an application is."""
 
     module: str
@@ -38,15 +38,15 @@ class NamedApplication(NamedTuple):
         return Path(self.module) if "/" in self.module else None
 
 
-def parse_target(text: str) -> NamedApplication:
-    """Raises NoApplication."""
+def parse_target(text: str) -> ImportTarget:
+    """Raises AppImportError."""
     if (found := _TARGET.fullmatch(text)) is None:
-        raise NoApplication(f"{text!r} is no module or file, such as shop:app or src/shop.py:app")
-    return NamedApplication(found[1] or found[2], found[3] or "app")
+        raise AppImportError(f"{text!r} is no module or file, such as shop:app or src/shop.py:app")
+    return ImportTarget(found[1] or found[2], found[3] or "app")
 
 
-def load_application(target: NamedApplication) -> Any:
-    """Changes `sys.path`. Raises NoApplication, and what the user's module raises."""
+def load_application(target: ImportTarget) -> Any:
+    """Changes `sys.path`. Raises AppImportError, and what the user's module raises."""
     roots = [root for root in (Path.cwd(), Path.cwd() / "src") if root.is_dir()]
     sys.path[:0] = map(str, roots)
     if target.file is not None:
@@ -59,7 +59,7 @@ def load_application(target: NamedApplication) -> Any:
     application = getattr(module, target.name, None)
     if not callable(application):
         line = f"`{target.name} = restate.app([...])`"
-        raise NoApplication(f"{target} is no application: write {line} in {target.module}")
+        raise AppImportError(f"{target} is no application: write {line} in {target.module}")
     return application
 
 
@@ -70,14 +70,14 @@ def _imported(name: str) -> ModuleType:
         if not f"{name}.".startswith(f"{error.name}."):
             raise
         text = f"there is no module {name!r} in {Path.cwd()}: start in its directory"
-        raise NoApplication(text) from None
+        raise AppImportError(text) from None
     return sys.modules[name]
 
 
 def _from_file(file: Path) -> ModuleType:
     """The file can import its neighbors, as it can under `python FILE`."""
     if not file.is_file():
-        raise NoApplication(f"there is no file {file}: check the path")
+        raise AppImportError(f"there is no file {file}: check the path")
     root, names = file.parent, [file.stem]
     while (root / "__init__.py").is_file() and root.name.isidentifier():
         root, names = root.parent, [root.name, *names]

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from restate_node.runtime.real.host.control_groups import (
+from restate_node.runtime.real.host.cgroups import (
     GROUPS,
     OWN_GROUPS,
     read_groups,

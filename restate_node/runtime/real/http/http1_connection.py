@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from restate_node.runtime.asgi import Scope
-from restate_node.runtime.real.http.clients import LINGER_S, Clients, scope_of
+from restate_node.runtime.real.http.connection_manager import LINGER_S, ConnectionManager, scope_of
 from restate_node.runtime.real.http.http1_exchange import Http1Exchange
 from restate_node.runtime.real.http.http1_requests import (
     END,
@@ -41,7 +41,7 @@ PIPELINED_MAX: Final = 64
 
 
 @dataclass
-class Http1Clients(Clients["Http1ServerConnection"]):
+class Http1ConnectionManager(ConnectionManager["Http1ServerConnection"]):
     """The connections of one server in HTTP/1.x. If all slots are taken by connections with
     requests, it accepts others, too, and closes them after their response.
     """
@@ -63,7 +63,7 @@ class Http1ServerConnection(asyncio.Protocol):
     _scope: Scope
     _socket: int
 
-    def __init__(self, clients: Http1Clients) -> None:
+    def __init__(self, clients: Http1ConnectionManager) -> None:
         self._clients = clients
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader()

@@ -65,7 +65,7 @@ Event: TypeAlias = ServerRequestHead | bytes | _BodyEnd | BadRequest
 _Read: TypeAlias = Callable[[bytes, int, list[Event]], int | None]
 
 
-class _Malformed(Exception):
+class _ParseError(Exception):
     def __init__(self, message: str, status: int = 400) -> None:
         super().__init__(message)
         self.status = status
@@ -109,7 +109,7 @@ class RequestReader:
                     self._held += data[position:]
                     return events + self._waiting()
                 position = following
-        except _Malformed as malformed:
+        except _ParseError as malformed:
             events.append(self._bad(malformed))
         return events
 
@@ -155,7 +155,7 @@ class RequestReader:
         if end == b"\r":
             return None
         if end != b"\r\n":
-            raise _Malformed("a chunk of the body is longer than it says, or lacks its CR LF")
+            raise _ParseError("a chunk of the body is longer than it says, or lacks its CR LF")
         self._read = self._read_size
         return position + 2
 
@@ -164,7 +164,7 @@ class RequestReader:
             return None
         found = _CHUNK_SIZE.fullmatch(line)
         if found is None:
-            raise _Malformed("a chunk of the body does not begin with its size")
+            raise _ParseError("a chunk of the body does not begin with its size")
         self._left = int(found[1], 16)
         self._trailer_bytes = 0
         self._read = self._read_chunk if self._left else self._read_trailer
@@ -179,7 +179,7 @@ class RequestReader:
             self._read = self._read_head
             events.append(END)
         elif self._trailer_bytes > HEAD_BYTES_MAX or not _FIELD.fullmatch(line + b"\r"):
-            raise _Malformed("the body ends with malformed headers")
+            raise _ParseError("the body ends with malformed headers")
         return position + len(line) + 2
 
     def _waiting(self) -> list[Event]:
@@ -199,22 +199,24 @@ class RequestReader:
     def _read_nothing(self, data: bytes, _: int, __: list[Event]) -> int:
         return len(data)
 
-    def _bad(self, malformed: _Malformed) -> BadRequest:
+    def _bad(self, malformed: _ParseError) -> BadRequest:
         self._read = self._read_nothing
         self._held.clear()
         return BadRequest(malformed.status, str(malformed))
 
 
 def parse_head(head: bytes) -> ServerRequestHead:
-    """`head` is the request line with the headers, each with its end of line. Raises _Malformed."""
+    """`head` is the request line with the headers, each with its end of line. Raises
+    _ParseError.
+    """
     line = _REQUEST_LINE.match(head)
     if line is None:
         if _OTHER_VERSION.match(head) is not None:
-            raise _Malformed("this port speaks HTTP/1.0, HTTP/1.1 and HTTP/2", 505)
+            raise _ParseError("this port speaks HTTP/1.0, HTTP/1.1 and HTTP/2", 505)
         raise _no_request(head)
     method, target, minor = line.groups()
     if target[0] not in b"/*" and method != b"CONNECT" and URL.match(target) is None:
-        raise _Malformed("the address of a request begins with a slash")
+        raise _ParseError("the address of a request begins with a slash")
     version = _VERSIONS[minor]
     section = _known_section if len(head) <= KNOWN_HEAD_BYTES_MAX else _section
     return ServerRequestHead(
@@ -223,21 +225,21 @@ def parse_head(head: bytes) -> ServerRequestHead:
 
 
 def _line_of_body(data: bytes, position: int) -> bytes | None:
-    """The line without its end, or None if that has not arrived. Raises _Malformed."""
+    """The line without its end, or None if that has not arrived. Raises _ParseError."""
     end = data.find(b"\n", position)
     if end < 0:
         return None
     if end - position > LINE_BYTES_MAX:
         raise _line_too_long()
     if not data.endswith(b"\r", position, end):
-        raise _Malformed("a line within the body does not end with CR LF")
+        raise _ParseError("a line within the body does not end with CR LF")
     return data[position : end - 1]
 
 
 def _field(line: bytes) -> tuple[bytes, bytes]:
     found = _FIELD.fullmatch(line)
     if found is None:
-        raise _Malformed("a header is malformed: write each as 'name: value' on a line")
+        raise _ParseError("a header is malformed: write each as 'name: value' on a line")
     return found[1].lower(), found[2].strip(b" \t")
 
 
@@ -251,7 +253,7 @@ def _section(lines: bytes, version: str) -> tuple[Fields, int | None, bool, bool
     headers = tuple(map(field, lines.split(b"\n"))) if lines else ()
     hosts = [value for name, value in headers if name == b"host"]
     if (hosts or version == "1.1") and not is_one_host(hosts):
-        raise _Malformed(NO_HOST)
+        raise _ParseError(NO_HOST)
     return headers, *_framing(headers, version)
 
 
@@ -268,7 +270,7 @@ def _framing(headers: Fields, version: str) -> tuple[int | None, bool, bool]:
             continue
         if name == b"content-length":
             if (length is not None and length != value) or _LENGTH.fullmatch(value) is None:
-                raise _Malformed("the content-length is not one number")
+                raise _ParseError("the content-length is not one number")
             length = value
         elif name == b"connection":
             connection = value.lower() if connection is None else connection + b"," + value.lower()
@@ -288,20 +290,20 @@ def _framing(headers: Fields, version: str) -> tuple[int | None, bool, bool]:
     if version == "1.0" or codings != [b"chunked"]:
         has_end = version == "1.1" and codings[-1] == b"chunked" and b"chunked" not in codings[:-1]
         text = "the transfer-encoding of the body is not supported: use chunked"
-        raise _Malformed(text, 501 if has_end else 400)
+        raise _ParseError(text, 501 if has_end else 400)
     # With a length as well, another server may see another request behind this one.
     return None, keep_alive and length is None, expects_continue
 
 
-def _no_request(beginning: bytes) -> _Malformed:
+def _no_request(beginning: bytes) -> _ParseError:
     if beginning[:1] == b"\x16":
-        return _Malformed("this port does not speak TLS: use http:// instead of https://")
-    return _Malformed("not an HTTP request: expected a line such as 'GET /path HTTP/1.1'")
+        return _ParseError("this port does not speak TLS: use http:// instead of https://")
+    return _ParseError("not an HTTP request: expected a line such as 'GET /path HTTP/1.1'")
 
 
-def _head_too_large() -> _Malformed:
-    return _Malformed(head_too_large(HEAD_BYTES_MAX), 431)
+def _head_too_large() -> _ParseError:
+    return _ParseError(head_too_large(HEAD_BYTES_MAX), 431)
 
 
-def _line_too_long() -> _Malformed:
-    return _Malformed("a line within the body is too long")
+def _line_too_long() -> _ParseError:
+    return _ParseError("a line within the body is too long")

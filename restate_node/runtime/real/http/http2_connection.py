@@ -34,8 +34,7 @@ from h2.settings import SettingCodes, Settings
 from hpack import Decoder, HeaderTuple
 
 from restate_node.runtime.asgi import Scope
-from restate_node.runtime.real.http.clients import LINGER_S, scope_of
-from restate_node.runtime.real.http.http2_clients import Http2Clients
+from restate_node.runtime.real.http.connection_manager import LINGER_S, scope_of
 from restate_node.runtime.real.http.http2_codes import ErrorCode
 from restate_node.runtime.real.http.http2_exchange import Http2Exchange
 from restate_node.runtime.real.http.http2_frames import (
@@ -45,10 +44,11 @@ from restate_node.runtime.real.http.http2_frames import (
     goaway,
     stream_of_open_head,
 )
+from restate_node.runtime.real.http.http2_manager import Http2ConnectionManager
 from restate_node.runtime.real.http.http2_requests import HEAD_BYTES_MAX, are_trailers, parse_fields
 from restate_node.runtime.real.http.http2_window import GROWN_BYTES_MAX, UNKNOWN_ROUND_TRIP_S
 from restate_node.runtime.real.http.requests import BadRequest, ServerRequestHead
-from restate_node.runtime.real.turns import TURN_S_MAX
+from restate_node.runtime.real.time_slicing import TURN_S_MAX
 
 logger = structlog.get_logger(__name__)
 
@@ -69,7 +69,7 @@ _UNKNOWN_REQUEST: Final = ServerRequestHead("GET", b"/", "2", ())
 _BAD_TRAILERS: Final = BadRequest(400, "a trailer is malformed: it is not valid in HTTP/2")
 
 
-class _Fields(Decoder):
+class _HeaderDecoder(Decoder):
     """Keeps the decoded fields from `h2`, which would end the connection for a wrong length."""
 
     last: list[tuple[bytes, bytes]]
@@ -88,7 +88,7 @@ class _Protocol(H2Connection):
 class Http2ServerConnection(asyncio.Protocol):
     """One connection; a `Multiplexer` to its exchanges."""
 
-    def __init__(self, clients: Http2Clients, transport: asyncio.Transport) -> None:
+    def __init__(self, clients: Http2ConnectionManager, transport: asyncio.Transport) -> None:
         self._clients = clients
         self._transport = transport
         self._loop = asyncio.get_running_loop()
@@ -98,7 +98,7 @@ class Http2ServerConnection(asyncio.Protocol):
                 client_side=False, validate_inbound_headers=False, validate_outbound_headers=False
             )
         )
-        self.h2.decoder = self._fields = _Fields(DECODED_BYTES_MAX)
+        self.h2.decoder = self._fields = _HeaderDecoder(DECODED_BYTES_MAX)
         self.memory = clients.memory
         self.round_trip_s = UNKNOWN_ROUND_TRIP_S
         self._opened_s = monotonic()

@@ -31,13 +31,13 @@ from typing import Final
 from restate_node.runtime.asgi import AsgiApplication, ErrorAnswer, Receive, Scope, Send
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.memory_budget import MemoryBudget
-from restate_node.runtime.real.http.http1_connection import Http1Clients
-from restate_node.runtime.real.http.http2_clients import Http2Clients
+from restate_node.runtime.real.http.http1_connection import Http1ConnectionManager
+from restate_node.runtime.real.http.http2_manager import Http2ConnectionManager
 from restate_node.runtime.real.http.request_count import RequestCount
-from restate_node.runtime.real.sockets.front import Front, FrontOptions
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.real.sockets.listener import PassOn
-from restate_node.runtime.real.sockets.tls import TlsPort
+from restate_node.runtime.real.sockets.port_multiplexer import MultiplexerOptions, PortMultiplexer
+from restate_node.runtime.real.sockets.tls import ServerTls
 from restate_node.runtime.waiters import wait_at_most
 
 QUIET_S: Final = 0.25
@@ -102,7 +102,7 @@ def options_within(files_max: int, options: HttpServerOptions) -> HttpServerOpti
 
 
 @dataclass(frozen=True, slots=True)
-class Traffic:
+class TrafficStats:
     """Connections count from their first bytes."""
 
     connections_opened: int
@@ -120,7 +120,7 @@ class PortSharing:
 
 
 @dataclass(frozen=True, slots=True)
-class StopNotices:
+class ShutdownHooks:
     """How a stopping server informs its application."""
 
     on_stopping: Callable[[], None] = lambda: None
@@ -140,17 +140,19 @@ class HttpServer:
         address: ListenAddress | None,
         socket_path: Path | None = None,
         options: HttpServerOptions | None = None,
-        notices: StopNotices | None = None,
-        tls: TlsPort | None = None,
+        notices: ShutdownHooks | None = None,
+        tls: ServerTls | None = None,
         sharing: PortSharing | None = None,
     ) -> None:
         """Without an `address`, TCP connections come only through `take` and `accept`."""
         options = options or HttpServerOptions()
         sharing = sharing or PortSharing(RequestCount())
         self._options = options
-        self._notices = notices or StopNotices()
-        bounded = self._bounded = _Bounded(application, error_answer, options, sharing.requests)
-        self._http1 = Http1Clients(
+        self._notices = notices or ShutdownHooks()
+        bounded = self._bounded = _ConcurrencyLimiter(
+            application, error_answer, options, sharing.requests
+        )
+        self._http1 = Http1ConnectionManager(
             bounded,
             error_answer,
             options.keep_alive_ms / 1000,
@@ -158,7 +160,7 @@ class HttpServer:
             ConnectionSlots(options.http1_connections_max),
             sharing.pass_on,
         )
-        self._http2 = Http2Clients(
+        self._http2 = Http2ConnectionManager(
             bounded,
             error_answer,
             options.keep_alive_ms / 1000,
@@ -172,11 +174,11 @@ class HttpServer:
             rest_timeout_s=options.rest_timeout_s,
             memory=options.memory,
         )
-        self._front = Front(
+        self._front = PortMultiplexer(
             address,
             self._accept_http2,
             self._http1.accept,
-            FrontOptions(
+            MultiplexerOptions(
                 unidentified_max=options.silent_connections_max,
                 identify_timeout_ms=options.identify_timeout_ms,
                 accept_queue_max=options.accept_queue_max,
@@ -207,13 +209,13 @@ class HttpServer:
         """Replace `HttpServerOptions.requests_max`."""
         self._bounded.requests_max = requests_max
 
-    def traffic(self) -> Traffic:
+    def traffic(self) -> TrafficStats:
         """The traffic since the server started."""
         opened = self._front.handed_over_count
-        return Traffic(opened, opened - self.connection_count, self._bounded.refused_count)
+        return TrafficStats(opened, opened - self.connection_count, self._bounded.refused_count)
 
     def accept(self, transport: asyncio.Transport, head: bytes) -> asyncio.BaseProtocol:
-        """Serve a connection of another `Front`, which has read `head` from it."""
+        """Serve a connection of another `PortMultiplexer`, which has read `head` from it."""
         accept = self._accept_http2 if head.startswith(HTTP2_PREFACE) else self._http1.accept
         return accept(transport, head)
 
@@ -226,7 +228,7 @@ class HttpServer:
         return connection
 
     async def run(self) -> None:
-        """Serve until cancelled; raises AddressUnusable."""
+        """Serve until cancelled; raises BindError."""
         async with self._front.listening():
             try:
                 await asyncio.get_running_loop().create_future()
@@ -256,7 +258,7 @@ class HttpServer:
                 return
 
 
-class _Bounded:
+class _ConcurrencyLimiter:
     """The application, with a limit on requests."""
 
     def __init__(

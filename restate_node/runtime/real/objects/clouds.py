@@ -6,7 +6,7 @@ in the environment: the variables `GOOGLE_…` and `AZURE_…`, or the identity 
 Google compares the generation of an object, and Azure its ETag. Either is the etag of the port.
 
 The library's limit for silence also runs while it sends a body. So bodies go through a second
-client, which has only the limits of `patience` for sending; its sockets have those of the kernel.
+client, which has only the limits of `timeouts` for sending; its sockets have those of the kernel.
 
 Memory: one part for each upload, and a piece for each download. An upload that fails leaves no
 object, but parts, until the service or a lifecycle rule of the bucket removes them.
@@ -46,7 +46,7 @@ from restate_node.runtime.ports import (
     Unconditional,
     Write,
 )
-from restate_node.runtime.real.objects import patience
+from restate_node.runtime.real.objects import timeouts
 from restate_node.runtime.real.threads import finish_in_thread
 from restate_node.types.options.object_store import ObjectStoreOptions
 
@@ -73,7 +73,7 @@ _QUERY: Final = re.compile(r"(?<!<)\?[^\s<>]+")
 
 def open_cloud(
     scheme: str, bucket: str, options: ObjectStoreOptions, **config: Any
-) -> CloudObjects:
+) -> CloudObjectStore:
     """`config` is added to that of the environment. Does not connect yet. Raises ValueError."""
     retry = options.object_store_retry_policy
     settings: dict[str, Any] = {
@@ -93,13 +93,13 @@ def open_cloud(
         kind = GCSStore if scheme == "gs" else AzureStore
         return kind(bucket, client_options=options, **settings, **config)
 
-    silence = timedelta(seconds=patience.SILENCE_SECONDS_MAX)
+    silence = timedelta(seconds=timeouts.SILENCE_SECONDS_MAX)
     try:
         store = client(timeout=DOWNLOAD_TIME_MAX, read_timeout=silence)
-        sender = client(timeout=timedelta(seconds=patience.request_seconds_max(PART_BYTES)))
+        sender = client(timeout=timedelta(seconds=timeouts.request_seconds_max(PART_BYTES)))
     except exceptions.BaseError as error:
         raise ValueError(f"{scheme}://{bucket}: {_reason(error)}; {_advice(scheme)}") from None
-    return CloudObjects(store, sender, scheme, bucket)
+    return CloudObjectStore(store, sender, scheme, bucket)
 
 
 def _client_options(scheme: str) -> dict[str, object]:
@@ -112,7 +112,7 @@ def _client_options(scheme: str) -> dict[str, object]:
     return options
 
 
-class CloudObjects:
+class CloudObjectStore:
     """The objects of one bucket or container."""
 
     def __init__(self, store: Store, sender: Store, scheme: str, bucket: str) -> None:
@@ -158,7 +158,7 @@ class CloudObjects:
             mode = {"version" if self._scheme == "gs" else "e_tag": condition.etag}
         try:
             with self._mapped("put", _checked(key), not isinstance(condition, Unconditional)):
-                async with asyncio.timeout(patience.request_seconds_max(len(content))):
+                async with asyncio.timeout(timeouts.request_seconds_max(len(content))):
                     done = await obstore.put_async(
                         self._sender, key, content, mode=mode, use_multipart=False
                     )

@@ -53,7 +53,7 @@ from restate_node.runtime.ports import (
     Unconditional,
     Write,
 )
-from restate_node.runtime.real.file_pieces import make_directory, sync_directory, write_piece
+from restate_node.runtime.real.file_writes import make_directory, sync_directory, write_piece
 from restate_node.runtime.real.threads import finish_in_thread
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ _DENIED = frozenset({errno.EACCES, errno.EPERM, errno.EROFS, errno.ELOOP, errno.
 Result = TypeVar("Result")
 
 
-class _Locked(Exception):
+class _LockHeldError(Exception):
     """Another process or thread holds the lock."""
 
 
@@ -141,7 +141,7 @@ class _OpenFile:
             beside.unlink(missing_ok=True)
 
 
-class FileObjects:
+class FileObjectStore:
     """The objects below one directory."""
 
     def __init__(self, directory: Path, table: str = SnapshotOptions.TABLE) -> None:
@@ -227,7 +227,7 @@ class FileObjects:
         while True:
             try:
                 return await self._run(lambda: self._try_locked(change))
-            except _Locked as error:
+            except _LockHeldError as error:
                 if time.monotonic() > deadline:
                     raise ObjectStoreUnavailable(
                         f"{self._root / LOCK_FILE} is locked for {LOCK_SECONDS_MAX:.0f} s: find "
@@ -312,7 +312,7 @@ class FileObjects:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 change()
             except BlockingIOError as error:
-                raise _Locked from error
+                raise _LockHeldError from error
             finally:
                 os.close(descriptor)
 

@@ -8,7 +8,7 @@ Transient failures are retried with backoff and jitter, as
 `object-store-retry-policy` says. A conditional put that is retried can meet its
 own first success: it then raises PreconditionFailed, and the caller reads what is there.
 
-`patience` says when a request times out. Parts and downloads together take fewer connections than
+`timeouts` says when a request times out. Parts and downloads together take fewer connections than
 the client has, so that a put never waits for one.
 
 Memory: `PARTS_MAX` parts at a time, gathered or on their way, whatever the number of uploads. An
@@ -47,7 +47,7 @@ from restate_node.runtime.ports import (
     Unconditional,
     Write,
 )
-from restate_node.runtime.real.objects import patience
+from restate_node.runtime.real.objects import timeouts
 from restate_node.runtime.real.objects.s3_client import Call, Client, S3Client
 from restate_node.runtime.real.objects.s3_errors import mapped
 from restate_node.runtime.real.threads import finish_in_thread
@@ -72,7 +72,7 @@ ABORT_SECONDS_MAX: Final = 10.0
 Result = TypeVar("Result")
 
 
-class S3Objects:
+class S3ObjectStore:
     """The objects of one bucket."""
 
     def __init__(self, bucket: str, options: ObjectStoreOptions, rng: Random) -> None:
@@ -116,7 +116,7 @@ class S3Objects:
         """Pass the content to `write`, in order. Raises ObjectMissing, and the exceptions of
         `write`.
         """
-        reading, doing = _Reading(self._location(key)), f"read {self._name(key)}"
+        reading, doing = _Download(self._location(key)), f"read {self._name(key)}"
         async with self._downloads:
             try:
                 while chunk := await self._request(doing, reading.piece, CHUNK_BYTES):
@@ -308,7 +308,7 @@ class S3Objects:
         attempt = 1
         while True:
             try:
-                async with asyncio.timeout(patience.request_seconds_max(size_bytes)):
+                async with asyncio.timeout(timeouts.request_seconds_max(size_bytes)):
                     return await self._client.run(call)
             except Exception as error:
                 failure = mapped(error, doing, self._table, has_condition=has_condition)
@@ -365,7 +365,7 @@ class _PartSource:
         return part
 
 
-class _Reading:
+class _Download:
     """The download of one object. Lives on the client's loop, except for `advance`."""
 
     def __init__(self, location: dict[str, Any]) -> None:
@@ -416,7 +416,7 @@ class _Reading:
 
 async def _get(client: Client, fields: dict[str, Any]) -> dict[str, Any]:
     """The head of a response, and its body to read."""
-    async with asyncio.timeout(patience.SILENCE_SECONDS_MAX):
+    async with asyncio.timeout(timeouts.SILENCE_SECONDS_MAX):
         return await client.get_object(**fields)
 
 
@@ -424,7 +424,7 @@ async def _read(body: Any, size_bytes: int) -> bytes:
     """The next bytes of a body, however slowly they flow."""
     read = bytearray()
     while len(read) < size_bytes:
-        async with asyncio.timeout(patience.SILENCE_SECONDS_MAX):
+        async with asyncio.timeout(timeouts.SILENCE_SECONDS_MAX):
             some = await body.read(size_bytes - len(read))
         if not some:
             raise ConnectionError("the answer ended early")

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from restate_node.runtime.real.aws_session import client_config, open_session
 from restate_node.runtime.real.aws_thread import AwsThread
-from restate_node.runtime.real.objects import patience
+from restate_node.runtime.real.objects import timeouts
 from restate_node.runtime.real.sockets.keep_alive import keep_alive, limit_unacknowledged
 from restate_node.types.options.object_store import ObjectStoreOptions
 
@@ -100,7 +100,7 @@ class S3Client:
 
 def _watched_socket(address: Any) -> socket.socket:
     """A socket that the kernel ends when its peer takes no bytes, or has vanished."""
-    made, silence_ms = socket.socket(*address[:3]), int(patience.SILENCE_SECONDS_MAX * 1000)
+    made, silence_ms = socket.socket(*address[:3]), int(timeouts.SILENCE_SECONDS_MAX * 1000)
     keep_alive(made, silence_ms // 2, silence_ms // 2)
     limit_unacknowledged(made, silence_ms)
     return made

@@ -8,9 +8,9 @@ from typing import assert_never
 
 from restate_node.installation import Extra
 from restate_node.runtime.ports import ObjectStore
-from restate_node.runtime.real.objects.checked import CheckedObjects
-from restate_node.runtime.real.objects.file import FileObjects
-from restate_node.runtime.real.objects.s3 import S3Objects
+from restate_node.runtime.real.objects.capability_probe import ProbingObjectStore
+from restate_node.runtime.real.objects.file import FileObjectStore
+from restate_node.runtime.real.objects.s3 import S3ObjectStore
 from restate_node.types.archives.snapshots import (
     BucketDestination,
     DirectoryDestination,
@@ -32,14 +32,14 @@ def open_url(options: ObjectStoreOptions, rng: Random, url: str) -> tuple[Object
     match destination:
         case BucketDestination(bucket, prefix, "s3"):
             _require(Extra.S3, "s3")
-            return CheckedObjects(S3Objects(bucket, options, rng), prefix), prefix
+            return ProbingObjectStore(S3ObjectStore(bucket, options, rng), prefix), prefix
         case BucketDestination(bucket, prefix, scheme):
             _require(Extra.CLOUDS, scheme)
             from restate_node.runtime.real.objects.clouds import open_cloud
 
-            return CheckedObjects(open_cloud(scheme, bucket, options), prefix), prefix
+            return ProbingObjectStore(open_cloud(scheme, bucket, options), prefix), prefix
         case DirectoryDestination(directory):
-            return FileObjects(Path(directory), options.TABLE), ""
+            return FileObjectStore(Path(directory), options.TABLE), ""
         case _:
             assert_never(destination)
 

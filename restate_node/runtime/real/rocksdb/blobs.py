@@ -42,7 +42,7 @@ _PROPERTIES: Final = (
 )
 
 
-class BlobUse(NamedTuple):
+class BlobUsage(NamedTuple):
     """The files of a column family."""
 
     files: int
@@ -52,8 +52,8 @@ class BlobUse(NamedTuple):
     sorted_bytes: int
 
     @staticmethod
-    def of(rows: Rdict) -> BlobUse:
-        return BlobUse(*(rows.property_int_value(f"rocksdb.{name}") or 0 for name in _PROPERTIES))
+    def of(rows: Rdict) -> BlobUsage:
+        return BlobUsage(*(rows.property_int_value(f"rocksdb.{name}") or 0 for name in _PROPERTIES))
 
     @property
     def waste_share(self) -> float:
@@ -84,7 +84,7 @@ class BlobCollector:
     def poll(self, columns: Iterable[Rdict]) -> None:
         """Begin a collection if one pays."""
         for rows in columns:
-            if not self.is_running and BlobUse.of(rows).waste_share > 1:
+            if not self.is_running and BlobUsage.of(rows).waste_share > 1:
                 self._thread = threading.Thread(target=self._run, args=(rows,), daemon=True)
                 self._thread.start()
 
@@ -110,11 +110,11 @@ class BlobCollector:
         """Move the oldest rows until half of the waste is gone, or each file had its turn."""
         everything = CompactOptions()
         everything.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
-        use = BlobUse.of(rows)
+        use = BlobUsage.of(rows)
         files_left = use.files
         while files_left > 0 and use.waste_share > 1 / 2 and not self._is_stopping:
             oldest_share = min(1.0, (use.step_files + 0.5) / use.files)  # RocksDB rounds down
             rows.set_options({_IS_ENABLED: "true", _OLDEST_SHARE: f"{oldest_share:f}"})
             rows.compact_range(None, None, everything)
             files_left -= use.step_files
-            use = BlobUse.of(rows)
+            use = BlobUsage.of(rows)

@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from restate_node.runtime.ports import StoreDamaged
+from restate_node.runtime.ports import StoreCorrupted
 
 CURRENT: Final = "CURRENT"
 SYNCED_MANIFEST: Final = "SYNCED-MANIFEST"
@@ -35,19 +35,19 @@ _MANIFEST: Final = re.compile(rb"MANIFEST-\d+\n")
 
 
 def check_files(directory: Path) -> None:
-    """Check the files of a store. Raises StoreDamaged if opening would delete data."""
+    """Check the files of a store. Raises StoreCorrupted if opening would delete data."""
     doing = f"open store {directory.name}"
     names = sorted(os.listdir(directory)) if directory.is_dir() else []
     if CURRENT not in names:
         if found := [name for name in names if not _WITHOUT_DATA.fullmatch(name)]:
-            raise StoreDamaged(f"{doing}: its file {CURRENT} is missing, but it has {found[0]}")
+            raise StoreCorrupted(f"{doing}: its file {CURRENT} is missing, but it has {found[0]}")
         return
     if (manifest := _manifest(directory)) is None:
-        raise StoreDamaged(f"{doing}: its file {CURRENT} is damaged")
+        raise StoreCorrupted(f"{doing}: its file {CURRENT} is damaged")
     if manifest.name not in names:
-        raise StoreDamaged(f"{doing}: its file {manifest.name} is missing")
+        raise StoreCorrupted(f"{doing}: its file {manifest.name} is missing")
     if (size_bytes := manifest.stat().st_size) < (synced_bytes := _synced_bytes(manifest)):
-        raise StoreDamaged(
+        raise StoreCorrupted(
             f"{doing}: its file {manifest.name} was cut from {synced_bytes} to {size_bytes} bytes"
         )
 

@@ -16,7 +16,7 @@ from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.rocksdb.store import RocksStore
-from restate_node.runtime.real.turns import in_turns
+from restate_node.runtime.real.time_slicing import in_turns
 from restate_node.runtime.summary import Distribution
 from restate_node.types.monitoring import metrics
 from restate_node.types.monitoring.metric import Series

@@ -51,7 +51,7 @@ BLOOM_BITS_PER_KEY = 10
 MEMTABLE_FILTER_SHARE = 1 / 512
 
 
-class LogReplay(Enum):
+class WalRecoveryMode(Enum):
     """How a write-ahead log is replayed."""
 
     WHOLE = "whole"
@@ -69,8 +69,10 @@ class StoreMemory:
     """Above it stores flush early; they never wait for each other."""
     block_cache: Cache = field(init=False)
     write_buffers: WriteBufferManager = field(init=False)
-    tuned: dict[tuple[StoreOptions, LogReplay], Options] = field(
-        init=False, compare=False, default_factory=dict[tuple[StoreOptions, LogReplay], Options]
+    tuned: dict[tuple[StoreOptions, WalRecoveryMode], Options] = field(
+        init=False,
+        compare=False,
+        default_factory=dict[tuple[StoreOptions, WalRecoveryMode], Options],
     )
     """Equal stores share their options, and thus their statistics: each set of statistics needs
     memory for every processor of the machine, and time in every scrape.
@@ -84,7 +86,7 @@ class StoreMemory:
 
 
 def rocksdb_options(
-    options: StoreOptions, memory: StoreMemory, recovery: LogReplay = LogReplay.WHOLE
+    options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode = WalRecoveryMode.WHOLE
 ) -> Options:
     """Options of a database and of each of its column families."""
     if (options, recovery) not in memory.tuned:
@@ -92,7 +94,7 @@ def rocksdb_options(
     return memory.tuned[options, recovery]
 
 
-def _tuned(options: StoreOptions, memory: StoreMemory, recovery: LogReplay) -> Options:
+def _tuned(options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode) -> Options:
     # Raw mode: bytes in, bytes out. The default pickles values, and pickle runs what it reads.
     tuned = Options(raw_mode=True)
     tuned.create_if_missing(True)
@@ -113,7 +115,7 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: LogReplay) -> O
         _compact_seldom(tuned)
         tuned.set_wal_recovery_mode(
             DBRecoveryMode.tolerate_corrupted_tail_records()
-            if recovery is LogReplay.WHOLE
+            if recovery is WalRecoveryMode.WHOLE
             else DBRecoveryMode.point_in_time()
         )
     else:

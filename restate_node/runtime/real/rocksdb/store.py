@@ -13,9 +13,10 @@ The binding has traps that lose data without an error; each was reproduced, each
       there were no more rows
     `set_iterate_lower_bound` sets the upper one    seek, and compare when going backwards
     `flush()` flushes one column family             see below
-    handles keep the files locked after `close()`,  `Family` owns them and drops them
+    handles keep the files locked after `close()`,  `ColumnFamilyScanner` owns them and drops them
       also those in the frames of a traceback
-    a dropped handle flushes, and holds the         `Family` closes it first, which releases
+    a dropped handle flushes, and holds the         `ColumnFamilyScanner` closes it first, which
+                                                    releases
       interpreter lock meanwhile                    the lock
     the default mode pickles                        raw mode everywhere
     it reads the options of column families         each column family is named, with its options
@@ -44,8 +45,8 @@ depends on which of its files was cut. So after a failed write the store takes n
 
 **Opening after a power failure.** The end of the write-ahead log that was never synced may hold
 anything, also zeros or holes, which RocksDB's strict recovery takes for damage. Such a log is
-replayed up to there. `SyncedMark` then tells whether writes that were synced are missing, too. If
-so, the damaged log stays beside the store, under another name.
+replayed up to there. `SyncWatermark` then tells whether writes that were synced are missing, too.
+If so, the damaged log stays beside the store, under another name.
 
 Opening and the links of a checkpoint hold the interpreter lock for a few fsyncs: the binding has no
 other way.
@@ -73,16 +74,16 @@ from rocksdict import WriteBatch as RawBatch
 
 from restate_node.runtime.ports import (
     StoreBusy,
-    StoreDamaged,
+    StoreCorrupted,
     StoreError,
     StoreFull,
     StoreLocked,
     StoreOptions,
     WriteBatch,
 )
-from restate_node.runtime.real.file_pieces import sync_directory
+from restate_node.runtime.real.file_writes import sync_directory
 from restate_node.runtime.real.rocksdb.blobs import BlobCollector
-from restate_node.runtime.real.rocksdb.family import DELETIONS_PER_SWEEP, Family
+from restate_node.runtime.real.rocksdb.column_family import DELETIONS_PER_SWEEP, ColumnFamilyScanner
 from restate_node.runtime.real.rocksdb.files import (
     check_files,
     drop_cache,
@@ -91,12 +92,12 @@ from restate_node.runtime.real.rocksdb.files import (
 )
 from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
 from restate_node.runtime.real.rocksdb.options import (
-    LogReplay,
     StoreMemory,
+    WalRecoveryMode,
     rocksdb_options,
     write_options,
 )
-from restate_node.runtime.real.rocksdb.synced_mark import SyncedMark
+from restate_node.runtime.real.rocksdb.sync_watermark import SyncWatermark
 from restate_node.runtime.real.threads import finish, forget
 
 logger = structlog.get_logger(__name__)
@@ -111,7 +112,7 @@ UNREADABLE = re.compile(r"While pread .*\.(sst|blob): Input/output error|\.blob:
 """A bad sector, or a lost blob file: RocksDB misses that only when it reads a row."""
 UNLOGGED_BYTES = 8 * 1024 * 1024
 MARK_AFTER_S = 1.0
-"""How long after a sync `SyncedMark` learns of it; syncs in between share one mark."""
+"""How long after a sync `SyncWatermark` learns of it; syncs in between share one mark."""
 _THREADS = ThreadPoolExecutor(thread_name_prefix="store")
 """Not the loop's own: flushes on a disk that hangs would occupy all of those."""
 
@@ -127,7 +128,7 @@ def store_error(error: Exception, doing: str) -> StoreError:
         case _ if "lock hold by" in text or "While lock file" in text:
             return StoreLocked(f"{doing}: {text}: stop the other process first")
         case _ if text.startswith("Corruption") or UNREADABLE.search(text):
-            return StoreDamaged(f"{doing}: {text}")
+            return StoreCorrupted(f"{doing}: {text}")
         case _:
             return StoreError(f"{doing}: {text}")
 
@@ -141,7 +142,7 @@ class RocksBatch:
 
     __slots__ = ("_changes", "_families", "raw")
 
-    def __init__(self, families: dict[str, Family]) -> None:
+    def __init__(self, families: dict[str, ColumnFamilyScanner]) -> None:
         self._families = families
         self._changes: _Changes = defaultdict(list)
         self.raw = RawBatch(raw_mode=True)
@@ -169,7 +170,7 @@ class RocksBatch:
             home = self._families[family]
             self.raw.delete_range(home.prefix + start, home.prefix + end, home.column)
 
-    def large_family(self) -> Family | None:
+    def large_family(self) -> ColumnFamilyScanner | None:
         """The family of a large batch whose rows all belong to one family, or None."""
         if self.raw.size_in_bytes() < UNLOGGED_BYTES or len(self._changes) != 1:
             return None
@@ -214,13 +215,13 @@ class RocksStore:
         self._synced = synced
         self._write_options = write_options(logged=options.write_ahead_log)
         self._without_log = write_options(logged=False)
-        self._unlogged: Family | None = None
+        self._unlogged: ColumnFamilyScanner | None = None
         """The family with a large batch that is only in memory."""
         self._database: Rdict | None = None
-        self._families: dict[str, Family] = {}
+        self._families: dict[str, ColumnFamilyScanner] = {}
         self._threads: set[asyncio.Future[None]] = set()
         self._closing: asyncio.Future[None] | None = None
-        self._mark: SyncedMark | None = None
+        self._mark: SyncWatermark | None = None
         self._marking: asyncio.TimerHandle | None = None
         self._noting = threading.Lock()
         self._blobs = BlobCollector(self._path.name)
@@ -511,7 +512,7 @@ class RocksStore:
         if options.write_ahead_log:
             self._database, damaged_logs = self._open_with_log(options, memory)
             self._families = {name: self._family(b"", name) for name in options.families}
-            self._mark = SyncedMark(self._path, self._database, self._write_options)
+            self._mark = SyncWatermark(self._path, self._database, self._write_options)
             if not self._mark.lost_writes:
                 for log in damaged_logs:
                     log.unlink()
@@ -529,18 +530,18 @@ class RocksStore:
     ) -> tuple[Rdict, list[Path]]:
         """The database, and the kept files of its log if their end was dropped."""
 
-        def opened(recovery: LogReplay) -> Rdict:
+        def opened(recovery: WalRecoveryMode) -> Rdict:
             tuned = rocksdb_options(options, memory, recovery)
             columns = dict.fromkeys(options.families, tuned)
             return Rdict(str(self._path), options=tuned, column_families=columns)
 
         try:
-            return opened(LogReplay.WHOLE), []
+            return opened(WalRecoveryMode.WHOLE), []
         except Exception as error:
             if not str(error).startswith("Corruption"):
                 raise
             kept = keep_logs(self._path)
-            database = opened(LogReplay.UP_TO_DAMAGE)
+            database = opened(WalRecoveryMode.UP_TO_DAMAGE)
             logger.warning(
                 "damaged end of a write-ahead log dropped, as after a power failure",
                 store=self._path.name,
@@ -548,9 +549,9 @@ class RocksStore:
             )
             return database, kept
 
-    def _family(self, prefix: bytes, column: str) -> Family:
+    def _family(self, prefix: bytes, column: str) -> ColumnFamilyScanner:
         database = self._opened()
-        return Family(
+        return ColumnFamilyScanner(
             prefix, database.get_column_family_handle(column), database.get_column_family(column)
         )
 
@@ -573,7 +574,7 @@ class RocksStore:
             raise StoreError("the store is closed: reopen it")
         return self._database
 
-    def _columns(self) -> list[Family]:
+    def _columns(self) -> list[ColumnFamilyScanner]:
         """A family for each column, whatever the number of families in it."""
         homes = list(self._families.values())
         return homes[:1] if homes and homes[0].prefix else homes

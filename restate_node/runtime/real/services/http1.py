@@ -22,10 +22,10 @@ from typing import Final, cast
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from restate_node.runtime.real.services.outgoing import Outgoing
+from restate_node.runtime.real.services.send_buffer import SendBuffer
 from restate_node.runtime.real.services.stream import (
     Peer,
-    PoolSide,
+    PoolCallbacks,
     ServiceStream,
     ServiceTransportOptions,
 )
@@ -56,7 +56,7 @@ class Http1Stream(ServiceStream):
         super().__init__(connection.loop)
         self._connection = connection
         self.head = head
-        self.out = Outgoing()
+        self.out = SendBuffer()
         self.finished = False
 
     @property
@@ -90,7 +90,7 @@ class Http1Stream(ServiceStream):
 class Http1Connection(asyncio.Protocol):
     """A `ServiceConnection`; it is its own asyncio protocol, and its parser's callbacks."""
 
-    def __init__(self, peer: Peer, options: ServiceTransportOptions, pool: PoolSide) -> None:
+    def __init__(self, peer: Peer, options: ServiceTransportOptions, pool: PoolCallbacks) -> None:
         self.peer = peer
         self.options = options
         self._pool = pool

@@ -37,22 +37,22 @@ from restate_node.runtime.real.http.http2_window import (
 )
 from restate_node.runtime.real.services.http2_client import (
     WINDOW_BYTES,
-    Data,
-    Ended,
+    DataReceived,
     Goaway,
-    Head,
     Http2Client,
-    Http2Violation,
+    Http2ProtocolError,
     Pong,
     RawField,
-    Reset,
+    ResponseReceived,
     SettingsChanged,
-    Window,
+    StreamEnded,
+    StreamReset,
+    WindowUpdated,
 )
-from restate_node.runtime.real.services.outgoing import Outgoing
+from restate_node.runtime.real.services.send_buffer import SendBuffer
 from restate_node.runtime.real.services.stream import (
     Peer,
-    PoolSide,
+    PoolCallbacks,
     ServiceStream,
     ServiceTransportOptions,
 )
@@ -87,7 +87,7 @@ class Http2Stream(ServiceStream):
         self._connection = connection
         self.number = 0
         """0 until the request begins."""
-        self.out = Outgoing()
+        self.out = SendBuffer()
         self.finished = False
         """Nothing follows what is in `out`."""
         self.is_open = True
@@ -141,7 +141,7 @@ class Http2Stream(ServiceStream):
 class Http2Connection(asyncio.Protocol):
     """A `ServiceConnection`; it is its own asyncio protocol."""
 
-    def __init__(self, peer: Peer, options: ServiceTransportOptions, pool: PoolSide) -> None:
+    def __init__(self, peer: Peer, options: ServiceTransportOptions, pool: PoolCallbacks) -> None:
         self.peer = peer
         self.options = options
         self._pool = pool
@@ -318,18 +318,18 @@ class Http2Connection(asyncio.Protocol):
         self._last_heard = self.loop.time()
         try:
             events = self._client.receive(data)
-        except Http2Violation as violation:
+        except Http2ProtocolError as violation:
             self._violated(data, violation)
             return
         if self._round_trip_s is None and self._client.is_confirmed:
             self._round_trip_s = monotonic() - self._opened_s
         for event in events:
             # Each exchange has these three, and `match` is slow.
-            if isinstance(event, Data):
+            if isinstance(event, DataReceived):
                 self._data(event)
-            elif isinstance(event, Head):
+            elif isinstance(event, ResponseReceived):
                 self._head(event)
-            elif isinstance(event, Ended):
+            elif isinstance(event, StreamEnded):
                 self._end(event.stream)
             else:
                 self._control(event)
@@ -340,11 +340,13 @@ class Http2Connection(asyncio.Protocol):
         detail = "the service closed the connection" if exc is None else f"connection lost: {exc}"
         self._lost(self.peer.broken(self._cause_of_loss, self._farewell or detail))
 
-    def _control(self, event: Reset | Window | SettingsChanged | Pong | Goaway) -> None:
+    def _control(
+        self, event: StreamReset | WindowUpdated | SettingsChanged | Pong | Goaway
+    ) -> None:
         match event:
-            case Reset(number, code):
+            case StreamReset(number, code):
                 self._was_reset(number, code)
-            case Window(number):
+            case WindowUpdated(number):
                 self._window(number)
             case SettingsChanged():
                 self._settings()
@@ -355,7 +357,7 @@ class Http2Connection(asyncio.Protocol):
             case _:
                 assert_never(event)
 
-    def _head(self, event: Head) -> None:
+    def _head(self, event: ResponseReceived) -> None:
         stream = self._streams.get(event.stream)
         if stream is None:
             return
@@ -368,7 +370,7 @@ class Http2Connection(asyncio.Protocol):
             return
         stream.head_received(self._last_head)
 
-    def _data(self, event: Data) -> None:
+    def _data(self, event: DataReceived) -> None:
         count = event.flow_bytes
         self._uncredited_bytes += count
         if self._uncredited_bytes >= self._window_bytes // 2:
@@ -441,7 +443,7 @@ class Http2Connection(asyncio.Protocol):
 
     # ------------------------------------------------------------ ends
 
-    def _violated(self, data: bytes, violation: Http2Violation) -> None:
+    def _violated(self, data: bytes, violation: Http2ProtocolError) -> None:
         """Handle a protocol violation of the peer. A GOAWAY is ready to be sent."""
         detail = f"the service violated HTTP/2: {violation}"
         if not self._ready.done():

@@ -1,7 +1,7 @@
 """The client's side of one HTTP/2 connection, as far as services need it: frames in, frames out,
 no I/O. `jh2` decodes the headers, in Rust.
 
-    receive ─▶ bytes ─▶ frames ─▶ what happened: Head, Data, Ended, Reset, Window, Goaway …
+    receive ─▶ bytes ─▶ frames ─▶ what happened: Head, DataReceived, StreamEnded, StreamReset, WindowUpdated, Goaway …
     send_… ───▶ frames ─▶ data_to_send ─▶ the socket, once in a turn of the loop
 
 The libraries keep a machine for each stream, an object for each frame and flag, and undo much of it
@@ -55,14 +55,14 @@ RawField: TypeAlias = tuple[bytes, bytes, bool]
 """Name, value, and whether it is sensitive: the encoder must not put it into its table."""
 
 
-class Head(msgspec.Struct, frozen=True):
+class ResponseReceived(msgspec.Struct, frozen=True):
     """The response begins. Informational responses and trailers make no event."""
 
     stream: int
     fields: list[RawField]
 
 
-class Data(msgspec.Struct, frozen=True):
+class DataReceived(msgspec.Struct, frozen=True):
     """`flow_bytes` is what flow control counts: padding too."""
 
     stream: int
@@ -70,20 +70,20 @@ class Data(msgspec.Struct, frozen=True):
     flow_bytes: int
 
 
-class Ended(msgspec.Struct, frozen=True):
+class StreamEnded(msgspec.Struct, frozen=True):
     """The peer has ended its side of the stream."""
 
     stream: int
 
 
-class Reset(msgspec.Struct, frozen=True):
+class StreamReset(msgspec.Struct, frozen=True):
     """The peer has reset the stream."""
 
     stream: int
     code: int
 
 
-class Window(msgspec.Struct, frozen=True):
+class WindowUpdated(msgspec.Struct, frozen=True):
     """More may be sent on the stream; 0: on the connection."""
 
     stream: int
@@ -105,10 +105,19 @@ class Goaway(msgspec.Struct, frozen=True):
     text: str
 
 
-Event: TypeAlias = Head | Data | Ended | Reset | Window | SettingsChanged | Pong | Goaway
+Event: TypeAlias = (
+    ResponseReceived
+    | DataReceived
+    | StreamEnded
+    | StreamReset
+    | WindowUpdated
+    | SettingsChanged
+    | Pong
+    | Goaway
+)
 
 
-class Http2Violation(Exception):
+class Http2ProtocolError(Exception):
     """The peer violates the standard, or does not speak HTTP/2. The caller sends the GOAWAY that is
     ready in `data_to_send`, and closes the connection.
     """
@@ -247,7 +256,9 @@ class Http2Client:
     # ------------------------------------------------------------ receiving
 
     def receive(self, data: bytes) -> list[Event]:
-        """Decode bytes into events, in order. Pieces may have any size. Raises Http2Violation."""
+        """Decode bytes into events, in order. Pieces may have any size. Raises
+        Http2ProtocolError.
+        """
         data = self._in + data if self._in else data
         events: list[Event] = []
         position = 0
@@ -257,7 +268,7 @@ class Http2Client:
                 size = high << 16 | low
                 if size > FRAME_BYTES_MAX:
                     text = f"frame of {size} bytes, {FRAME_BYTES_MAX} allowed"
-                    raise Http2Violation(ErrorCode.FRAME_SIZE_ERROR, text)
+                    raise Http2ProtocolError(ErrorCode.FRAME_SIZE_ERROR, text)
                 end = position + HEADER_BYTES + size
                 if end > len(data):
                     break
@@ -266,7 +277,7 @@ class Http2Client:
                 if (take := _TAKES.get(kind)) is not None:
                     take(self, flags, stream & STREAM_ID_MASK, data[end - size : end], events)
                 position = end
-        except Http2Violation as violation:
+        except Http2ProtocolError as violation:
             self._frame(FrameType.GOAWAY, 0, 0, _GOAWAY.pack(0, violation.code))
             raise
         self._in = data[position:]
@@ -286,9 +297,9 @@ class Http2Client:
             if not stream.has_head or stream.ended:
                 raise _violation("DATA before the response head or after END_STREAM")
         if self._receive_window < 0 or (stream is not None and stream.receive_window < 0):
-            raise Http2Violation(ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the window")
+            raise Http2ProtocolError(ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the window")
         data = _unpadded(payload) if flags & Flag.PADDED else payload
-        events.append(Data(number, data, size))
+        events.append(DataReceived(number, data, size))
         if flags & Flag.END_STREAM and stream is not None:
             self._ended(number, stream, events)
 
@@ -308,7 +319,7 @@ class Http2Client:
         block += payload
         if len(block) > self._head_bytes_max:
             text = f"response head above {self._head_bytes_max} bytes"
-            raise Http2Violation(ErrorCode.ENHANCE_YOUR_CALM, text)
+            raise Http2ProtocolError(ErrorCode.ENHANCE_YOUR_CALM, text)
         if flags & Flag.END_HEADERS:
             self._head_under_way = None
             self._whole_head(first_flags, number, block, events)
@@ -318,12 +329,12 @@ class Http2Client:
     def _whole_head(self, flags: int, number: int, block: bytes, events: list[Event]) -> None:
         """Decode a header block, even for a closed stream: it may change the HPACK table."""
         if block != self._checked_block and not is_whole(block):
-            raise Http2Violation(ErrorCode.COMPRESSION_ERROR, "incomplete header block")
+            raise Http2ProtocolError(ErrorCode.COMPRESSION_ERROR, "incomplete header block")
         self._checked_block = block
         try:
             fields: Any = self._decoder.decode(block, True)
         except (hpack.HPACKError, hpack.OversizedHeaderListError) as error:
-            raise Http2Violation(ErrorCode.COMPRESSION_ERROR, str(error)) from None
+            raise Http2ProtocolError(ErrorCode.COMPRESSION_ERROR, str(error)) from None
         stream = self._known(number)
         if stream is None:
             return
@@ -332,7 +343,7 @@ class Http2Client:
         ends = bool(flags & Flag.END_STREAM)
         if not stream.has_head and (ends or not _is_informational(fields)):
             stream.has_head = True
-            events.append(Head(number, fields))
+            events.append(ResponseReceived(number, fields))
         if ends:
             self._ended(number, stream, events)
 
@@ -340,17 +351,17 @@ class Http2Client:
         stream.ended = True
         if stream.finished:
             del self._streams[number]
-        events.append(Ended(number))
+        events.append(StreamEnded(number))
 
     def _reset(self, flags: int, number: int, payload: bytes, events: list[Event]) -> None:
         code = _u32(payload)
         if self._known(number) is not None:
             del self._streams[number]
-            events.append(Reset(number, code))
+            events.append(StreamReset(number, code))
 
     def _settings(self, flags: int, number: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) % _SETTING.size:
-            raise Http2Violation(ErrorCode.FRAME_SIZE_ERROR, "incomplete SETTINGS frame")
+            raise Http2ProtocolError(ErrorCode.FRAME_SIZE_ERROR, "incomplete SETTINGS frame")
         if flags & Flag.ACK:
             self.is_confirmed = True
             return
@@ -373,7 +384,7 @@ class Http2Client:
             case Setting.INITIAL_WINDOW_SIZE:
                 if value > WINDOW_BYTES_MAX:
                     text = f"invalid SETTINGS_INITIAL_WINDOW_SIZE {value}"
-                    raise Http2Violation(ErrorCode.FLOW_CONTROL_ERROR, text)
+                    raise Http2ProtocolError(ErrorCode.FLOW_CONTROL_ERROR, text)
                 for stream in self._streams.values():
                     stream.send_window += value - self._their_stream_window
                 self._their_stream_window = value
@@ -385,7 +396,9 @@ class Http2Client:
 
     def _ping(self, flags: int, number: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != PING_BYTES:
-            raise Http2Violation(ErrorCode.FRAME_SIZE_ERROR, f"PING is not {PING_BYTES} bytes long")
+            raise Http2ProtocolError(
+                ErrorCode.FRAME_SIZE_ERROR, f"PING is not {PING_BYTES} bytes long"
+            )
         if flags & Flag.ACK:
             events.append(Pong())
         else:
@@ -393,7 +406,7 @@ class Http2Client:
 
     def _goaway(self, flags: int, number: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) < _GOAWAY.size:
-            raise Http2Violation(ErrorCode.FRAME_SIZE_ERROR, "incomplete GOAWAY frame")
+            raise Http2ProtocolError(ErrorCode.FRAME_SIZE_ERROR, "incomplete GOAWAY frame")
         last_stream, code = _GOAWAY.unpack_from(payload)
         text = payload[_GOAWAY.size : _GOAWAY.size + 200].decode("utf-8", "replace")
         events.append(Goaway(last_stream & STREAM_ID_MASK, code, text))
@@ -412,8 +425,10 @@ class Http2Client:
             stream.send_window += count
             window = stream.send_window
         if window > WINDOW_BYTES_MAX:
-            raise Http2Violation(ErrorCode.FLOW_CONTROL_ERROR, "flow-control window above 2^31-1")
-        events.append(Window(number))
+            raise Http2ProtocolError(
+                ErrorCode.FLOW_CONTROL_ERROR, "flow-control window above 2^31-1"
+            )
+        events.append(WindowUpdated(number))
 
     def _known(self, number: int) -> _Stream | None:
         """The stream, or None if it is closed. One that was never opened is a violation."""
@@ -438,13 +453,15 @@ _TAKES: Final[dict[int, _Take]] = {
 """Frames of other types are ignored, as the standard requires."""
 
 
-def _violation(text: str) -> Http2Violation:
-    return Http2Violation(ErrorCode.PROTOCOL_ERROR, text)
+def _violation(text: str) -> Http2ProtocolError:
+    return Http2ProtocolError(ErrorCode.PROTOCOL_ERROR, text)
 
 
 def _u32(payload: bytes) -> int:
     if len(payload) != _U32.size:
-        raise Http2Violation(ErrorCode.FRAME_SIZE_ERROR, f"payload is not {_U32.size} bytes long")
+        raise Http2ProtocolError(
+            ErrorCode.FRAME_SIZE_ERROR, f"payload is not {_U32.size} bytes long"
+        )
     return _U32.unpack(payload)[0]
 
 

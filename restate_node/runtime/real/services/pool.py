@@ -30,7 +30,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from restate_node.runtime.meters import Meters
-from restate_node.runtime.real.services.connecting import connect
+from restate_node.runtime.real.services.connector import connect
 from restate_node.runtime.real.services.stream import (
     Peer,
     ServiceConnection,
@@ -52,7 +52,7 @@ WOKEN_AT_ONCE_MAX: Final = 32
 
 
 class ServicePool:
-    """The transport calls `stream`. Connections report their changes through `PoolSide`."""
+    """The transport calls `stream`. Connections report their changes through `PoolCallbacks`."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class ServicePool:
         while self._line:
             self._wake_next()
 
-    # ------------------------------------------------------------ PoolSide
+    # ------------------------------------------------------------ PoolCallbacks
 
     def room_changed(self) -> None:
         if self._line:

@@ -271,7 +271,7 @@ class ServiceStream(ABC):
         return waiter
 
 
-class PoolSide(Protocol):
+class PoolCallbacks(Protocol):
     """The callbacks of a pool for its connections."""
 
     def room_changed(self) -> None:

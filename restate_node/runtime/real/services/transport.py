@@ -29,9 +29,9 @@ import structlog
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.meters import Meters, Readings
 from restate_node.runtime.ports import Clock
-from restate_node.runtime.real.services.function_clients import LambdaOptions
-from restate_node.runtime.real.services.functions import LambdaTransport
 from restate_node.runtime.real.services.identity import Ed25519Signer
+from restate_node.runtime.real.services.lambda_clients import LambdaOptions
+from restate_node.runtime.real.services.lambda_transport import LambdaTransport
 from restate_node.runtime.real.services.pool import ServicePool
 from restate_node.runtime.real.services.stream import (
     Peer,
@@ -40,7 +40,7 @@ from restate_node.runtime.real.services.stream import (
     ServiceTransportOptions,
 )
 from restate_node.runtime.real.threads import in_own_thread
-from restate_node.runtime.request_identity import RequestSigner, Unsigned
+from restate_node.runtime.request_identity import NullSigner, RequestSigner
 from restate_node.runtime.service_addresses import is_listed, parse_service_uri
 from restate_node.runtime.services import (
     EndpointAddress,
@@ -53,7 +53,7 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
 )
 from restate_node.runtime.summary import Summary
-from restate_node.runtime.trust import client_context
+from restate_node.runtime.trust_store import client_context
 from restate_node.types.execution.function_arns import is_arn
 from restate_node.types.monitoring import metrics
 from restate_node.types.options.node import NodeOptions
@@ -113,7 +113,7 @@ def _window(wanted_bytes: int) -> int:
 
 def open_services(
     options: NodeOptions, signer: RequestSigner, meters: Meters | None = None
-) -> ServicesAndFunctions:
+) -> RoutingTransport:
     """Create the transport from the node's options."""
     invoker, over_http = options.worker.invoker, transport_options(options)
     if over_http.proxy is not None:
@@ -134,10 +134,10 @@ def open_services(
         over_http.additional_headers,
         invoker.request_compression_threshold_bytes,
     )
-    return ServicesAndFunctions(RealServiceTransport(over_http, signer, meters=meters), functions)
+    return RoutingTransport(RealServiceTransport(over_http, signer, meters=meters), functions)
 
 
-class ServicesAndFunctions:
+class RoutingTransport:
     """Routes each exchange to HTTP or to AWS Lambda, by its address."""
 
     def __init__(self, services: RealServiceTransport, functions: ServiceTransport) -> None:
@@ -168,7 +168,7 @@ def request_signer(options: NodeOptions, clock: Clock) -> RequestSigner:
     """Reads the key that is configured; raises IdentityKeyError."""
     path = options.worker.invoker.request_identity_private_key_pem_file
     if path is None:
-        return Unsigned()
+        return NullSigner()
     seconds = max(1, options.worker.invoker.request_identity_expiration_ms // 1000)
     signer = Ed25519Signer.from_pem_file(path, clock, seconds)
     logger.info("requests to services are signed", public_key=signer.public_key)
@@ -187,7 +187,7 @@ class RealServiceTransport:
     ) -> None:
         self._options = options or ServiceTransportOptions()
         self._options.validate()
-        self._signer = signer or Unsigned()
+        self._signer = signer or NullSigner()
         self._make_security = security
         self._security: dict[HttpVersion, ssl.SSLContext] = {}
         self._loading_security = asyncio.Lock()
@@ -210,7 +210,7 @@ class RealServiceTransport:
         asked_s = monotonic()
         stream = await pool.stream(full)
         kept_bytes_max = self._options.replay_bytes_max
-        exchange = _RepeatedOnce(pool, full, stream, kept_bytes_max, self._durations)
+        exchange = _RetryingExchange(pool, full, stream, kept_bytes_max, self._durations)
         self._waits.observe(exchange.opened_s - asked_s)
         return exchange
 
@@ -281,7 +281,7 @@ class RealServiceTransport:
         return self._security[version]
 
 
-class _RepeatedOnce:
+class _RetryingExchange:
     """An `Exchange` that is repeated once on another connection if it was not processed."""
 
     __slots__ = (

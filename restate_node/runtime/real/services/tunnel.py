@@ -57,7 +57,7 @@ def tunnel_options(of_services: ServiceTransportOptions) -> ServiceTransportOpti
 
 
 class Tunnel(Http2Connection):
-    """A `WorkerConnection`, and its own `PoolSide`."""
+    """A `WorkerConnection`, and its own `PoolCallbacks`."""
 
     def __init__(
         self, options: ServiceTransportOptions, signer: RequestSigner, on_change: Callable[[], None]
@@ -136,7 +136,7 @@ class Tunnel(Http2Connection):
         newest = next(reversed(self._streams.values()), None)
         return newest is not None and not newest.has_head
 
-    # ------------------------------------------------------------ `PoolSide`
+    # ------------------------------------------------------------ `PoolCallbacks`
 
     def room_changed(self) -> None:
         while self._waiting and (self.room or self._leaving):

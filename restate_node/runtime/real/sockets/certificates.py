@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from restate_node.runtime.trust import with_usual_trust
+from restate_node.runtime.trust_store import with_usual_trust
 from restate_node.types.diagnosis.facts import CertificateFacts
 from restate_node.types.options.tls import TlsOptions
 from restate_node.types.texts.durations import duration_text
 
 if TYPE_CHECKING:
-    from restate_node.runtime.real.sockets.validity import Validity
+    from restate_node.runtime.real.sockets.certificate_expiry import ValidityPeriod
 
 logger = structlog.get_logger(__name__)
 
@@ -38,7 +38,7 @@ class CertificateError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Contexts:
+class TlsContexts:
     """The TLS contexts for one version of the files."""
 
     for_clients: ssl.SSLContext
@@ -47,7 +47,7 @@ class Contexts:
     calling: ssl.SSLContext
 
 
-class Certificates:
+class CertificateStore:
     """Holds the newest usable contexts."""
 
     def __init__(self, options: TlsOptions) -> None:
@@ -95,9 +95,9 @@ class Certificates:
         self._validities = self._read_validities()
         logger.info("certificates reloaded", file=self._options.cert_file)
 
-    def _read_validities(self) -> list[Validity]:
+    def _read_validities(self) -> list[ValidityPeriod]:
         # The library takes 7 MB, so only a node with TLS loads it.
-        from restate_node.runtime.real.sockets.validity import validities
+        from restate_node.runtime.real.sockets.certificate_expiry import validities
 
         chain, _, *authorities = self._read
         files = dict(zip(self._options.ca_files, authorities, strict=True))
@@ -125,7 +125,7 @@ class Certificates:
                 raise CertificateError(f"[tls]: cannot read {name}: {error.strerror}") from None
         return tuple(found)
 
-    def _load(self) -> Contexts:
+    def _load(self) -> TlsContexts:
         options = self._options
         calling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         calling.check_hostname = not options.allowed_subject_names
@@ -149,7 +149,7 @@ class Certificates:
         for_nodes.set_alpn_protocols(ALPN)
         # Tunnels offer only h2. Other clients are at the wrong port, and can read why in HTTP/1.1.
         for_workers.set_alpn_protocols(ALPN[::-1])
-        return Contexts(for_clients, for_workers, for_nodes, calling)
+        return TlsContexts(for_clients, for_workers, for_nodes, calling)
 
     def _check_usage(self) -> None:
         """Other nodes would only reset the connection, and not say why."""

@@ -37,11 +37,11 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 
 from restate_node.runtime.ports import (
+    ConnectionRefused,
     FrameAcceptor,
     FrameConnection,
     FrameLimits,
     FrameReceiver,
-    NoListener,
     Route,
     Swimlane,
     Unreachable,
@@ -49,7 +49,7 @@ from restate_node.runtime.ports import (
 from restate_node.runtime.real.resolver import connect_to_host, getaddrinfo
 from restate_node.runtime.real.sockets.keep_alive import keep_alive, limit_unacknowledged
 from restate_node.runtime.real.sockets.routes import best_route
-from restate_node.runtime.real.sockets.tls import TlsCalls
+from restate_node.runtime.real.sockets.tls import ClientTls
 from restate_node.runtime.waiters import Waiters
 
 MAGIC: Final = b"RSTN"
@@ -294,7 +294,7 @@ def _why(error: Exception | None) -> str:
     return "the peer closed the connection" if error is None else f"connection failed: {error}"
 
 
-class _Initiated(_Connection):
+class _OutboundConnection(_Connection):
     """The connecting side. It sends the preface first."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -302,7 +302,7 @@ class _Initiated(_Connection):
         cast("asyncio.Transport", transport).write(PREFACE)
 
 
-class _Accepted(_Connection):
+class _InboundConnection(_Connection):
     """The accepting side. It expects the preface before the first frame."""
 
     def __init__(
@@ -350,7 +350,7 @@ class DataPlane:
     """
 
     def __init__(
-        self, options: DataPlaneOptions | None = None, tls: TlsCalls | None = None
+        self, options: DataPlaneOptions | None = None, tls: ClientTls | None = None
     ) -> None:
         """Without `tls`, addresses that begin with https:// cannot be reached."""
         self._options = options or DataPlaneOptions()
@@ -390,7 +390,7 @@ class DataPlane:
 
         The lane is not written to the wire: the handshake, which is the first frame, names it.
         """
-        connection = _Initiated(self._options, address)
+        connection = _OutboundConnection(self._options, address)
         connection.deliver_to(receiver)
         try:
             async with asyncio.timeout(self._options.connect_timeout_ms / 1000):
@@ -401,7 +401,9 @@ class DataPlane:
             ) from error
         except (OSError, ValueError) as error:
             # For a name with several addresses, the error has the texts of all.
-            kind = NoListener if f"[Errno {errno.ECONNREFUSED}]" in str(error) else Unreachable
+            kind = (
+                ConnectionRefused if f"[Errno {errno.ECONNREFUSED}]" in str(error) else Unreachable
+            )
             raise kind(f"cannot connect to {address}: {error}") from error
         return connection
 
@@ -430,7 +432,7 @@ class DataPlane:
 
     async def accept_socket(self, connected: socket.socket) -> None:
         """Take over a connection from another process of this node."""
-        connection = _Accepted(self._options, "a process of this node", self._acceptor)
+        connection = _InboundConnection(self._options, "a process of this node", self._acceptor)
         await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, connected)
 
     def accept_connection(
@@ -440,7 +442,7 @@ class DataPlane:
 
         The returned protocol is already the transport's; setting it once more does no harm.
         """
-        connection = _Accepted(self._options, _peer_name(transport), self._acceptor)
+        connection = _InboundConnection(self._options, _peer_name(transport), self._acceptor)
         connection.connection_made(transport)
         transport.set_protocol(connection)
         if already_read:
@@ -448,7 +450,7 @@ class DataPlane:
         return connection
 
 
-class LonePlane(DataPlane):
+class LoopbackTransport(DataPlane):
     """The transport of a node without a port. It reaches only that node itself."""
 
     def __init__(self, own_address: str) -> None:

@@ -21,6 +21,6 @@ async def accept_starter(accept: Callable[[], LinkConnection]) -> None:
 
 
 async def accept_links(path: Path, accept: Callable[[], LinkConnection]) -> asyncio.Server:
-    """Listen until the result is closed. Raises AddressUnusable."""
+    """Listen until the result is closed. Raises BindError."""
     listening = await listen_on_path(path)
     return await asyncio.get_running_loop().create_unix_server(accept, sock=listening)

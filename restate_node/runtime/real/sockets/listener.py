@@ -26,9 +26,9 @@ from typing import Final, TypeAlias
 import structlog
 
 from restate_node.runtime.connection_slots import ConnectionSlots
-from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
 from restate_node.runtime.real.sockets.keep_alive import keep_alive
-from restate_node.runtime.real.sockets.tls import PlaintextRefused, TlsPort
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
+from restate_node.runtime.real.sockets.tls import PlaintextRefused, ServerTls
 
 logger = structlog.get_logger(__name__)
 
@@ -51,7 +51,7 @@ read of the next request. If it returns True, the caller closes its own descript
 
 
 @dataclass(frozen=True, slots=True)
-class Openings:
+class PendingConnections:
     """The accepted connections that wait for a turn of the loop, or for the first byte of TLS. With
     one more, the one that has been silent the longest is closed.
     """
@@ -67,8 +67,8 @@ class Listener:
         self,
         sockets: list[socket.socket],
         protocol: Callable[[bytes], asyncio.BaseProtocol],
-        tls: TlsPort | None = None,
-        openings: Openings | None = None,
+        tls: ServerTls | None = None,
+        openings: PendingConnections | None = None,
         pass_on: PassOn | None = None,
     ) -> None:
         """Takes over the listening `sockets`, see `listen`, and begins to accept. `tls` is for
@@ -78,7 +78,7 @@ class Listener:
         self._protocol = protocol
         self._tls = tls
         self._pass_on = pass_on
-        openings = openings or Openings()
+        openings = openings or PendingConnections()
         self._timeout_s = openings.timeout_s
         self._opening = ConnectionSlots[asyncio.Task[None]](openings.count_max)
         self._openings_max = openings.count_max
@@ -165,7 +165,7 @@ class Listener:
             connection.close()
             logger.debug("connection lost during setup", reason=str(error))
 
-    async def _secure(self, connection: socket.socket, tls: TlsPort) -> None:
+    async def _secure(self, connection: socket.socket, tls: ServerTls) -> None:
         """Use TLS or plaintext, depending on the first byte of the client."""
         async with asyncio.timeout(self._timeout_s):
             context = await tls.context_for(connection)
@@ -203,7 +203,7 @@ class Listener:
 
 
 def listen(address: ListenAddress, accept_queue_max: int) -> list[socket.socket]:
-    """A socket for each address of the host. Raises AddressUnusable."""
+    """A socket for each address of the host. Raises BindError."""
     sockets: list[socket.socket] = []
     try:
         sockets = address.bind()
@@ -211,11 +211,11 @@ def listen(address: ListenAddress, accept_queue_max: int) -> list[socket.socket]
             listening.setblocking(False)
             keep_alive(listening, KEEP_ALIVE_INTERVAL_MS, KEEP_ALIVE_TIMEOUT_MS)
             listening.listen(accept_queue_max)
-    except (OSError, AddressUnusable) as error:
+    except (OSError, BindError) as error:
         for listening in sockets:
             listening.close()
         cause = error.__cause__ or error
-        raise AddressUnusable(
+        raise BindError(
             f"cannot listen on {address}: {getattr(cause, 'strerror', None) or cause}; "
             "stop the process that uses it, or set another bind-address or bind-port"
         ) from cause

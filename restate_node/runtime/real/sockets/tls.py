@@ -30,7 +30,7 @@ class PlaintextRefused(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class TlsPort:
+class ServerTls:
     """The TLS settings of one port."""
 
     context: Callable[[], ssl.SSLContext]
@@ -58,7 +58,7 @@ class TlsPort:
 
 
 @dataclass(frozen=True, slots=True)
-class TlsCalls:
+class ClientTls:
     """How this node calls others."""
 
     context: Callable[[], ssl.SSLContext]

@@ -7,7 +7,7 @@ import contextlib
 import socket
 from pathlib import Path
 
-from restate_node.runtime.real.sockets.front_address import AddressUnusable
+from restate_node.runtime.real.sockets.listen_address import BindError
 
 PROBE_TIMEOUT_S = 0.5
 SOCKET_PATH_BYTES_MAX = 107
@@ -15,7 +15,7 @@ SOCKET_PATH_BYTES_MAX = 107
 
 
 async def listen_on_path(path: Path, accept_queue_max: int = 100) -> socket.socket:
-    """A socket that listens there; raises AddressUnusable."""
+    """A socket that listens there; raises BindError."""
     await make_way(path)
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -23,7 +23,7 @@ async def listen_on_path(path: Path, accept_queue_max: int = 100) -> socket.sock
         listening.listen(accept_queue_max)
     except OSError as error:
         listening.close()
-        raise AddressUnusable(
+        raise BindError(
             f"cannot listen on {path}: {error.strerror or error}; "
             "set base-dir to a directory that this user may write to"
         ) from error
@@ -32,14 +32,14 @@ async def listen_on_path(path: Path, accept_queue_max: int = 100) -> socket.sock
 
 
 async def make_way(path: Path) -> None:
-    """Removes the socket of a process that died; raises AddressUnusable if one is listening."""
+    """Removes the socket of a process that died; raises BindError if one is listening."""
     if len(str(path).encode()) > SOCKET_PATH_BYTES_MAX:
-        raise AddressUnusable(
+        raise BindError(
             f"the path of the socket {path} is longer than {SOCKET_PATH_BYTES_MAX} bytes; "
             "set base-dir to a shorter path"
         )
     if await is_listening(path):
-        raise AddressUnusable(
+        raise BindError(
             f"another process serves {path}; stop it, or set another base-dir or node-name"
         )
     remove_socket(path)

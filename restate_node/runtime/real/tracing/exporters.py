@@ -25,7 +25,7 @@ from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
 from restate_node.runtime.service_addresses import without_credentials
-from restate_node.runtime.trust import client_context, with_usual_trust
+from restate_node.runtime.trust_store import client_context, with_usual_trust
 from restate_node.types.options.tracing import OtlpProtocol
 
 logger = structlog.get_logger(__name__)
@@ -40,7 +40,7 @@ _CA_VARIABLES: Final = ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_
 _IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
 
 
-class Warnings(logging.Handler):
+class RateLimitedLogHandler(logging.Handler):
     """Takes the log lines of the library, and passes on one a minute."""
 
     def __init__(self) -> None:

@@ -15,8 +15,12 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 
 from restate_node.runtime.real.threads import finish_in_thread
-from restate_node.runtime.real.tracing.exporters import ProbingExporter, Warnings, exporter_for
-from restate_node.runtime.tracing import Attributes, Span, Step
+from restate_node.runtime.real.tracing.exporters import (
+    ProbingExporter,
+    RateLimitedLogHandler,
+    exporter_for,
+)
+from restate_node.runtime.tracing import Attributes, Span, SpanType
 from restate_node.types.execution.invocations import id_text
 from restate_node.types.execution.trace_context import SpanContext
 from restate_node.types.options.tracing import TracingOptions
@@ -27,7 +31,7 @@ TEXT_CHARACTERS_MAX: Final = 1024
 """The limit for keys, step names and errors. Receivers reject a whole batch if it is too large."""
 _NS_PER_MS: Final = 1_000_000
 _SCOPE: Final = InstrumentationScope("services")
-_KINDS: Final = {Step.INGRESS: api.SpanKind.SERVER, Step.START: api.SpanKind.CONSUMER}
+_KINDS: Final = {SpanType.INGRESS: api.SpanKind.SERVER, SpanType.START: api.SpanKind.CONSUMER}
 
 
 class OtlpTracer:
@@ -37,7 +41,7 @@ class OtlpTracer:
         """`instance` names the node. Raises if an `OTEL_` variable is unusable."""
         receiver = options.receiver()
         assert receiver is not None, "a tracer has an endpoint"
-        self._warnings = Warnings()
+        self._warnings = RateLimitedLogHandler()
         own = {
             "service.name": "Restate",
             "service.namespace": "Restate",

@@ -10,9 +10,9 @@ from typing import Any, cast
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from restate_node.access.gate import Gate
+from restate_node.access.auth_middleware import Authenticator
 from restate_node.cluster.metadata_cache import MetadataCache
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
@@ -214,12 +214,12 @@ class Bench:
         registry = SchemaRegistry(
             self.cache, self.store, self.endpoints, StoppedClock(), random.Random(1)
         )
-        no_partitions = cast(PartitionCalls, None)
+        no_partitions = cast(PartitionClient, None)
         self.application = AdminApplication(
             AdminSources(
                 about=About("1.7.12", "1.2.3", lambda: "http://ingress:8080/"),
                 defaults=Watch(HandlerDefaults()),
-                gate=Gate("admin", StoppedClock(), Meters(), is_for_page=True),
+                gate=Authenticator("admin", StoppedClock(), Meters(), is_for_page=True),
                 nodes=self.cache.nodes,
                 registry=registry,
                 services=self.endpoints,

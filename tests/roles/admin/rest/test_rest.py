@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.cluster.partition_calls import OutcomeUnknown, Unanswered
+from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
 from restate_node.roles.admin.rest.exchange import BODY_BYTES_MAX
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState
@@ -190,10 +190,10 @@ async def test_json_in_other_encodings(bench: Bench, encoding: str) -> None:
     assert "cannot be read" in latin.refused(400)
 
 
-@pytest.mark.parametrize("error", [Unanswered("no leader"), OutcomeUnknown("no answer")])
+@pytest.mark.parametrize("error", [LeaderTimeout("no leader"), OutcomeUnknown("no answer")])
 async def test_no_leader_in_time_is_unavailable(bench: Bench, error: Exception) -> None:
     """Goal: 503 with the reason, so that clients try again."""
     await bench.register("http://a/", BOX)
     bench.patches.error = error
     text = (await bench.call("POST", STATE, state())).refused(503)
-    assert str(error) in text and ("nothing was written" in text) == (type(error) is Unanswered)
+    assert str(error) in text and ("nothing was written" in text) == (type(error) is LeaderTimeout)

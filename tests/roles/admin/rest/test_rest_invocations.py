@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from restate_node.cluster.partition_calls import CallPatience, PartitionCalls, Unanswered
+from restate_node.cluster.partition_client import CallTimeouts, LeaderTimeout, PartitionClient
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.admin.invocation_control import (
     ControlRequest,
@@ -228,7 +228,7 @@ async def test_what_is_refused_here(bench: Bench) -> None:
     """Goal: errors for invalid ids, unknown actions, and leaders that do not answer."""
     (await bench.call("PATCH", "/invocations/inv_nonsense/kill")).refused(400)
     (await bench.call("PATCH", f"{PATH}/explode")).refused(404)
-    bench.controls.error = Unanswered("there is no leader")
+    bench.controls.error = LeaderTimeout("there is no leader")
     assert "there is no leader" in (await bench.call("PATCH", f"{PATH}/kill")).refused(503)
 
 
@@ -248,7 +248,7 @@ def control_world(
             {PartitionId(p): Leadership(PartitionId(p), LeaderEpoch(1), life(2)) for p in range(2)}
         )
         host = world.hosts[1]
-        calls = PartitionCalls(host.cache, liveness, host.fabric, CallPatience(unanswered_s=5))
+        calls = PartitionClient(host.cache, liveness, host.fabric, CallTimeouts(unanswered_s=5))
         await scenario(
             world, InvocationControl(calls, random.Random(3), ClusterFormat(lambda: known))
         )
@@ -288,7 +288,7 @@ def test_a_new_key_needs_all_nodes_upgraded() -> None:
         assert (
             await control.control(ControlRequest(ControlAction.RESTART_AS_NEW, ID))
         ).new_invocation
-        with pytest.raises(Unanswered, match="all nodes of the cluster are upgraded"):
+        with pytest.raises(LeaderTimeout, match="all nodes of the cluster are upgraded"):
             await control.control(ControlRequest(ControlAction.RESTART_AS_NEW, ID, key="new"))
 
     control_world(scenario, Format.THIRD)

@@ -18,7 +18,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import SMALL_BYTES, MemoryBudget
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.types.ids import PartitionId
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.wire import service_control
@@ -64,7 +64,7 @@ def entries_of(state: EagerState) -> dict[str, bytes]:
 
 def run(main: Callable[[Partition], Awaitable[None]], cache_bytes: int = 0) -> None:
     async def boot(loop: SimLoop) -> None:
-        disk = SimDisk(SimMedium("node", loop.streams.stream("disk")), loop.boot("node"))
+        disk = SimDisk(SimVolume("node", loop.streams.stream("disk")), loop.boot("node"))
         partition = Partition(await PartitionStore.open(disk, PartitionId(0), None, cache_bytes))
         await main(partition)
         assert not partition.store.commit_listeners

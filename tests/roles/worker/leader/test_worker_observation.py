@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.rule_book import LimitsUpdate, PutRule, put_rules
 from restate_node.runtime.simulated.tracing import SimTracer
-from restate_node.runtime.tracing import Step
+from restate_node.runtime.tracing import SpanType
 from restate_node.sim.workloads.attempt_ends import Stumbles
 from restate_node.sim.workloads.tiny_sdk import Conversation
 from restate_node.types.execution.invocations import Header
@@ -165,12 +165,12 @@ def test_a_trace_continues_on_the_next_leader(is_stored: bool) -> None:
         await world.elect(follower, to=[follower])
         await ended(follower, call.id)
         start, failed, suspended, last, end = (s for s in tracer.spans if s.invocation == call.id)
-        assert (start.step, start.cause, end.step) == (Step.START, CLIENT, Step.END)
+        assert (start.step, start.cause, end.step) == (SpanType.START, CLIENT, SpanType.END)
         assert {span.cause for span in (failed, suspended, last, end)} == {start.context}
         assert failed.error == "transient failure"
         assert "not yet" in failed.attributes["error.message"] and last.is_ok and end.is_ok
         assert suspended.events[-1].name.endswith(".suspended")
-        _, sent, called = (span for span in tracer.spans if span.step is Step.START)
+        _, sent, called = (span for span in tracer.spans if span.step is SpanType.START)
         assert (sent.cause, called.cause) == (suspended.context, last.context)
         assert sent.context.trace_id != called.context.trace_id == CLIENT.trace_id
         assert await column(follower, called.invocation, "trace_id") == CLIENT.trace_id
@@ -217,7 +217,12 @@ def test_a_killed_invocation_has_one_start_and_an_end() -> None:
             await submit(leader, call, wait=False)
         for call in reversed(calls):
             await leader.ask(ControlInvocation(P0, call.id, ControlAction.KILL))
-            own = [s for s in tracer.spans if s.invocation == call.id and s.step != Step.ATTEMPT]
-            assert [(s.step, s.error) for s in own] == [(Step.START, None), (Step.END, "killed")]
+            own = [
+                s for s in tracer.spans if s.invocation == call.id and s.step != SpanType.ATTEMPT
+            ]
+            assert [(s.step, s.error) for s in own] == [
+                (SpanType.START, None),
+                (SpanType.END, "killed"),
+            ]
 
     run(main)

@@ -24,7 +24,7 @@ from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionS
 from restate_node.runtime.ports import Disk, StoreOptions
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.types.execution.invocations import RawInvocationId, Retention, id_text, raw_id
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES
 from restate_node.types.log.offsets import Lsn
@@ -111,9 +111,9 @@ def check_counts(view: View, name: str, stored: list[list[Any]], rng: Random) ->
         assert oldest[group] in times.values()
 
 
-def run(main: Callable[[SimLoop, SimMedium], Awaitable[None]], seed: int) -> None:
+def run(main: Callable[[SimLoop, SimVolume], Awaitable[None]], seed: int) -> None:
     async def build(loop: SimLoop) -> None:
-        await main(loop, SimMedium("node", loop.streams.stream("disk")))
+        await main(loop, SimVolume("node", loop.streams.stream("disk")))
 
     simulate(seed, build)
 
@@ -151,7 +151,7 @@ def test_the_index_agrees_with_the_rows(seed: int) -> None:
     lives of invocations, a crash, then records that another release applied.
     """
 
-    async def main(loop: SimLoop, medium: SimMedium) -> None:
+    async def main(loop: SimLoop, medium: SimVolume) -> None:
         rng = Random(seed)
         process = loop.boot("node")
         store = await PartitionStore.open(SimDisk(medium, process), P)
@@ -172,7 +172,7 @@ def test_the_index_is_built_anew_after_another_release(seed: int) -> None:
     rows are read by key. How: such a write, then commits between the steps of the building.
     """
 
-    async def main(loop: SimLoop, medium: SimMedium) -> None:
+    async def main(loop: SimLoop, medium: SimVolume) -> None:
         rng = Random(seed)
         disk = SimDisk(medium, loop.boot("node"))
         store = await PartitionStore.open(disk, P)
@@ -202,7 +202,7 @@ def test_leaders_find_the_keys_of_a_service() -> None:
     with many calls each; one key is forgotten, and another in part.
     """
 
-    async def main(loop: SimLoop, medium: SimMedium) -> None:
+    async def main(loop: SimLoop, medium: SimVolume) -> None:
         store = await PartitionStore.open(SimDisk(medium, loop.boot("node")), P)
         target, retention = TARGETS[2], Retention(1000)
         calls = [raw_id(key, number) for key in range(3) for number in range(40)]
@@ -228,7 +228,7 @@ def test_a_list_reads_no_other_invocations() -> None:
     damaged, so that reading them would fail.
     """
 
-    async def main(loop: SimLoop, medium: SimMedium) -> None:
+    async def main(loop: SimLoop, medium: SimVolume) -> None:
         store = await PartitionStore.open(SimDisk(medium, loop.boot("node")), P)
         transaction = store.begin()
         transaction.put([write_applied(P, Lsn(1))])

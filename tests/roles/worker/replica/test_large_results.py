@@ -16,7 +16,7 @@ from restate_node.protocol.partition.rows.tables import rows_of, write_applied, 
 from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionStore
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.runtime.simulated.medium import SimMedium
+from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Failure, Outcome, Retention, Success, raw_id
 from restate_node.types.execution.targets import Target, TargetKind
@@ -55,7 +55,7 @@ async def test_the_state_is_the_same_wherever_results_lie(loop: SimLoop, written
     """Goal: lists read no large result, all others read whole rows, and nodes of format 1 never
     meet another row. How: ended invocations in a store of each format.
     """
-    medium = SimMedium("node", loop.streams.stream("disk"))
+    medium = SimVolume("node", loop.streams.stream("disk"))
     disk = SimDisk(medium, loop.boot("node"))
     store = await PartitionStore.open(disk, P)
     raised = store.begin()

@@ -30,7 +30,7 @@ from restate_node.roles.worker.replica.partition_store import (
 from restate_node.runtime.ports import StoreBusy, StoreError
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.runtime.simulated.medium import DiskFaults, SimMedium
+from restate_node.runtime.simulated.volume import DiskFaults, SimVolume
 from restate_node.sim.probes.state_hash import state_hash
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import Lsn
@@ -44,7 +44,7 @@ class Host:
 
     def __init__(self, loop: SimLoop) -> None:
         self.loop = loop
-        self.medium = SimMedium("node", loop.streams.stream("disk"))
+        self.medium = SimVolume("node", loop.streams.stream("disk"))
         self.process = loop.boot("node")
 
     async def open(self) -> PartitionStore:

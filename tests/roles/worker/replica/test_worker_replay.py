@@ -11,7 +11,7 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.replica.replay import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.runtime.ports import StoreFull
-from restate_node.runtime.simulated.medium import DiskFaults
+from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.data_format import Format, UnsupportedFormat
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack

@@ -23,7 +23,7 @@ from restate_node.runtime.ports import (
     PutCondition,
 )
 from restate_node.runtime.simulated.hosts import Incarnation
-from restate_node.runtime.simulated.objects import ObjectFaults, ObjectHabits, SimObjects
+from restate_node.runtime.simulated.objects import ObjectFaults, ObjectStoreQuirks, SimObjectStore
 from restate_node.types.archives.snapshots import SnapshotId, parse_snapshot_path, snapshot_path
 from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.log.offsets import Lsn
@@ -378,14 +378,16 @@ def test_memory_is_bounded_by_pieces() -> None:
 
 def refuse_pointers(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     """Fail every put of latest.json, and no other request."""
-    put = SimObjects.put
+    put = SimObjectStore.put
 
-    async def refusing(self: SimObjects, key: str, content: bytes, condition: PutCondition) -> str:
+    async def refusing(
+        self: SimObjectStore, key: str, content: bytes, condition: PutCondition
+    ) -> str:
         if key == LATEST:
             raise error
         return await put(self, key, content, condition)
 
-    monkeypatch.setattr(SimObjects, "put", refusing)
+    monkeypatch.setattr(SimObjectStore, "put", refusing)
 
 
 @pytest.mark.parametrize(
@@ -399,7 +401,7 @@ def test_failed_snapshots_do_not_pile_up(
 
     async def scenario() -> None:
         nodes = Nodes()
-        nodes.bucket.habits = ObjectHabits(lists_unordered=True)
+        nodes.bucket.habits = ObjectStoreQuirks(lists_unordered=True)
         repository = nodes.node()
         await publish(repository, 1)
         refuse_pointers(monkeypatch, kind("said the service"))
@@ -425,10 +427,10 @@ def test_failed_deletions_are_reported_and_repeated() -> None:
         await publish(repository, 1)
         await nodes.settled()
         await publish(repository, 2)
-        nodes.bucket.habits = ObjectHabits(has_expired_credentials=True)
+        nodes.bucket.habits = ObjectStoreQuirks(has_expired_credentials=True)
         await nodes.settled()
         assert "ExpiredToken" in str(repository.prune_failure(P0))
-        nodes.bucket.habits = ObjectHabits()
+        nodes.bucket.habits = ObjectStoreQuirks()
         await repository.prune_again(P0)
         assert (repository.prune_failure(P0), len(nodes.bucket.objects)) == (None, 5)
 

@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 import structlog
 
-from restate_node.runtime.simulated.objects import ObjectFaults, SimObjects
+from restate_node.runtime.simulated.objects import ObjectFaults, SimObjectStore
 from restate_node.types.log.records import pack
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import ReplayStatus
@@ -309,7 +309,7 @@ def test_an_unexpected_failure_leaves_the_leader_alone(monkeypatch: pytest.Monke
 
     async def main(world: World) -> None:
         one = await leader_with_records(world)
-        monkeypatch.setattr(SimObjects, "get", broken)
+        monkeypatch.setattr(SimObjectStore, "get", broken)
         with structlog.testing.capture_logs() as logs:
             with pytest.raises(RpcFailure, match="said the library"):
                 await one.snapshot()

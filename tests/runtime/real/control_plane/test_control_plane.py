@@ -18,9 +18,13 @@ import structlog
 import zstandard
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.runtime.real.control_plane.handlers import Page, StreamHandler, UnaryHandler
+from restate_node.runtime.real.control_plane.handlers import (
+    PlainResponse,
+    StreamHandler,
+    UnaryHandler,
+)
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
-from restate_node.runtime.real.sockets.front_address import AddressUnusable
+from restate_node.runtime.real.sockets.listen_address import BindError
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import cluster_ctrl_pb2, common_pb2, node_ctl_svc_pb2
 from restate_node.wire.pb.methods import ClusterCtrlSvc, NodeCtlSvc
@@ -87,11 +91,11 @@ class Handlers:
         ]
 
 
-async def health() -> Page:
-    return Page(200, "application/json", b'{"status":"ALIVE"}')
+async def health() -> PlainResponse:
+    return PlainResponse(200, "application/json", b'{"status":"ALIVE"}')
 
 
-async def broken_page() -> Page:
+async def broken_page() -> PlainResponse:
     raise RuntimeError("a mistake")
 
 
@@ -572,9 +576,7 @@ async def test_the_socket_of_a_dead_process_is_replaced(tmp_path: Path, handlers
 async def test_the_socket_of_a_living_process_is_respected(node: Node, handlers: Handlers) -> None:
     """Goal: two nodes never share a directory. How: a second server on the same socket."""
     second = ControlPlane(handlers.rows(), PAGES, node.path)
-    with pytest.raises(
-        AddressUnusable, match=r"another process serves .*; stop it, or set another"
-    ):
+    with pytest.raises(BindError, match=r"another process serves .*; stop it, or set another"):
         await second.run()
     assert await node.call(IDENT)
 
@@ -587,7 +589,7 @@ async def test_unusable_socket_paths(
     tmp_path: Path, handlers: Handlers, name: str, advice: str
 ) -> None:
     """Goal: the error says what to change, in one line. How: two bad paths."""
-    with pytest.raises(AddressUnusable, match=advice) as caught:
+    with pytest.raises(BindError, match=advice) as caught:
         await ControlPlane(handlers.rows(), PAGES, tmp_path / name).run()
     assert "\n" not in str(caught.value)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.runtime.real.host.core_limit import control_group_cores
+from restate_node.runtime.real.host.cpu_limit import control_group_cores
 
 VERSION_1 = {"cpu/a/cpu.cfs_quota_us": "300\n", "cpu/a/cpu.cfs_period_us": "100\n"}
 

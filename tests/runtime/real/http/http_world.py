@@ -17,7 +17,7 @@ from h2.connection import H2Connection
 from restate_node.runtime.asgi import Headers
 from restate_node.runtime.real.http.http2_codes import FrameType
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
-from restate_node.runtime.real.sockets.front_address import ListenAddress
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
 
 HERE = ListenAddress("127.0.0.1", 0)
 

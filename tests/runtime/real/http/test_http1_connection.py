@@ -11,7 +11,10 @@ import pytest
 from restate_node.runtime.asgi import WHOLE_BODY
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.memory_budget import SMALL_BYTES
-from restate_node.runtime.real.http.http1_connection import Http1Clients, Http1ServerConnection
+from restate_node.runtime.real.http.http1_connection import (
+    Http1ConnectionManager,
+    Http1ServerConnection,
+)
 from restate_node.runtime.simulated.loop import SimLoop
 from tests.runtime.real.http.http_world import error_answer, request
 from tests.worlds import simulated
@@ -27,7 +30,7 @@ class Wire(asyncio.Transport):
         super().__init__({"socket": SimpleNamespace(fileno=lambda: -1)})
         self.closed = asyncio.Event()
         self.served: list[tuple[asyncio.Task[Any] | None, bytes | None]] = []
-        self.clients = Http1Clients(
+        self.clients = Http1ConnectionManager(
             self._serve, error_answer, KEEP_ALIVE_S, HEAD_TIMEOUT_S, ConnectionSlots(1)
         )
         self.connection = Http1ServerConnection(self.clients)

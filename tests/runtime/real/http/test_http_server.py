@@ -16,10 +16,10 @@ from restate_node.runtime.real.http import http1_connection
 from restate_node.runtime.real.http.server import (
     HttpServer,
     HttpServerOptions,
-    StopNotices,
+    ShutdownHooks,
     options_within,
 )
-from restate_node.runtime.real.sockets.front_address import AddressUnusable, ListenAddress
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress
 from tests.runtime.real.http.http_world import (
     HERE,
     Recorder,
@@ -261,7 +261,7 @@ async def test_requests_in_flight_are_answered_when_it_stops(
 ) -> None:
     """Goal: an orderly stop asks the application to answer waiting clients, and frees the port."""
     recorder = Recorder()
-    notices = StopNotices(on_drained=recorder.let_go.set)
+    notices = ShutdownHooks(on_drained=recorder.let_go.set)
     server = HttpServer("test", recorder, error_answer, HERE, notices=notices)
     task = asyncio.ensure_future(server.run())
     async with asyncio.timeout(10):
@@ -297,7 +297,7 @@ async def test_port_in_use_is_one_line() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = ListenAddress("127.0.0.1", taken.getsockname()[1])
         server = HttpServer("test", Recorder(), error_answer, address)
-        with pytest.raises(AddressUnusable, match="set another bind-address") as raised:
+        with pytest.raises(BindError, match="set another bind-address") as raised:
             await server.run()
     assert str(address) in str(raised.value) and "\n" not in str(raised.value)
 

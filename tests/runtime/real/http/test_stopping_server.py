@@ -12,7 +12,7 @@ import pytest
 from restate_node.runtime.real.http import server as server_module
 from restate_node.runtime.real.http.http2_codes import ErrorCode
 from restate_node.runtime.real.http.http2_frames import ANY_STREAM
-from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions, StopNotices
+from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions, ShutdownHooks
 from tests.runtime.real.http.http_world import (
     HERE,
     Recorder,
@@ -49,7 +49,7 @@ class Port:
 @pytest.fixture
 async def port() -> AsyncIterator[Port]:
     recorder, stopping = Recorder(), asyncio.Event()
-    options, notices = HttpServerOptions(drain_s=HOUR_S), StopNotices(stopping.set)
+    options, notices = HttpServerOptions(drain_s=HOUR_S), ShutdownHooks(stopping.set)
     server = HttpServer("test", recorder, error_answer, HERE, None, options, notices)
     task = asyncio.ensure_future(server.run())
     await server.started.wait()

@@ -23,8 +23,8 @@ from restate_node.runtime.ports import (
     Unconditional,
 )
 from restate_node.runtime.real.objects import file
-from restate_node.runtime.real.objects.checked import CheckedObjects
-from restate_node.runtime.real.objects.file import FileObjects
+from restate_node.runtime.real.objects.capability_probe import ProbingObjectStore
+from restate_node.runtime.real.objects.file import FileObjectStore
 from restate_node.runtime.real.objects.store import open_objects
 from restate_node.types.options.snapshots import SnapshotOptions
 
@@ -33,7 +33,7 @@ ROUNDS = 40
 
 async def _count_up(directory: str, racer: int) -> None:
     """Append to a list of numbers, by compare-and-swap, so often."""
-    objects, done = FileObjects(Path(directory)), 0
+    objects, done = FileObjectStore(Path(directory)), 0
     while done < ROUNDS:
         stored = await objects.get("list.json")
         numbers = [] if stored is None else json.loads(stored.content)
@@ -67,7 +67,7 @@ def test_processes_that_race(tmp_path: Path) -> None:
 async def test_a_lock_that_is_never_free(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a stopped process costs a retry, not a thread. How: hold the lock, then let go."""
     monkeypatch.setattr(file, "LOCK_SECONDS_MAX", 0.05)
-    objects = FileObjects(tmp_path)
+    objects = FileObjectStore(tmp_path)
     descriptor = os.open(tmp_path / ".lock", os.O_CREAT | os.O_RDWR)
     fcntl.flock(descriptor, fcntl.LOCK_EX)
     with pytest.raises(ObjectStoreUnavailable, match="locked"):
@@ -86,7 +86,7 @@ async def test_links_do_not_lead_away(tmp_path: Path) -> None:
     (outside / "secret").write_bytes(b"secret")
     (root / "0").symlink_to(outside)
     (root / "1").symlink_to(outside / "secret")
-    objects = FileObjects(root)
+    objects = FileObjectStore(root)
     for key in ("0/secret", "1"):
         with pytest.raises(ObjectStoreDenied, match="symbolic link"):
             await objects.get(key)
@@ -101,7 +101,7 @@ async def test_links_do_not_lead_away(tmp_path: Path) -> None:
 @pytest.mark.parametrize("key", [".lock", ".uploads/x"])
 async def test_reserved_keys(tmp_path: Path, key: str) -> None:
     """Goal: the store's own files are not objects. How: ask for them."""
-    objects = FileObjects(tmp_path)
+    objects = FileObjectStore(tmp_path)
     with pytest.raises(ValueError, match="reserved"):
         await objects.put(key, b"x", Unconditional())
     await objects.close()
@@ -109,7 +109,7 @@ async def test_reserved_keys(tmp_path: Path, key: str) -> None:
 
 async def test_a_directory_that_is_not_there(tmp_path: Path) -> None:
     """Goal: an unmounted directory does not count as empty. How: every method, no directory."""
-    objects = FileObjects(tmp_path / "none")
+    objects = FileObjectStore(tmp_path / "none")
     with pytest.raises(ObjectStoreDenied, match="create or mount it"):
         await objects.get("k")
     with pytest.raises(ObjectStoreDenied, match="create or mount it"):
@@ -128,7 +128,7 @@ async def test_what_a_crash_left_is_swept(tmp_path: Path) -> None:
     for name in ("old", "young"):
         (uploads / name).write_bytes(b"half")
     os.utime(uploads / "old", (1, 1))
-    objects = FileObjects(tmp_path)
+    objects = FileObjectStore(tmp_path)
     await objects.put("0/k", b"v", Unconditional())
     assert [left.name for left in uploads.iterdir()] == ["young"]
     assert [row.key async for row in objects.list_objects("")] == ["0/k"]
@@ -139,7 +139,7 @@ async def test_what_a_crash_left_is_swept(tmp_path: Path) -> None:
 
 async def test_a_cancelled_read_closes_its_file(tmp_path: Path) -> None:
     """Goal: no descriptor leaks, none is closed under a thread. How: cancel readers, count."""
-    objects = FileObjects(tmp_path)
+    objects = FileObjectStore(tmp_path)
     await objects.upload("k", (bytes(1 << 20) for _ in range(40)))
     started, loop = asyncio.Event(), asyncio.get_running_loop()
 
@@ -166,8 +166,8 @@ async def test_the_store_that_the_options_name(tmp_path: Path) -> None:
     dice = random.Random(1)
     assert open_objects(SnapshotOptions(), dice) is None
     for destination, kind, prefix in (
-        (f"file://{tmp_path}", FileObjects, ""),
-        ("s3://bucket/pre/fix", CheckedObjects, "pre/fix"),
+        (f"file://{tmp_path}", FileObjectStore, ""),
+        ("s3://bucket/pre/fix", ProbingObjectStore, "pre/fix"),
     ):
         opened = open_objects(SnapshotOptions(destination=destination), dice)
         assert opened is not None

@@ -24,8 +24,8 @@ from restate_node.runtime.ports import (
     PreconditionFailed,
     Unconditional,
 )
-from restate_node.runtime.real.objects import patience
-from restate_node.runtime.real.objects.s3 import S3Objects
+from restate_node.runtime.real.objects import timeouts
+from restate_node.runtime.real.objects.s3 import S3ObjectStore
 from restate_node.runtime.real.objects.s3_errors import mapped
 from restate_node.types.options.snapshots import SnapshotOptions
 from tests.runtime.contracts.s3_service import OPTIONS, create_bucket, s3_service
@@ -155,7 +155,7 @@ def cut(reply: bytes) -> bytes:
 
 
 @asynccontextmanager
-async def behind_proxy() -> AsyncIterator[tuple[S3Objects, Proxy, SnapshotOptions]]:
+async def behind_proxy() -> AsyncIterator[tuple[S3ObjectStore, Proxy, SnapshotOptions]]:
     with s3_service() as options:
         await create_bucket("bucket", options)
         assert options.aws_endpoint_url is not None
@@ -163,7 +163,7 @@ async def behind_proxy() -> AsyncIterator[tuple[S3Objects, Proxy, SnapshotOption
         proxy = Proxy(host, int(port))
         async with proxy.serving() as endpoint:
             options = replace(options, aws_endpoint_url=endpoint)
-            objects = S3Objects("bucket", options, random.Random(1))
+            objects = S3ObjectStore("bucket", options, random.Random(1))
             try:
                 yield objects, proxy, options
             finally:
@@ -183,7 +183,7 @@ def digest(pieces: Pieces) -> bytes:
     return taken.digest()
 
 
-async def stored_digest(objects: S3Objects, key: str) -> bytes:
+async def stored_digest(objects: S3ObjectStore, key: str) -> bytes:
     taken = hashlib.sha256()
     await objects.download(key, taken.update)
     return taken.digest()
@@ -221,10 +221,10 @@ async def test_a_bad_proxy() -> None:
 @pytest.mark.slow
 async def test_a_silent_service(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: no request waits without end. How: a port that accepts connections and is silent."""
-    monkeypatch.setattr(patience, "SILENCE_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(timeouts, "SILENCE_SECONDS_MAX", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as listening:
         endpoint = f"http://127.0.0.1:{listening.getsockname()[1]}"
-        silent = S3Objects("b", replace(OPTIONS, aws_endpoint_url=endpoint), random.Random(1))
+        silent = S3ObjectStore("b", replace(OPTIONS, aws_endpoint_url=endpoint), random.Random(1))
         with pytest.raises(ObjectStoreUnavailable, match="TimeoutError"):
             await silent.get("k")
         with pytest.raises(ObjectStoreUnavailable, match="TimeoutError"):
@@ -237,7 +237,7 @@ async def test_wrong_options() -> None:
     """Goal: one line says what to change, at once. How: a bad bucket and a bad endpoint."""
     async with behind_proxy() as (objects, proxy, options):
         await objects.put("k", b"v", Unconditional())
-        nowhere = S3Objects("nowhere", options, random.Random(1))
+        nowhere = S3ObjectStore("nowhere", options, random.Random(1))
         before = proxy.requests
         with pytest.raises(ObjectStoreDenied, match="create the bucket"):
             await nowhere.get("k")
@@ -245,13 +245,13 @@ async def test_wrong_options() -> None:
             await nowhere.put("k", b"v", IfAbsent())
         assert proxy.requests == before + 2
         await nowhere.close()
-        closed = S3Objects(
+        closed = S3ObjectStore(
             "bucket", replace(options, aws_endpoint_url="http://127.0.0.1:1"), random.Random(1)
         )
         with pytest.raises(ObjectStoreUnavailable, match="Could not connect"):
             await closed.get("k")
         await closed.close()
-        profile = S3Objects("bucket", replace(options, aws_profile="none"), random.Random(1))
+        profile = S3ObjectStore("bucket", replace(options, aws_profile="none"), random.Random(1))
         with pytest.raises(ObjectStoreDenied, match="aws-profile"):
             await profile.get("k")
         await profile.close()

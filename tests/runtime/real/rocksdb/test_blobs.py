@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.runtime.ports import StoreDamaged, StoreOptions
+from restate_node.runtime.ports import StoreCorrupted, StoreOptions
 from restate_node.runtime.real.rocksdb import blobs
-from restate_node.runtime.real.rocksdb.blobs import BlobUse
+from restate_node.runtime.real.rocksdb.blobs import BlobUsage
 from restate_node.runtime.real.rocksdb.options import BLOB_BYTES_MIN, StoreMemory
 from restate_node.runtime.real.rocksdb.store import RocksStore
 from tests.waiting import until
@@ -125,17 +125,19 @@ async def test_a_store_closes_during_a_collection(tmp_path: Path, monkeypatch) -
 @pytest.mark.parametrize(
     ("use", "pays", "step_files"),
     [
-        (BlobUse(0, 0, 0, 5000 * MIB), False, 1),
-        (BlobUse(4, 28 * MIB, 27 * MIB, 0), False, 4),
-        (BlobUse(100, 1600 * MIB, 700 * MIB, MIB), False, 8),
-        (BlobUse(100, 1600 * MIB, 800 * MIB, MIB), True, 8),
-        (BlobUse(100, 1600 * MIB, 1500 * MIB, 800 * MIB), True, 50),
-        (BlobUse(100, 1600 * MIB, 1500 * MIB, 5000 * MIB), False, 100),
-        (BlobUse(33, MIB, 0, MIB), True, 33),
-        (BlobUse(2, 512 * MIB, 500 * MIB, 0), True, 1),
+        (BlobUsage(0, 0, 0, 5000 * MIB), False, 1),
+        (BlobUsage(4, 28 * MIB, 27 * MIB, 0), False, 4),
+        (BlobUsage(100, 1600 * MIB, 700 * MIB, MIB), False, 8),
+        (BlobUsage(100, 1600 * MIB, 800 * MIB, MIB), True, 8),
+        (BlobUsage(100, 1600 * MIB, 1500 * MIB, 800 * MIB), True, 50),
+        (BlobUsage(100, 1600 * MIB, 1500 * MIB, 5000 * MIB), False, 100),
+        (BlobUsage(33, MIB, 0, MIB), True, 33),
+        (BlobUsage(2, 512 * MIB, 500 * MIB, 0), True, 1),
     ],
 )
-def test_a_collection_writes_less_than_it_frees(use: BlobUse, pays: bool, step_files: int) -> None:
+def test_a_collection_writes_less_than_it_frees(
+    use: BlobUsage, pays: bool, step_files: int
+) -> None:
     """Goal: it begins at as much waste as data, in bounded steps. How: a table."""
     assert (use.waste_share > 1, use.step_files) == (pays, step_files)
 
@@ -166,10 +168,10 @@ async def test_a_damaged_blob_file_is_reported(tmp_path: Path, options, damage: 
     [name] = blob_files(tmp_path)
     DAMAGES[damage](tmp_path / name)
     store = RocksStore(tmp_path, options, StoreMemory())
-    with pytest.raises(StoreDamaged):
+    with pytest.raises(StoreCorrupted):
         store.get("data", key)
-    with pytest.raises(StoreDamaged):
+    with pytest.raises(StoreCorrupted):
         content(store)
-    with pytest.raises(StoreDamaged):
+    with pytest.raises(StoreCorrupted):
         store.scan("data", b"", b"\xff", rows_max=1, reverse=True)
     await store.close()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.runtime.ports import StoreDamaged, StoreOptions
+from restate_node.runtime.ports import StoreCorrupted, StoreOptions
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.rocksdb.store import RocksStore
 
@@ -59,7 +59,7 @@ async def test_a_damaged_store_keeps_its_files(tmp_path: Path, options: StoreOpt
             damage(largest(path, pattern))
             before = data_files(path)
             for _ in range(2):
-                with pytest.raises(StoreDamaged):
+                with pytest.raises(StoreCorrupted):
                     RocksStore(path, options, StoreMemory())
             assert data_files(path) == before, (pattern, name)
 
@@ -82,7 +82,7 @@ async def test_a_store_opens_again_after_a_damaged_block(tmp_path: Path) -> None
     errors = []
     for _ in range(2):
         store = RocksStore(tmp_path, NO_LOG, StoreMemory())
-        with pytest.raises(StoreDamaged) as raised:
+        with pytest.raises(StoreCorrupted) as raised:
             store.scan("data", b"", b"z", rows_max=9)
         errors.append(raised)
         await store.close()

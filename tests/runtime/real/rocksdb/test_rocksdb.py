@@ -20,13 +20,13 @@ import pytest
 
 from restate_node.runtime.ports import (
     StoreBusy,
-    StoreDamaged,
+    StoreCorrupted,
     StoreError,
     StoreFull,
     StoreLocked,
     StoreOptions,
 )
-from restate_node.runtime.real.rocksdb import family as rocksdb_family
+from restate_node.runtime.real.rocksdb import column_family as rocksdb_family
 from restate_node.runtime.real.rocksdb.files import KEPT_SUFFIX
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.rocksdb.store import UNLOGGED_BYTES, RocksStore, store_error
@@ -256,7 +256,7 @@ async def test_a_log_that_ends_before_the_tables_is_refused(tmp_path: Path) -> N
     await store.close()
     log = min((tmp_path / "crashed").glob("*.log"))
     log.write_bytes(zeroed(log.read_bytes(), 10, 10))
-    with pytest.raises(StoreDamaged):
+    with pytest.raises(StoreCorrupted):
         RocksStore(tmp_path / "crashed", LOG, StoreMemory())
 
 
@@ -369,8 +369,8 @@ async def test_families_are_appended_never_reordered(tmp_path: Path) -> None:
         ("Result incomplete: Write stall", StoreBusy),
         ("IO error: lock hold by current process, acquire time 1", StoreLocked),
         ("IO error: While lock file: x/LOCK: Resource temporarily unavailable", StoreLocked),
-        ("Corruption: block checksum mismatch", StoreDamaged),
-        ("IO error: While pread offset 0 len 9: x/000011.sst: Input/output error", StoreDamaged),
+        ("Corruption: block checksum mismatch", StoreCorrupted),
+        ("IO error: While pread offset 0 len 9: x/000011.sst: Input/output error", StoreCorrupted),
         ("IO error: something else", StoreError),
     ],
 )

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from restate_node.runtime.ports import StoreOptions
-from restate_node.runtime.real import turns
+from restate_node.runtime.real import time_slicing
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
 from restate_node.types.monitoring.metrics import ROCKSDB_PROPERTIES
@@ -16,7 +16,7 @@ async def test_other_tasks_run_while_stores_are_read(tmp_path: Path, monkeypatch
     """Goal: a scrape does not block the loop, and survives what happens between its turns. How:
     three stores with one row each; the second closes after it was listed.
     """
-    monkeypatch.setattr(turns, "TURN_S_MAX", -1)
+    monkeypatch.setattr(time_slicing, "TURN_S_MAX", -1)
     disk = RealDisk(tmp_path)
     stores = [disk.open_store(f"db/{number}", StoreOptions(("data",))) for number in range(3)]
     for store in stores:

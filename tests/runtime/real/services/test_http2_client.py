@@ -14,18 +14,18 @@ from hypothesis import strategies as st
 from restate_node.runtime.real.http.http2_codes import ErrorCode, FrameType
 from restate_node.runtime.real.services.http2_client import (
     WINDOW_BYTES,
-    Data,
-    Ended,
     Event,
     Goaway,
-    Head,
     Http2Client,
-    Http2Violation,
+    Http2ProtocolError,
     Pong,
-    Reset,
+    ResponseReceived,
     SettingsChanged,
-    Window,
+    WindowUpdated,
 )
+from restate_node.runtime.real.services.http2_client import DataReceived as Data
+from restate_node.runtime.real.services.http2_client import StreamEnded as Ended
+from restate_node.runtime.real.services.http2_client import StreamReset as Reset
 
 FIELDS = [(":method", "POST"), (":scheme", "http"), (":authority", "x"), (":path", "/")]
 ANSWER = [(":status", "200"), ("content-type", "text/plain")]
@@ -111,7 +111,11 @@ def test_a_server_is_understood_in_any_pieces(cuts: list[int], size: int) -> Non
     assert events == [
         event
         for number in numbers
-        for event in (Head(number, fields), Data(number, b"x" * size, size + 8), Ended(number))
+        for event in (
+            ResponseReceived(number, fields),
+            Data(number, b"x" * size, size + 8),
+            Ended(number),
+        )
     ]
 
 
@@ -127,7 +131,7 @@ def test_large_heads_and_bodies_keep_to_frames_and_windows() -> None:
     pair.to_server()
     pair.server.increment_flow_control_window(10)
     pair.server.increment_flow_control_window(10, number)
-    assert pair.to_client() == [Window(0), Window(number)]
+    assert pair.to_client() == [WindowUpdated(0), WindowUpdated(number)]
     pair.client.send_data(number, b"y" * 10, last=True)
     assert isinstance(pair.to_server()[-1], StreamEnded)
 
@@ -177,7 +181,7 @@ def test_what_comes_late_changes_nothing() -> None:
     again = pair.client.open_stream(FIELDS)
     pair.to_server()
     pair.server.send_headers(again, ANSWER, end_stream=True)
-    assert [type(event) for event in pair.to_client()] == [Head, Ended]
+    assert [type(event) for event in pair.to_client()] == [ResponseReceived, Ended]
 
 
 @pytest.mark.parametrize(
@@ -214,7 +218,7 @@ def test_violations_are_named_to_the_peer(wire: bytes, code: ErrorCode) -> None:
     """Goal: nothing wrong is taken for something else, and the peer learns why. How: one
     violation each, in an exchange that has begun."""
     client = opened()
-    with pytest.raises(Http2Violation) as caught:
+    with pytest.raises(Http2ProtocolError) as caught:
         client.receive(wire)
     assert caught.value.code is code
     assert client.data_to_send().endswith(
@@ -226,7 +230,7 @@ def test_a_peer_has_to_begin_with_settings() -> None:
     """Goal: the client refuses a peer that does not begin with SETTINGS. How: a ping first."""
     client = Http2Client(STREAM_WINDOW, HEAD_BYTES)
     client.initiate()
-    with pytest.raises(Http2Violation):
+    with pytest.raises(Http2ProtocolError):
         client.receive(frame(FrameType.PING, b"12345678"))
 
 
@@ -240,7 +244,7 @@ def test_no_more_than_the_window_is_taken(given_back: int) -> None:
     client.give_back(given_back, 1)
     for left in range(STREAM_WINDOW + given_back, 0, -10_000):
         client.receive(frame(FrameType.DATA, b"x" * min(left, 10_000), stream=1))
-    with pytest.raises(Http2Violation) as caught:
+    with pytest.raises(Http2ProtocolError) as caught:
         client.receive(frame(FrameType.DATA, b"x", stream=1))
     assert caught.value.code is ErrorCode.FLOW_CONTROL_ERROR
 

@@ -21,16 +21,16 @@ from botocore.exceptions import (
 )
 
 from restate_node.runtime.real import aws_session
-from restate_node.runtime.real.services import function_clients, functions
-from restate_node.runtime.real.services.function_clients import LambdaOptions
-from restate_node.runtime.real.services.function_errors import mapped
-from restate_node.runtime.real.services.functions import BODY_BYTES_MAX, LambdaTransport
-from restate_node.runtime.request_identity import Unsigned
+from restate_node.runtime.real.services import lambda_clients, lambda_transport
+from restate_node.runtime.real.services.lambda_clients import LambdaOptions
+from restate_node.runtime.real.services.lambda_errors import mapped
+from restate_node.runtime.real.services.lambda_transport import BODY_BYTES_MAX, LambdaTransport
+from restate_node.runtime.request_identity import NullSigner
 from restate_node.runtime.services import (
+    BufferedResponse,
     EndpointAddress,
     ExchangeBroken,
     FailureCause,
-    Fetched,
     RequestHead,
     ServiceError,
     ServiceUnreachable,
@@ -56,7 +56,7 @@ MIB = 1024 * 1024
 async def calling(options: LambdaOptions | None = None) -> AsyncIterator[Caller]:
     async with function_api() as api:
         transport = LambdaTransport(
-            options or LambdaOptions(), Unsigned(), (("x-restate-cluster-name", "c"),), MIB
+            options or LambdaOptions(), NullSigner(), (("x-restate-cluster-name", "c"),), MIB
         )
         api.functions[ARN] = greeted
         yield Caller(api, transport)
@@ -76,7 +76,7 @@ class Caller:
 
     async def call(
         self, body: bytes = b"", arn: str = ARN, role: str | None = None, zstd: bool = False
-    ) -> Fetched:
+    ) -> BufferedResponse:
         address = EndpointAddress(arn, assume_role_arn=role, unpacks_zstd=zstd)
         return await fetch(self.transport, address, HEAD, body, body_bytes_max=1 << 27)
 
@@ -244,7 +244,7 @@ async def test_clients_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: as many regions and roles as one likes, one after the other. How: room for one:
     another region takes it, and is refused while a function runs.
     """
-    monkeypatch.setattr(function_clients, "CLIENTS_MAX", 1)
+    monkeypatch.setattr(lambda_clients, "CLIENTS_MAX", 1)
     other = ARN.replace("eu-central-1", "us-east-1")
     async with calling() as caller:
         caller.api.functions[other] = greeted
@@ -299,7 +299,7 @@ def test_a_large_answer_is_cut_off() -> None:
             return bytes(count)
 
     with pytest.raises(ExchangeBroken, match="larger than 8388608"):
-        asyncio.run(functions._read(Endless(), EndpointAddress(ARN)))
+        asyncio.run(lambda_transport._read(Endless(), EndpointAddress(ARN)))
 
 
 def refused(status: int, code: str, operation: str = "Invoke") -> ClientError:

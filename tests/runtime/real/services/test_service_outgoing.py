@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import tracemalloc
 
-from restate_node.runtime.real.services.outgoing import COPIED_BYTES_MAX, Outgoing
+from restate_node.runtime.real.services.send_buffer import COPIED_BYTES_MAX, SendBuffer
 
 LARGE = COPIED_BYTES_MAX + 1
 
@@ -14,7 +14,7 @@ def test_bytes_leave_in_their_order() -> None:
     """Goal: nothing is lost, doubled or reordered. How: pieces and frames of random sizes."""
     rng = random.Random(1)
     for _ in range(100):
-        out, added, taken = Outgoing(), b"", b""
+        out, added, taken = SendBuffer(), b"", b""
         for _ in range(20):
             piece = rng.randbytes(rng.choice((0, 1, 100, COPIED_BYTES_MAX, LARGE)))
             out.add(piece)
@@ -29,7 +29,7 @@ def test_bytes_leave_in_their_order() -> None:
 
 def test_small_pieces_leave_together() -> None:
     """Goal: many small messages are few frames. How: take more than one."""
-    out = Outgoing()
+    out = SendBuffer()
     out.add(b"ab")
     out.add(b"cd")
     assert out.take(16) == b"abcd"
@@ -37,7 +37,7 @@ def test_small_pieces_leave_together() -> None:
 
 def test_a_large_piece_is_not_copied() -> None:
     """Goal: a value that waits for a slow service is in memory once."""
-    value, out = bytes(100 * LARGE), Outgoing()
+    value, out = bytes(100 * LARGE), SendBuffer()
     tracemalloc.start()
     try:
         out.add(value)
@@ -50,7 +50,7 @@ def test_a_large_piece_is_not_copied() -> None:
 
 def test_cleared_bytes_are_forgotten() -> None:
     """Goal: nothing is sent for an exchange that was aborted. How: clear, then take."""
-    out = Outgoing()
+    out = SendBuffer()
     out.add(bytes(LARGE))
     out.clear()
     assert out.size_bytes == 0

@@ -14,8 +14,8 @@ import pytest
 from hypercorn.asyncio import serve
 from hypercorn.config import Config
 
-from restate_node.runtime.real.services import connecting
-from restate_node.runtime.real.services.connecting import allowed_addresses
+from restate_node.runtime.real.services import connector
+from restate_node.runtime.real.services.connector import allowed_addresses
 from restate_node.runtime.real.services.stream import ServiceTransportOptions
 from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.service_addresses import parse_service_uri
@@ -27,7 +27,7 @@ from restate_node.runtime.services import (
     ServiceUnreachable,
     fetch,
 )
-from restate_node.runtime.trust import client_context
+from restate_node.runtime.trust_store import client_context
 from tests.runtime.authority import Authority
 from tests.runtime.contracts.service_sites import Services
 from tests.runtime.service_servers import ServerPlan, http1_server, http2_server, limited
@@ -64,7 +64,7 @@ async def test_guarded_addresses(monkeypatch: pytest.MonkeyPatch, proxy: str | N
     """Goal: nothing is sent to an address that the guard forbids, nor to a proxy for it. How: a
     guard that forbids 127.0.0.1, so that a broken test reaches only this machine.
     """
-    monkeypatch.setattr(connecting, "is_forbidden", "127.0.0.1".__eq__)
+    monkeypatch.setattr(connector, "is_forbidden", "127.0.0.1".__eq__)
     plan = ServerPlan(Services().serve)
     options = ServiceTransportOptions(proxy=parse_service_uri(proxy) if proxy else None)
     client = RealServiceTransport(options)

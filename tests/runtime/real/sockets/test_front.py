@@ -15,14 +15,14 @@ import structlog
 import uvloop
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.runtime.real.control_plane.handlers import Page, UnaryHandler
+from restate_node.runtime.real.control_plane.handlers import PlainResponse, UnaryHandler
 from restate_node.runtime.real.control_plane.server import ControlPlane
 from restate_node.runtime.real.sockets import listener
-from restate_node.runtime.real.sockets.front import FRAME_MAGIC, Front, FrontOptions
-from restate_node.runtime.real.sockets.front_address import (
-    AddressUnusable,
-    ListenAddress,
-    free_port,
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
+from restate_node.runtime.real.sockets.port_multiplexer import (
+    FRAME_MAGIC,
+    MultiplexerOptions,
+    PortMultiplexer,
 )
 from restate_node.wire.pb import node_ctl_svc_pb2
 from restate_node.wire.pb.methods import NodeCtlSvc
@@ -51,7 +51,7 @@ def runner(request: pytest.FixtureRequest) -> Iterator[asyncio.Runner]:
 
 
 @asynccontextmanager
-async def running(*services: Front | ControlPlane) -> AsyncIterator[None]:
+async def running(*services: PortMultiplexer | ControlPlane) -> AsyncIterator[None]:
     tasks = [asyncio.create_task(service.run()) for service in services]
     try:
         for service in services:
@@ -63,7 +63,7 @@ async def running(*services: Front | ControlPlane) -> AsyncIterator[None]:
         await asyncio.wait(tasks)
 
 
-async def connect(front: Front) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def connect(front: PortMultiplexer) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     return await asyncio.open_connection(front.bound.host, front.bound.port)
 
 
@@ -78,8 +78,8 @@ def control_plane(path: Path) -> ControlPlane:
     async def ident(_: Empty) -> node_ctl_svc_pb2.IdentResponse:
         return node_ctl_svc_pb2.IdentResponse(cluster_name="test")
 
-    async def health() -> Page:
-        return Page(200, "application/json", b"{}")
+    async def health() -> PlainResponse:
+        return PlainResponse(200, "application/json", b"{}")
 
     return ControlPlane([UnaryHandler(NodeCtlSvc.GetIdent, ident)], {"/health": health}, path)
 
@@ -88,7 +88,7 @@ def test_frames_go_to_the_data_plane(runner: asyncio.Runner) -> None:
     """Goal: no byte is lost or doubled in the switch. How: the magic whole and in parts."""
 
     async def scenario() -> None:
-        front = Front(LOCAL, Echo, Echo)
+        front = PortMultiplexer(LOCAL, Echo, Echo)
         async with running(front):
             for parts in ([FRAME_MAGIC + b"hello"], [b"R", b"S", b"TNhel", b"lo"]):
                 reader, writer = await connect(front)
@@ -118,7 +118,7 @@ def test_http_goes_to_the_control_plane(runner: asyncio.Runner, tmp_path: Path) 
 
     async def scenario() -> None:
         pages = control_plane(tmp_path / "fabric.sock")
-        front = Front(LOCAL, Echo, pages.accept)
+        front = PortMultiplexer(LOCAL, Echo, pages.accept)
         async with running(pages, front):
             answers = await asyncio.gather(
                 *(asyncio.to_thread(get_health, front.bound.port) for _ in range(3))
@@ -131,7 +131,7 @@ def test_http_goes_to_the_control_plane(runner: asyncio.Runner, tmp_path: Path) 
 async def test_grpc_goes_to_the_control_plane(tmp_path: Path) -> None:
     """Goal: as above. How: grpcio's client on the node's port."""
     services = control_plane(tmp_path / "fabric.sock")
-    front = Front(LOCAL, Echo, services.accept)
+    front = PortMultiplexer(LOCAL, Echo, services.accept)
     async with running(services, front):
         async with grpc.aio.insecure_channel(str(front.bound)) as channel:
             answer = await channel.unary_unary(f"/{NODE}/GetIdent")(b"", timeout=10)
@@ -143,7 +143,7 @@ def test_those_who_come_at_once_are_let_in_at_once(runner: asyncio.Runner) -> No
     """Goal: a loaded node, whose turns take long, lets a crowd in. How: count turns."""
 
     async def scenario() -> None:
-        front = Front(LOCAL, Echo, Echo)
+        front = PortMultiplexer(LOCAL, Echo, Echo)
         async with running(front):
             address = (front.bound.host, front.bound.port)
             crowd = [socket.create_connection(address, timeout=5) for _ in range(100)]
@@ -163,7 +163,7 @@ def test_out_of_descriptors(runner: asyncio.Runner, monkeypatch: pytest.MonkeyPa
 
     async def scenario() -> None:
         monkeypatch.setattr(listener, "PAUSE_S", 0.01)
-        front = Front(LOCAL, Echo, Echo)
+        front = PortMultiplexer(LOCAL, Echo, Echo)
         async with running(front):
             soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
             late = socket.socket()
@@ -186,8 +186,8 @@ def test_silent_connections_are_closed(runner: asyncio.Runner) -> None:
     """Goal: a half-open connection costs nothing for long. How: send nothing, or 3 bytes."""
 
     async def scenario() -> None:
-        options = FrontOptions(identify_timeout_ms=20)
-        front = Front(LOCAL, Echo, Echo, options)
+        options = MultiplexerOptions(identify_timeout_ms=20)
+        front = PortMultiplexer(LOCAL, Echo, Echo, options)
         async with running(front):
             for part in (b"", b"RST"):
                 reader, writer = await connect(front)
@@ -205,7 +205,7 @@ def test_silent_connections_give_their_places(runner: asyncio.Runner) -> None:
     """
 
     async def scenario() -> None:
-        front = Front(LOCAL, Echo, Echo, FrontOptions(unidentified_max=2))
+        front = PortMultiplexer(LOCAL, Echo, Echo, MultiplexerOptions(unidentified_max=2))
         async with running(front):
             peers = [await connect(front) for _ in range(3)]
             assert await read_all(peers[0][0]) == b""
@@ -225,7 +225,7 @@ async def test_an_acceptor_that_fails_costs_one_connection() -> None:
     def refuse(_transport: asyncio.Transport, _head: bytes) -> asyncio.BaseProtocol:
         raise RuntimeError("a mistake")
 
-    front = Front(LOCAL, Echo, refuse)
+    front = PortMultiplexer(LOCAL, Echo, refuse)
     async with running(front):
         with structlog.testing.capture_logs() as logs:
             reader, writer = await connect(front)
@@ -247,8 +247,8 @@ def test_a_used_port_is_explained(runner: asyncio.Runner) -> None:
             taken.bind(("127.0.0.1", 0))
             taken.listen()
             port = taken.getsockname()[1]
-            front = Front(ListenAddress("127.0.0.1", port), Echo, Echo)
-            with pytest.raises(AddressUnusable) as caught:
+            front = PortMultiplexer(ListenAddress("127.0.0.1", port), Echo, Echo)
+            with pytest.raises(BindError) as caught:
                 await front.run()
         text = str(caught.value)
         assert f"127.0.0.1:{port}" in text

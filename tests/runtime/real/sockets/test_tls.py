@@ -14,11 +14,11 @@ import structlog
 import uvloop
 
 from restate_node.runtime.ports import FrameConnection, Swimlane, Unreachable
-from restate_node.runtime.real.sockets.certificates import CertificateError, Certificates
+from restate_node.runtime.real.sockets.certificates import CertificateError, CertificateStore
 from restate_node.runtime.real.sockets.data_plane import DataPlane
-from restate_node.runtime.real.sockets.front import Front
-from restate_node.runtime.real.sockets.front_address import ListenAddress
-from restate_node.runtime.real.sockets.tls import TlsCalls, TlsPort
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.real.sockets.port_multiplexer import PortMultiplexer
+from restate_node.runtime.real.sockets.tls import ClientTls, ServerTls
 from restate_node.types.options.tls import TlsOptions
 from tests.runtime.authority import HERE, Authority
 
@@ -44,10 +44,10 @@ class Echo(asyncio.Protocol):
 
 
 @asynccontextmanager
-async def serving(tls: TlsPort, plane: DataPlane | None = None) -> AsyncIterator[str]:
+async def serving(tls: ServerTls, plane: DataPlane | None = None) -> AsyncIterator[str]:
     """A port with an echo, and a data plane for frames; gives its address without a scheme."""
     magical = Echo if plane is None else plane.accept_connection
-    front = Front(ListenAddress(HERE, 0), magical, Echo, tls=tls)
+    front = PortMultiplexer(ListenAddress(HERE, 0), magical, Echo, tls=tls)
     task = asyncio.create_task(front.run())
     await front.started.wait()
     try:
@@ -78,8 +78,8 @@ def test_a_port_takes_tls_and_perhaps_plaintext(
     runner: asyncio.Runner, tmp_path: Path, required: bool
 ) -> None:
     """Goal: the first byte decides, and is not lost. How: both kinds of client."""
-    certificates = Certificates(options(Authority(tmp_path)))
-    port = TlsPort(lambda: certificates.newest.for_clients, required, plaintext_answer=ANSWER)
+    certificates = CertificateStore(options(Authority(tmp_path)))
+    port = ServerTls(lambda: certificates.newest.for_clients, required, plaintext_answer=ANSWER)
 
     async def scenario() -> None:
         async with serving(port) as address:
@@ -94,8 +94,8 @@ def test_a_port_takes_tls_and_perhaps_plaintext(
 
 def test_a_port_that_closes_leaves_nobody_waiting(runner: asyncio.Runner, tmp_path: Path) -> None:
     """Goal: a silent client does not delay a stop. How: connect one to a port with TLS."""
-    certificates = Certificates(options(Authority(tmp_path)))
-    port = TlsPort(lambda: certificates.newest.for_clients, is_required=False)
+    certificates = CertificateStore(options(Authority(tmp_path)))
+    port = ServerTls(lambda: certificates.newest.for_clients, is_required=False)
 
     async def scenario() -> None:
         async with serving(port) as address:
@@ -122,8 +122,8 @@ class Inbox:
             self.arrived.set_exception(ConnectionError(reason))
 
 
-def calls(certificates: Certificates, pattern: str = "*", required: bool = False) -> TlsCalls:
-    return TlsCalls(lambda: certificates.newest.calling, required, lambda names: pattern in names)
+def calls(certificates: CertificateStore, pattern: str = "*", required: bool = False) -> ClientTls:
+    return ClientTls(lambda: certificates.newest.calling, required, lambda names: pattern in names)
 
 
 async def exchanged(plane: DataPlane, address: str) -> bytes:
@@ -156,12 +156,12 @@ def test_nodes_show_each_other_certificates(runner: asyncio.Runner, tmp_path: Pa
     own = replace(
         options(authority, "n1"), require_client_auth=True, allowed_subject_names=("n1", "n2")
     )
-    server = Certificates(own)
-    port = TlsPort(lambda: server.newest.for_nodes, True, lambda names: "n2" in names)
-    node = Certificates(options(authority, "n2"))
-    other = Certificates(options(authority, "web"))
+    server = CertificateStore(own)
+    port = ServerTls(lambda: server.newest.for_nodes, True, lambda names: "n2" in names)
+    node = CertificateStore(options(authority, "n2"))
+    other = CertificateStore(options(authority, "web"))
     (tmp_path / "foreign").mkdir()
-    foreign = Certificates(options(Authority(tmp_path / "foreign"), "n2"))
+    foreign = CertificateStore(options(Authority(tmp_path / "foreign"), "n2"))
 
     async def scenario() -> None:
         plane = DataPlane()
@@ -189,7 +189,7 @@ def test_certificates_are_replaced_while_the_node_runs(tmp_path: Path) -> None:
     """Goal: renewal without a restart, and no half-written state. How: files in three states."""
     authority = Authority(tmp_path)
     given = options(authority, "n1")
-    certificates = Certificates(given)
+    certificates = CertificateStore(given)
     first = certificates.newest
     certificates.refresh_once()
     assert certificates.newest is first
@@ -221,16 +221,16 @@ def test_unusable_files_are_named(
 ) -> None:
     """Goal: one line that says which file. How: a file that is missing, or another kind."""
     with pytest.raises(CertificateError, match=words):
-        Certificates(spoil(options(Authority(tmp_path))))
+        CertificateStore(spoil(options(Authority(tmp_path))))
 
 
 def test_an_intermediate_authority_is_enough(runner: asyncio.Runner, tmp_path: Path) -> None:
     """Goal: neither side needs the root. How: a node calls itself, and both check certificates."""
     own = options(Authority(tmp_path, is_intermediate=True))
-    contexts = Certificates(replace(own, require_client_auth=True)).newest
+    contexts = CertificateStore(replace(own, require_client_auth=True)).newest
 
     async def scenario() -> None:
-        async with serving(TlsPort(lambda: contexts.for_nodes, is_required=True)) as address:
+        async with serving(ServerTls(lambda: contexts.for_nodes, is_required=True)) as address:
             assert await said(address, contexts.calling) == b"hello"
 
     runner.run(scenario())
@@ -243,5 +243,5 @@ def test_a_certificate_only_for_servers_is_named(tmp_path: Path, is_for_clients:
     own = replace(options(authority), require_client_auth=True)
     authority.sign("n1", is_for_clients=is_for_clients)
     with structlog.testing.capture_logs() as logs:
-        Certificates(own)
+        CertificateStore(own)
     assert any("clientAuth" in line["event"] for line in logs) != is_for_clients

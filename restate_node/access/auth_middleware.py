@@ -1,0 +1,162 @@
+"""The gate of a port: it identifies the caller of a request, and enforces the mode of the port.
+
+    mode      a caller that lacks the role      Authorization reaches handlers
+    off       is served                         always
+    log       is served and reported            only if it is not a token of this cluster
+    require   is refused and reported           never
+
+Drives `protocol.access`.
+"""
+
+from __future__ import annotations
+
+from restate_node.access.audit import DenialLog, address_of
+from restate_node.protocol.access.credentials import (
+    Fields,
+    bearer_token,
+    cookie_token,
+    without_cookie,
+)
+from restate_node.protocol.access.keyring import NO_TOKEN, Keyring
+from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Unauthenticated
+from restate_node.runtime.asgi import Scope
+from restate_node.runtime.meters import Meters
+from restate_node.runtime.ports import Clock
+from restate_node.types.cluster.access import AccessRole
+from restate_node.types.options.auth import AuthOptions
+from restate_node.types.options.choices import AuthMode
+from restate_node.types.options.node import NodeOptions
+
+_OFF, _REQUIRE = AuthMode.OFF, AuthMode.REQUIRE
+"""Each call compares them, and a value of an enumeration is slow to look up."""
+
+
+class AccessDenied(Exception):
+    """The request is refused. The text tells the caller what it needs."""
+
+    def __init__(self, denial: Denial) -> None:
+        super().__init__(denial.reason)
+        self.status = denial.status
+        self.header = denial.header
+
+
+class Authenticator:
+    """Lets all callers pass until `Authenticators.configure` gives it a mode."""
+
+    def __init__(
+        self, port: str, clock: Clock, meters: Meters, *, is_for_page: bool = False
+    ) -> None:
+        """A gate for the page also accepts its cookie, and never passes credentials on."""
+        self.mode = AuthMode.OFF
+        self.keyring = Keyring(AuthOptions())
+        self.is_idle = not is_for_page
+        """Requests need no visit: there is nothing to check, and nothing to remove."""
+        self.is_for_page = is_for_page
+        self.refusals = DenialLog(port, clock, meters)
+        self._unix_ms = clock.unix_ms
+
+    @property
+    def is_enforcing(self) -> bool:
+        return self.mode is _REQUIRE
+
+    def visit(self, scope: Scope) -> AuthContext:
+        """Identify the caller. A token wins over the network, even if it is invalid."""
+        authorization, has_cookie = None, False
+        others: list[tuple[bytes, bytes]] = []
+        for header in scope["headers"]:
+            if header[0] != b"authorization":
+                others.append(header)
+                has_cookie = has_cookie or header[0] == b"cookie"
+            elif authorization is None:
+                authorization = header[1]
+        caller: Principal | Unauthenticated = NO_TOKEN
+        is_ours = self.is_for_page or self.mode is _REQUIRE
+        if self.mode is not _OFF:
+            token = None if authorization is None else bearer_token(authorization)
+            if token is None and has_cookie and self.is_for_page:
+                token = cookie_token(others)
+            if token is not None:
+                caller = self.identify(token)
+                is_ours = is_ours or isinstance(caller, Principal) or caller.has_our_token
+            elif (client := scope.get("client")) is not None:
+                caller = self.keyring.by_address(client[0])
+        headers = others if is_ours else scope["headers"]
+        return AuthContext(self, scope, caller, without_cookie(headers) if has_cookie else headers)
+
+    def identify(self, token: bytes, grace_ms: int = 0) -> Principal | Unauthenticated:
+        return self.keyring.by_token(token, self._unix_ms(), grace_ms)
+
+
+class AuthContext:
+    """One request at a gate."""
+
+    __slots__ = ("_gate", "_is_reported", "_scope", "caller", "headers")
+
+    def __init__(
+        self,
+        gate: Authenticator,
+        scope: Scope,
+        caller: Principal | Unauthenticated,
+        headers: Fields,
+    ) -> None:
+        self._gate = gate
+        self._scope = scope
+        self._is_reported = False
+        self.caller = caller
+        self.headers = headers
+        """Those that may go further."""
+
+    @property
+    def name(self) -> str | None:
+        """The name of the caller, if it has proved it."""
+        return self.caller.name if isinstance(self.caller, Principal) else None
+
+    @property
+    def who(self) -> str:
+        """The caller in the audit trail."""
+        return self.name or ANONYMOUS
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether the caller may invoke only some services."""
+        return isinstance(self.caller, Principal) and self.caller.services is not None
+
+    def may(self, role: AccessRole, service: str | None = None) -> bool:
+        """Whether `require` would let the caller pass. It reports nothing."""
+        return self._gate.mode is not _REQUIRE or self.caller.denial(role, service) is None
+
+    def require(self, role: AccessRole, service: str | None = None) -> None:
+        """Raise AccessDenied unless the caller has the role, for the `service` that it invokes."""
+        mode = self._gate.mode
+        if mode is not _OFF and (denial := self.caller.denial(role, service)) is not None:
+            self.report(denial, is_enforced=mode is _REQUIRE)
+            if mode is _REQUIRE:
+                raise AccessDenied(denial)
+
+    def report(self, denial: Denial, *, is_enforced: bool = True) -> None:
+        """Report a refusal, once for each request."""
+        if not self._is_reported:
+            self._is_reported = True
+            who, address = self.caller.name, address_of(self._scope)
+            what = f"{self._scope['method']} {self._scope['path']}"
+            self._gate.refusals.report(who, address, what, denial, is_enforced=is_enforced)
+
+
+class Authenticators:
+    """The gates of one process."""
+
+    def __init__(self, clock: Clock, meters: Meters) -> None:
+        self.admin = Authenticator("admin", clock, meters, is_for_page=True)
+        self.ingress = Authenticator("ingress", clock, meters)
+        self.page_calls = Authenticator("admin", clock, meters, is_for_page=True)
+        """For calls that the page starts. They use both ports, so the stricter mode applies."""
+        self.workers = Authenticator("workers", clock, meters)
+
+    def configure(self, options: NodeOptions, keyring: Keyring) -> None:
+        """Applies to the next request, also on open connections."""
+        self.admin.mode, self.ingress.mode = options.auth_modes
+        self.page_calls.mode = max(options.auth_modes, key=list(AuthMode).index)
+        self.ingress.is_idle = self.page_calls.mode is AuthMode.OFF
+        self.admin.keyring = self.ingress.keyring = self.page_calls.keyring = keyring
+        self.workers.mode = AuthMode.REQUIRE if options.workers_need_tokens else AuthMode.OFF
+        self.workers.is_idle, self.workers.keyring = not options.workers_need_tokens, keyring

@@ -1,0 +1,67 @@
+"""Tells the health page of the ingress whether this node is cut off from its cluster.
+`protocol.gossip.isolation` decides.
+
+A peer is *missing* from when it is out of reach until it counts as alive again. So a node that
+returns stays unhealthy during the probation of its peers, in which it would send them no calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import structlog
+
+from restate_node.cluster.membership import Membership
+from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.protocol.gossip.isolation import is_cut_off
+from restate_node.runtime.watch import first_change, revisions
+from restate_node.types.ids import PlainNodeId, plain_text
+from restate_node.types.log.chains import Segment
+
+logger = structlog.get_logger(__name__)
+
+
+class IsolationMonitor:
+    """Follows the membership; `run` is a task of the node."""
+
+    def __init__(self, metadata: MetadataCache, membership: Membership) -> None:
+        self._metadata = metadata
+        self._membership = membership
+        self._missing: frozenset[PlainNodeId] = frozenset()
+        self._is_cut_off = False
+
+    def cut_off(self) -> str | None:
+        """Why clients should use another node. None if this one has contact."""
+        if not self._is_cut_off:
+            return None
+        return f"this node cannot reach {self._names()}: ask another node"
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        metadata, membership = self._metadata, self._membership
+        view = (membership.alive, membership.leaders, metadata.nodes, metadata.logs)
+        while True:
+            self._judge()
+            await first_change(*revisions(membership.out_of_reach, *view if self._missing else ()))
+
+    def _judge(self) -> None:
+        nodes, was_cut_off = self._metadata.nodes.value, self._is_cut_off
+        alive = {node.id for node in self._membership.alive.value}
+        missing = self._membership.out_of_reach.value | (self._missing - alive)
+        self._missing = missing.intersection(node.id for node in nodes.all_nodes())
+        self._is_cut_off = is_cut_off(nodes, self._missing, self._led())
+        if self._is_cut_off and not was_cut_off:
+            logger.warning("node is cut off from its cluster", missing=self._names())
+        elif was_cut_off and not self._is_cut_off:
+            logger.info("node has contact with its cluster again")
+
+    def _led(self) -> Iterator[tuple[PlainNodeId, Segment]]:
+        leaders, alive = self._membership.leaders.value, self._membership.alive.value
+        for partition in self._metadata.partition_table.value.partitions.values():
+            leader = leaders.get(partition.id)
+            chain = self._metadata.logs.value.chain(partition.log_id)
+            if leader and chain and leader.node in alive and not leader.has_ended:
+                yield leader.node.id, chain.tail
+
+    def _names(self) -> str:
+        return ", ".join(map(plain_text, sorted(self._missing)))

@@ -1,0 +1,57 @@
+"""Replaces functions of the product during a run: by functions that also record events
+(`sim.probes.cluster`), or by functions with a bug (`sim.mutants`).
+
+So the product needs no hooks and no branches for tests. Each replaced function is named in one
+place, and all are restored after the run, also after an exception.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+Original = Callable[..., Any]
+"""The function that a substitute replaces."""
+
+
+@dataclass(frozen=True, slots=True)
+class Patch:
+    """`make` gets the function that `owner` has under `name`, and returns its replacement."""
+
+    owner: Any
+    name: str
+    make: Callable[[Any], Any]
+
+
+def replaced(owner: Any, name: str, value: object) -> Patch:
+    """`value` replaces the attribute."""
+    return Patch(owner, name, lambda _: value)
+
+
+def around(owner: Any, name: str, substitute: Callable[..., Any]) -> Patch:
+    """`substitute` gets each call, with the original function before the arguments."""
+
+    def make(original: Original) -> Original:
+        def call(*arguments: object, **named: object) -> Any:
+            return substitute(original, *arguments, **named)
+
+        return call
+
+    return Patch(owner, name, make)
+
+
+@contextmanager
+def substituted(substitutions: Iterable[Patch]) -> Generator[None]:
+    """Within the block the substitutes are in place, the later ones around the earlier ones."""
+    former: list[tuple[Any, str, Any]] = []
+    try:
+        for substitution in substitutions:
+            present = getattr(substitution.owner, substitution.name)
+            former.append((substitution.owner, substitution.name, present))
+            setattr(substitution.owner, substitution.name, substitution.make(present))
+        yield
+    finally:
+        for owner, name, present in reversed(former):
+            setattr(owner, name, present)

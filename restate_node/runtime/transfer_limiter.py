@@ -1,0 +1,32 @@
+"""Limits how many pieces of large values a node moves at a time.
+
+Each value moves one piece at a time. But the pieces of a hundred values would meet in one write of
+the log or one turn of the loop, and small calls would wait behind them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import ExitStack, asynccontextmanager
+from typing import Final
+
+PIECES_MAX: Final = 8
+SLOT_S_MAX: Final = 0.25
+"""A piece that waits longer, for a log or a leader, gives its slot to the next one."""
+
+
+class TransferLimiter:
+    """Slots are given in order. A node has one for clients' requests, and one for the rest."""
+
+    def __init__(self) -> None:
+        self._slots = asyncio.Semaphore(PIECES_MAX)
+
+    @asynccontextmanager
+    async def slot(self) -> AsyncGenerator[None]:
+        """Move one piece within this context. Cancellation-safe."""
+        await self._slots.acquire()
+        with ExitStack() as held:
+            held.callback(self._slots.release)
+            held.callback(asyncio.get_running_loop().call_later(SLOT_S_MAX, held.close).cancel)
+            yield
