@@ -36,7 +36,7 @@ from benchmarks.calling.sleeping_service import SERVICE, sleeping_service
 from benchmarks.calling.workloads import WORKLOADS
 from benchmarks.common.processes import free_ports, processor_seconds
 from benchmarks.common.workplace import workplace
-from restate_node.roles.worker.backup.sharing import ALONE_BYTES_MAX
+from restate_node.roles.worker.backup.distributed_upload import ALONE_BYTES_MAX
 from restate_node.runtime.real.loop import run
 from restate_node.types.archives.backups import Increment
 from restate_node.types.partition_keys import partition_key_of_scope

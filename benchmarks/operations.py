@@ -26,7 +26,7 @@ from benchmarks.operating.replay_case import measure_replay
 from benchmarks.operating.replication_case import measure_replication
 from benchmarks.operating.snapshot_case import TransferPlan, measure_transfers
 from benchmarks.operating.trim_case import measure_trim
-from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES
+from restate_node.roles.worker.snapshots.snapshotter import SNAPSHOT_FAILURES
 from restate_node.runtime.real.loop import run
 from restate_node.types.messages.fabric import RpcFailure
 

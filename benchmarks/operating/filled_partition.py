@@ -26,7 +26,7 @@ from restate_node.roles.worker.snapshots.repository import (
     RepositoryLayout,
     SnapshotRepository,
 )
-from restate_node.roles.worker.snapshots.taking import PartitionSnapshots
+from restate_node.roles.worker.snapshots.snapshotter import Snapshotter
 from restate_node.runtime.ports import ObjectStore, StoreBusy
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.watch import Watch
@@ -73,7 +73,7 @@ class FilledPartition:
     async def snapshot(self, repository: SnapshotRepository) -> RetainedSnapshot:
         """A new one: of one more row than the one before."""
         await self._commit(1)
-        snapshots = PartitionSnapshots(PARTITION, self._store, self._context, repository)
+        snapshots = Snapshotter(PARTITION, self._store, self._context, repository)
         return await snapshots.create(None)
 
     async def bootstrap(self, repository: SnapshotRepository, directory: Path) -> Lsn:

@@ -15,9 +15,9 @@ from typing import Final
 from restate_node.dev.console import DevError
 from restate_node.dev.directory import NODE_NAME, Directory
 from restate_node.dev.process_group import Program
+from restate_node.node.config.environment import PREFIX
 from restate_node.node.config.loading import ConfigError, LoadedConfig, load_config
 from restate_node.node.config.sources import read_text
-from restate_node.node.config.variables import PREFIX
 from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
 
 DEFAULTS: Final = {

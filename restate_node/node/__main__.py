@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from restate_node.installation import Extra
 from restate_node.node.imports import prepare_imports
-from restate_node.node.reloading.hangups import hold_hangups
+from restate_node.node.reloading.sighup import hold_hangups
 from restate_node.version import RESTATE_VERSION, __version__
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from restate_node.cluster.metadata_errors import (
     PreconditionNotMet,
 )
 from restate_node.node.marker import binary_version
-from restate_node.node.reachability import Reachability
+from restate_node.node.reachability import ReachabilityChecker
 from restate_node.protocol.formation import BootstrapCluster, JoinCluster, Wait, WrongCluster
 from restate_node.protocol.joining import (
     JoiningProcess,
@@ -73,7 +73,7 @@ class BootError(Exception):
     """This node cannot join like this. The message is one line that says what to change."""
 
 
-class _NotReached(Exception):
+class _UnreachableError(Exception):
     """This node and the cluster do not reach each other yet. The message says what to change."""
 
 
@@ -88,7 +88,7 @@ class BootContext:
     rng: Random
     forming: ClusterFormation
     server: MetadataServer | None
-    reachability: Reachability
+    reachability: ReachabilityChecker
 
 
 def default_configuration(options: NodeOptions) -> ClusterConfiguration:
@@ -110,7 +110,7 @@ async def provision(
 ) -> None:
     """Provision the cluster on this node's own metadata server. Raises BootError, StoreError. If
     the node crashes before it is done, `complete` writes the missing objects after the next start.
-    With an `origin`, `node.restoring` writes them.
+    With an `origin`, `node.restore` writes them.
     """
     assert context.server is not None, "only a metadata server founds a cluster"
     fingerprint = context.rng.getrandbits(63) | 1 if origin is None else origin.fingerprint
@@ -211,7 +211,7 @@ async def _find_and_join(context: BootContext) -> GenerationalNodeId:
                     # The majority may need this node's vote, and fail to reach it.
                     obstacle = await context.reachability.changed_address_problem()
                     reason = obstacle or str(error)
-                except _NotReached as error:
+                except _UnreachableError as error:
                     reason = str(error)
             case Wait(reason):
                 pass
@@ -260,7 +260,7 @@ async def _join_once(context: BootContext) -> GenerationalNodeId:
         if isinstance(decision, JoinRefused):
             raise BootError(decision.reason)
         if obstacle is not None:
-            raise _NotReached(obstacle)
+            raise _UnreachableError(obstacle)
         joined = decision
         return encode_nodes_configuration(decision.configuration)
 

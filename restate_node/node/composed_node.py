@@ -4,14 +4,14 @@ need. `node.node` starts and stops it.
 
 from __future__ import annotations
 
-from restate_node.node.bare_node import BareNode
+from restate_node.node.base_node import BaseNode
 from restate_node.node.members.supervisor import MemberSupervisor
 from restate_node.node.running_node import RunningNode
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.runtime.ports import Clock
 
 
-class ComposedNode(BareNode):
+class ComposedNode(BaseNode):
     """A bare node and its parts."""
 
     running: RunningNode | None = None

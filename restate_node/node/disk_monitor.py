@@ -18,7 +18,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.membership import Membership
-from restate_node.node.bare_node import BareNode
+from restate_node.node.base_node import BaseNode
 from restate_node.protocol.disk_health import DiskFailureDetector, delay_ms
 from restate_node.runtime.ports import StoreError, StoreFull
 from restate_node.runtime.tasks import TaskKind
@@ -38,7 +38,7 @@ overloaded does not blame its disk."""
 class DiskMonitor:
     """Probes the disk of this node, and reports its state to the others."""
 
-    def __init__(self, node: BareNode, membership: Membership) -> None:
+    def __init__(self, node: BaseNode, membership: Membership) -> None:
         self._node = node
         self._membership = membership
         self._judge = DiskFailureDetector()
@@ -106,7 +106,7 @@ class DiskMonitor:
 
 
 def _has_failed(probe: asyncio.Future[None]) -> bool:
-    """Whether the probe has failed. A full disk does not count: `disk_watch` handles it."""
+    """Whether the probe has failed. A full disk does not count: `disk_space_monitor` handles it."""
     try:
         probe.result()
     except StoreError as error:

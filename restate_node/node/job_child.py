@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from restate_node.roles.worker.backup.replaying import Replay
-from restate_node.roles.worker.comparison.hashing import HashCopy, ReadRows
+from restate_node.roles.worker.backup.replay_job import ReplayJob
+from restate_node.roles.worker.comparison.hashing import HashJob, ScanJob
 from restate_node.roles.worker.store_jobs import LENGTH_BYTES, framed, outcome_of
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import run
@@ -26,7 +26,7 @@ PROGRAM: Final = "restate_node.node.job_child"
 DIRECTORY_VARIABLE: Final = "JOB_DATA_DIRECTORY"
 NICENESS: Final = 10
 
-_decoder: Final = msgspec.msgpack.Decoder(tuple[bool, HashCopy | ReadRows | Replay])
+_decoder: Final = msgspec.msgpack.Decoder(tuple[bool, HashJob | ScanJob | ReplayJob])
 
 
 def start_job_process(directory: Path) -> RealCoprocess:

@@ -46,7 +46,7 @@ class LocalNode:
 
 
 @dataclass(frozen=True, slots=True)
-class Child:
+class NodeProcess:
     """A node that was started."""
 
     node: LocalNode
@@ -76,24 +76,24 @@ def _addresses(options: NodeOptions) -> str:
     return "  ".join(shown)
 
 
-def start(wanted: Sequence[LocalNode]) -> list[Child]:
+def start(wanted: Sequence[LocalNode]) -> list[NodeProcess]:
     """Start the nodes, and append their output to their log files."""
-    children: list[Child] = []
+    children: list[NodeProcess] = []
     for node in wanted:
         node.log.parent.mkdir(parents=True, exist_ok=True)
         with node.log.open("ab") as log:
             process = subprocess.Popen(
                 node.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        children.append(Child(node, process))
+        children.append(NodeProcess(node, process))
     return children
 
 
-def watch(children: Sequence[Child], ended: Callable[[Child], None]) -> None:
+def watch(children: Sequence[NodeProcess], ended: Callable[[NodeProcess], None]) -> None:
     """Return when all have ended, each reported once. Interruptible by signals at any time."""
-    finished: SimpleQueue[Child] = SimpleQueue()
+    finished: SimpleQueue[NodeProcess] = SimpleQueue()
 
-    def wait(child: Child) -> None:
+    def wait(child: NodeProcess) -> None:
         child.process.wait()
         finished.put(child)
 
@@ -103,7 +103,7 @@ def watch(children: Sequence[Child], ended: Callable[[Child], None]) -> None:
         ended(finished.get())
 
 
-def stop(children: Sequence[Child], within_s: float = STOP_WITHIN_S) -> None:
+def stop(children: Sequence[NodeProcess], within_s: float = STOP_WITHIN_S) -> None:
     """Terminate the running nodes, and kill those that do not stop in time."""
     running = [child for child in children if child.process.poll() is None]
     for child in running:
@@ -117,7 +117,7 @@ def stop(children: Sequence[Child], within_s: float = STOP_WITHIN_S) -> None:
             child.process.wait()
 
 
-def ending(child: Child) -> str:
+def ending(child: NodeProcess) -> str:
     """How a child ended, and what to do about it."""
     code = child.process.returncode
     how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"ended with code {code}"
@@ -143,7 +143,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"local cluster: {error}", file=sys.stderr)
         return 1
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    children: list[Child] = []
+    children: list[NodeProcess] = []
     try:
         children = start(wanted)
         for child in children:

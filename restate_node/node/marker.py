@@ -104,7 +104,7 @@ def _numbers(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", version)[:3]]
 
 
-class MarkerOfNode:
+class NodeMarker:
     """Binds the data directory to this node of the cluster, durably."""
 
     def __init__(self, disk: Disk, cluster_name: str, node_name: str, fingerprint: int) -> None:

@@ -1,6 +1,6 @@
 """One node: it starts, runs until an operator or a failure stops it, and then stops in order.
 
-    BareNode ─▶ `node.start.boot` ─▶ RunningNode ─▶ ready ─▶ stop
+    BaseNode ─▶ `node.start.boot` ─▶ RunningNode ─▶ ready ─▶ stop
 
 This module opens no socket and serves no HTTP or gRPC: `node.process` adds these, and the simulator
 runs a node without them.
@@ -13,10 +13,10 @@ from functools import cached_property
 import structlog
 
 from restate_node.node.composed_node import ComposedNode
-from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred
+from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
 from restate_node.node.diagnosing.doctor import Doctor
 from restate_node.node.ports import Ports
-from restate_node.node.restoring import Restorer
+from restate_node.node.restore import Restorer
 from restate_node.node.start import boot
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
@@ -36,7 +36,7 @@ class Node(ComposedNode):
         options: NodeOptions,
         ports: Ports,
         directory: str,
-        inferred: Inferred = NOTHING_INFERRED,
+        inferred: InferredOptions = NOTHING_INFERRED,
     ) -> None:
         super().__init__(options, ports, directory, inferred)
         self.doctor = Doctor(self, lambda: self.running)

@@ -19,10 +19,10 @@ import structlog
 from restate_node.node.job_child import start_job_process
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog, listing_of
-from restate_node.roles.worker.backup.drill import drill
+from restate_node.roles.worker.backup.restore_drill import drill
 from restate_node.roles.worker.backup.verification import verify
-from restate_node.roles.worker.backup.workshop import FAILURES, Workshop
-from restate_node.roles.worker.store_jobs import StoreJobs
+from restate_node.roles.worker.backup.workspace import FAILURES, Workspace
+from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.ports import ObjectStoreDenied
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
@@ -54,11 +54,11 @@ async def drill_backup(url: str, progress: Progress) -> DrillResult:
 
 
 @asynccontextmanager
-async def _workshop(progress: Progress) -> AsyncGenerator[Workshop]:
+async def _workshop(progress: Progress) -> AsyncGenerator[Workspace]:
     with tempfile.TemporaryDirectory(prefix="restatectl-") as directory:
         disk = RealDisk(Path(directory))
-        jobs = StoreJobs(disk, partial(start_job_process, Path(directory)), usable_cores())
-        async with Workshop(disk, "replay", progress, jobs).cleaned_up() as workshop:
+        jobs = StoreJobPool(disk, partial(start_job_process, Path(directory)), usable_cores())
+        async with Workspace(disk, "replay", progress, jobs).cleaned_up() as workshop:
             yield workshop
 
 

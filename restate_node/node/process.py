@@ -30,12 +30,17 @@ from restate_node.cluster.metadata_sync import NodeSupersededError
 from restate_node.installation import Extra
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
-from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred
+from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
 from restate_node.node.diagnosing.details import read_details
 from restate_node.node.job_child import start_job_process
 from restate_node.node.log_setup import print_failure
 from restate_node.node.marker import MarkerError
-from restate_node.node.members.first import member_processes, plan_host, supervise, why_not_started
+from restate_node.node.members.launcher import (
+    member_processes,
+    plan_host,
+    supervise,
+    why_not_started,
+)
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.node.process_setup import (
@@ -44,11 +49,17 @@ from restate_node.node.process_setup import (
     prepare_process,
     watch_process,
 )
-from restate_node.node.reloading.hangups import follow_hangups
-from restate_node.node.reloading.provider_keys import ProviderKeys
+from restate_node.node.reloading.jwks_refresher import JwksRefresher
 from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
+from restate_node.node.reloading.sighup import follow_hangups
 from restate_node.node.serving.control_audit import ControlAudit
-from restate_node.node.serving.edges import METHODS_MODULE, METRICS_MODULE, methods, node_ctl, pages
+from restate_node.node.serving.control_endpoints import (
+    METHODS_MODULE,
+    METRICS_MODULE,
+    methods,
+    node_ctl,
+    pages,
+)
 from restate_node.node.serving.http_ports import ADMIN_MODULE, admin_server, main_ingress_server
 from restate_node.node.serving.node_ctl import AddressKind, NamedAddress
 from restate_node.node.serving.port_security import PortSecurity
@@ -57,7 +68,7 @@ from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
 from restate_node.roles.log_server.start import CannotStart
-from restate_node.roles.metadata_server.participant import WrongStorage
+from restate_node.roles.metadata_server.participant import StorageMismatchError
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import ObjectStore, OpenObjects, StoreError
@@ -104,7 +115,7 @@ EXPECTED: Final = (
     BootError,
     CannotStart,
     CorruptMetadata,
-    WrongStorage,
+    StorageMismatchError,
     UnsupportedFormat,
     ClusterMismatchError,
     NodeSupersededError,
@@ -122,7 +133,7 @@ class StartError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Hosting:
+class ProcessHooks:
     """What a process puts around its node. The events are the last steps of the start."""
 
     data_plane: DataPlane
@@ -144,7 +155,7 @@ async def run_process(
     file: ConfigFile | None = None,
     *,
     ends_with_terminal: bool = False,
-    inferred: Inferred = NOTHING_INFERRED,
+    inferred: InferredOptions = NOTHING_INFERRED,
 ) -> int:
     """Run a node until it stops, and return the exit code. Raises StartError if it cannot start."""
     members = plan_host(options)
@@ -169,13 +180,13 @@ async def run_process(
         node.live.apply(settings)
     with ExitStack() as resources:
         sockets = unix_sockets(options, resources)
-        hosting = Hosting(
+        hosting = ProcessHooks(
             data_plane, security, addresses, sockets, file, ends_with_terminal, further
         )
         return exit_code(await host_node(node, hosting), options.log_format)
 
 
-async def host_node(node: Node, hosting: Hosting) -> ShutdownCause:
+async def host_node(node: Node, hosting: ProcessHooks) -> ShutdownCause:
     """Run the node with its servers and signals, until it stops. Raises StartError."""
     security, addresses, meters = hosting.security, hosting.addresses, node.ports.meters
     has_keys = _keep_reloading(node, hosting.file, hosting.ends_with_terminal)
@@ -199,7 +210,7 @@ def build_node(
     options: NodeOptions,
     data_plane: DataPlane,
     memory_bytes: int,
-    inferred: Inferred = NOTHING_INFERRED,
+    inferred: InferredOptions = NOTHING_INFERRED,
 ) -> Node:
     """A node with real ports. Raises StartError, CANNOT_BUILD."""
     directory = Path(options.base_dir) / str(options.node_name)
@@ -311,7 +322,7 @@ async def serve_fabric_port(
     return plain
 
 
-async def _serve_clients(node: Node, hosting: Hosting, has_keys: asyncio.Event) -> None:
+async def _serve_clients(node: Node, hosting: ProcessHooks, has_keys: asyncio.Event) -> None:
     """Open the ports for clients when the node is ready: earlier, they could only reject requests.
     Log that the node is ready when they listen.
     """
@@ -407,7 +418,7 @@ def _keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: boo
     """Follow the files, SIGHUP and the identity provider. The event is set when the provider was
     asked once.
     """
-    reloader, keys = Reloader(node.live, file), ProviderKeys(node.live)
+    reloader, keys = Reloader(node.live, file), JwksRefresher(node.live)
     node.doctor.own.mounted = lambda: reloader.mounted
     node.doctor.own.rejected = lambda: reloader.rejected
     node.doctor.own.provider = keys.facts

@@ -26,7 +26,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
-from restate_node.node.own_address import OwnAddress
+from restate_node.node.advertised_addresses import AdvertisedAddresses
 from restate_node.protocol.addresses import (
     AddressCheck,
     address_check,
@@ -55,13 +55,13 @@ REMEDY: Final = (
 )
 
 
-class Reachability:
+class ReachabilityChecker:
     """Both sides of the check, for one node."""
 
     def __init__(
         self,
         options: NodeOptions,
-        own: OwnAddress,
+        own: AdvertisedAddresses,
         fabric: Fabric,
         cache: MetadataCache,
         client: MetadataClient,

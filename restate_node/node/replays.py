@@ -8,20 +8,20 @@ from restate_node.node.composed_node import ComposedNode
 from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.discovery import address_of_deployment
 from restate_node.roles.admin.invocation_control import InvocationControl
-from restate_node.roles.admin.replay import misfits
-from restate_node.roles.admin.replay.checks import Checks, refusing
-from restate_node.roles.admin.replay.stored import StoredInvocations
+from restate_node.roles.admin.replay import mismatches
+from restate_node.roles.admin.replay.checks import ReplayChecker, refusing
+from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.runtime.services import ServiceTransport
 from restate_node.types.execution.invocations import id_text
 from restate_node.types.execution.replay_models import CheckDeployment
 from restate_node.types.execution.replays import Compatibility, Journal, Verdict
 
 
-def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None) -> Checks:
+def replay_checks(node: ComposedNode, transport: ServiceTransport | None = None) -> ReplayChecker:
     """The checks of a node that is ready. By default, it reaches code as it does for calls."""
     assert node.ports.services is not None, "an admin node can call services"
-    return Checks(
-        StoredInvocations(node.parts.calls, node.cache.partition_table),
+    return ReplayChecker(
+        InvocationReader(node.parts.calls, node.cache.partition_table),
         node.parts.calls,
         node.cache.schema,
         schedule_control(node, node.ports.stream()),
@@ -35,7 +35,7 @@ async def fits(
     node: ComposedNode, deployment: str, transport: ServiceTransport | None = None
 ) -> dict[str, Compatibility]:
     """The answer for each open invocation of a deployment, by its id, against the code that is at
-    its address now. Changes nothing. Raises CheckRefused.
+    its address now. Changes nothing. Raises ReplayCheckError.
     """
     found: dict[str, Compatibility] = {}
 
@@ -60,7 +60,7 @@ async def pause_misfits(
 ) -> list[str]:
     """Check the open invocations of a deployment against its code, and pause those that do not
     fit. Returns one line for each kind, with the command that helps, and one that counts those
-    that are not proven to fit. Raises CheckRefused.
+    that are not proven to fit. Raises ReplayCheckError.
 
     A pause ends the attempt at once. So a caller can keep attempts from the new code until this
     returns, and pass a `transport` that reaches the code meanwhile. `program` is `restatectl` with
@@ -69,4 +69,4 @@ async def pause_misfits(
     controls = InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format)
     with refusing():
         checks = replay_checks(node, transport)
-        return await misfits.pause_misfits(checks, controls, deployment, program, skip)
+        return await mismatches.pause_misfits(checks, controls, deployment, program, skip)

@@ -18,7 +18,7 @@ from restate_node.roles.admin.controller.driver import Controller
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
-from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.roles.admin.sql.cluster_catalog import ClusterContext
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.worker.backup.agent import BackupAgent
@@ -29,7 +29,7 @@ from restate_node.roles.worker.snapshots.repository import (
 
 
 @dataclass(frozen=True, slots=True)
-class LogParts:
+class LogComponents:
     """The log. Every node has it, because workers write to it and admins inspect it."""
 
     bifrost: Bifrost
@@ -38,7 +38,7 @@ class LogParts:
 
 
 @dataclass(frozen=True, slots=True)
-class LogServerParts:
+class LogServerComponents:
     """The role log-server."""
 
     server: LogServer
@@ -46,7 +46,7 @@ class LogServerParts:
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerParts:
+class WorkerComponents:
     """The role worker."""
 
     partitions: PartitionManager
@@ -57,12 +57,12 @@ class WorkerParts:
 
 
 @dataclass(frozen=True, slots=True)
-class AdminParts:
+class AdminComponents:
     """The role admin."""
 
     controller: Controller
     cluster_ctrl: ClusterCtrl
-    sources: ClusterSources
+    sources: ClusterContext
     query_service: QueryService
     retirements: RetirementService
 
@@ -75,7 +75,7 @@ class RunningNode:
     calls: PartitionClient
     contact: IsolationMonitor
     disk: DiskMonitor
-    log: LogParts
-    log_server: LogServerParts | None
-    worker: WorkerParts | None
-    admin: AdminParts | None
+    log: LogComponents
+    log_server: LogServerComponents | None
+    worker: WorkerComponents | None
+    admin: AdminComponents | None

@@ -8,8 +8,8 @@ from restate_node.node.composed_node import ComposedNode
 from restate_node.protocol.schedules.recurrence import InvalidSchedule
 from restate_node.protocol.schedules.runs import CONTENT_TYPE
 from restate_node.roles.admin.schedules import ScheduleControl
-from restate_node.roles.http_ingress.answers import Refused
-from restate_node.roles.http_ingress.content import check_input
+from restate_node.roles.http_ingress.content_types import check_input
+from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.types.execution.schema import ResolvedHandler
 
 
@@ -24,7 +24,7 @@ def schedule_control(node: ComposedNode, rng: random.Random) -> ScheduleControl:
             )
         try:
             check_input(found.input, CONTENT_TYPE if argument else None, argument)
-        except Refused as refused:
+        except IngressError as refused:
             raise InvalidSchedule(f"the handler does not accept this body: {refused}") from None
         return found
 

@@ -25,18 +25,15 @@ from restate_node.bifrost.segment_mover import SegmentMover
 from restate_node.cluster.isolation_monitor import IsolationMonitor
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_client import PartitionClient
-from restate_node.node import failing_disk, start_roles
-from restate_node.node.bare_node import BareNode
+from restate_node.node import disk_failover, start_roles
+from restate_node.node.base_node import BaseNode
 from restate_node.node.boot import BootContext, complete, default_configuration, enter_cluster
 from restate_node.node.clone_check import refuse_clone
 from restate_node.node.disk_monitor import DiskMonitor
-from restate_node.node.marker import MarkerOfNode
-from restate_node.node.restoring import Restorer
-from restate_node.node.running_node import (
-    LogParts,
-    RunningNode,
-)
-from restate_node.node.serving.node_rows import OwnRows
+from restate_node.node.marker import NodeMarker
+from restate_node.node.restore import Restorer
+from restate_node.node.running_node import LogComponents, RunningNode
+from restate_node.node.serving.node_rows import LocalRowReader
 from restate_node.protocol.disk_health import hung_disks
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.roles.log_server.service import LogServerState
@@ -48,7 +45,7 @@ from restate_node.types.messages.node_rows import ReadNodeRows
 from restate_node.types.nodes import NodesConfiguration
 
 
-async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
+async def boot(node: BaseNode, restorer: Restorer) -> RunningNode:
     """Join the cluster and start the roles of the node. Raises BootError."""
     node.tasks.spawn(TaskKind.BACKGROUND, "disk space", node.disk_watch.run())
     if node.inferred.is_name_stored:
@@ -79,7 +76,7 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
     )
     _watch_disk(node, me, running)
     server, workers = opened and opened.server, node.workers.local
-    own = OwnRows(
+    own = LocalRowReader(
         me,
         lambda: node.address.applied_to(node.live.options),
         log.bifrost,
@@ -92,7 +89,7 @@ async def boot(node: BareNode, restorer: Restorer) -> RunningNode:
     return running
 
 
-async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
+async def _join(node: BaseNode, restorer: Restorer) -> GenerationalNodeId:
     """Join the cluster, and read the metadata. If a crash interrupted provisioning, complete it."""
     options, ports = node.options, node.ports
     context = BootContext(
@@ -113,7 +110,7 @@ async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
     node.fabric.greet_again()
     structlog.contextvars.bind_contextvars(node=str(me))
     name = str(options.node_name)
-    marker = MarkerOfNode(ports.disk, options.cluster_name, name, node.cache.fingerprint)
+    marker = NodeMarker(ports.disk, options.cluster_name, name, node.cache.fingerprint)
     await marker.write(node.cluster_format())
     node.tasks.spawn(TaskKind.METADATA_SYNC, "data format", _follow_format(node, marker))
     await node.sync.refresh()
@@ -127,7 +124,7 @@ async def _join(node: BareNode, restorer: Restorer) -> GenerationalNodeId:
     return me
 
 
-async def _follow_format(node: BareNode, marker: MarkerOfNode) -> None:
+async def _follow_format(node: BaseNode, marker: NodeMarker) -> None:
     """Raise the format in the marker when the cluster begins to write a new one, which happens
     when its last node is upgraded.
     """
@@ -137,7 +134,7 @@ async def _follow_format(node: BareNode, marker: MarkerOfNode) -> None:
         await node.cache.nodes.changed(revision)
 
 
-def _start_membership(node: BareNode, me: GenerationalNodeId) -> Membership:
+def _start_membership(node: BaseNode, me: GenerationalNodeId) -> Membership:
     nodes = cast("Watch[NodesConfiguration | None]", node.cache.nodes)
     membership = Membership(
         me,
@@ -154,13 +151,13 @@ def _start_membership(node: BareNode, me: GenerationalNodeId) -> Membership:
     return membership
 
 
-def _watch_disk(node: BareNode, me: GenerationalNodeId, running: RunningNode) -> None:
+def _watch_disk(node: BaseNode, me: GenerationalNodeId, running: RunningNode) -> None:
     running.disk.start(partial(_store_wait_s, running))
     if node.metadata_server is not None:
-        leaving = failing_disk.leave_metadata(me.id, running.membership, node.metadata_server)
+        leaving = disk_failover.leave_metadata(me.id, running.membership, node.metadata_server)
         node.tasks.spawn(TaskKind.MEMBERSHIP, "metadata leaves a failing disk", leaving)
     if running.worker is not None:
-        leaving = failing_disk.leave_partitions(
+        leaving = disk_failover.leave_partitions(
             me.id, running.membership, running.worker.partitions
         )
         node.tasks.spawn(TaskKind.WORKER, "leaders leave a failing disk", leaving)
@@ -175,7 +172,7 @@ def _store_wait_s(running: RunningNode) -> float:
     return inf if server.state is LogServerState.FAIL_SAFE else max(wait_s, server.writer.syncing_s)
 
 
-def _start_log(node: BareNode, membership: Membership) -> LogParts:
+def _start_log(node: BaseNode, membership: Membership) -> LogComponents:
     options = node.options.bifrost
     keeper = ChainKeeper(node.cache, node.client, node.ports.stream())
     provider = ReplicatedProvider(
@@ -215,4 +212,4 @@ def _start_log(node: BareNode, membership: Membership) -> LogParts:
     node.tasks.spawn(TaskKind.BIFROST, "segment mover", moving)
     if not options.disable_auto_improvement:
         node.tasks.spawn(TaskKind.BIFROST, "log improvement", improvement.run())
-    return LogParts(bifrost, provider, improvement)
+    return LogComponents(bifrost, provider, improvement)

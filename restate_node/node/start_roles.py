@@ -16,14 +16,14 @@ from restate_node.bifrost.server_repair import ServerRepair
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_client import PartitionClient
 from restate_node.fabric.router import Reply
-from restate_node.node.bare_node import BareNode
+from restate_node.node.base_node import BaseNode
 from restate_node.node.disk_monitor import DiskMonitor
 from restate_node.node.generations import record_generation
 from restate_node.node.running_node import (
-    AdminParts,
-    LogParts,
-    LogServerParts,
-    WorkerParts,
+    AdminComponents,
+    LogComponents,
+    LogServerComponents,
+    WorkerComponents,
 )
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.driver import Controller
@@ -31,7 +31,7 @@ from restate_node.roles.admin.controller.snapshot_requests import SnapshotReques
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
-from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.roles.admin.sql.cluster_catalog import ClusterContext
 from restate_node.roles.admin.sql.engines import cluster_engine
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.dropped_segments import delete_dropped_segments
@@ -44,17 +44,17 @@ from restate_node.roles.log_server.start import prepare
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.context import BackupContext
-from restate_node.roles.worker.backup.proofs import Proofs
-from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
-from restate_node.roles.worker.invoker.context import Services
-from restate_node.roles.worker.invoker.slots import Slots
+from restate_node.roles.worker.backup.verification_store import VerificationStore
+from restate_node.roles.worker.burst_throttle import BurstBudget
+from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
+from restate_node.roles.worker.invoker.context import InvokerServices
+from restate_node.roles.worker.invoker.slots import SlotPool
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
     RepositoryLayout,
     SnapshotRepository,
 )
-from restate_node.roles.worker.surge_pace import Portions
 from restate_node.runtime.full_disk import when_there_is_space
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskKind
@@ -79,7 +79,7 @@ class OpenLogServer(NamedTuple):
     store: LogStore
 
 
-async def open_log_server(node: BareNode) -> OpenLogServer | None:
+async def open_log_server(node: BaseNode) -> OpenLogServer | None:
     """Start the log server, and record the generation of the node's stores.
 
     A node whose log server cannot start records no generation: it may have been given the wrong
@@ -102,8 +102,8 @@ async def open_log_server(node: BareNode) -> OpenLogServer | None:
 
 
 def with_repairs(
-    node: BareNode, membership: Membership, log: LogParts, opened: OpenLogServer
-) -> LogServerParts:
+    node: BaseNode, membership: Membership, log: LogComponents, opened: OpenLogServer
+) -> LogServerComponents:
     """Start the repair of damage, and add the service that repairs lost data. A node repairs no
     other log server.
     """
@@ -128,21 +128,21 @@ def with_repairs(
             vote=node.metadata_server,
         )
 
-    return LogServerParts(server, RepairService(node.cache, node.tasks, make))
+    return LogServerComponents(server, RepairService(node.cache, node.tasks, make))
 
 
 # ------------------------------------------------------------ worker
 
 
 def start_worker(
-    node: BareNode,
+    node: BaseNode,
     me: GenerationalNodeId,
     membership: Membership,
     calls: PartitionClient,
-    log: LogParts,
+    log: LogComponents,
     opened: OpenLogServer | None,
     disk: DiskMonitor,
-) -> WorkerParts | None:
+) -> WorkerComponents | None:
     """Start the partitions of a worker. Any other node reports that it has none."""
     if not node.has_role(Role.WORKER):
         node.fabric.router.on(GetNodeState, partial(_report_without_processors, node, opened))
@@ -164,7 +164,7 @@ def start_worker(
         live_options=node.live.part(lambda options: options.worker),
         listeners=listeners,
         snapshots=snapshots,
-        neighbours=Neighbours(
+        neighbours=PeerClient(
             partial(_ask_node, node),
             partial(_count_workers, node),
             lambda: node.cache.logs.value.configuration.replication,
@@ -186,15 +186,15 @@ def start_worker(
     if backup is not None:
         backup.start(partitions.processor)
     node.cache.hold_listeners.append(partitions.follow_hold)
-    return WorkerParts(partitions, snapshots, backup)
+    return WorkerComponents(partitions, snapshots, backup)
 
 
 def _backup_agent(
-    node: BareNode,
+    node: BaseNode,
     worker: WorkerContext,
     membership: Membership,
     calls: PartitionClient,
-    log: LogParts,
+    log: LogComponents,
 ) -> BackupAgent | None:
     options, open_backup = node.options.backup, node.ports.open_backup
     if options.destination is None or open_backup is None:
@@ -213,32 +213,32 @@ def _backup_agent(
             alive=membership.alive,
             leaders=membership.leaders,
             full_disks=membership.full_disks,
-            proofs=Proofs(node.client, options.destination),
+            proofs=VerificationStore(node.client, options.destination),
             replays_max=node.ports.replays_max,
         )
     )
 
 
 def _stop_leading(
-    membership: Membership, log: LogParts, log_id: LogId, partition: PartitionId
+    membership: Membership, log: LogComponents, log_id: LogId, partition: PartitionId
 ) -> None:
     log.improvement.leave(log_id)
     membership.withdraw_leadership(partition)
 
 
-def services_of(node: BareNode, calls: PartitionClient) -> Services:
+def services_of(node: BaseNode, calls: PartitionClient) -> InvokerServices:
     """What workers need to call services."""
     assert node.ports.services is not None, "a worker can call services"
     if node.options.worker.disable_scheduler:
         logger.warning("handlers do not run", reason="worker.disable-scheduler is set")
-    slots = Slots(
+    slots = SlotPool(
         _running_max(node.live.options),
         node.shares.queued_runs_max,
         node.cache.schema,
         node.cache.is_held,
     )
     node.live.follow(lambda options: slots.resize(_running_max(options)))
-    return Services(
+    return InvokerServices(
         node.workers,
         node.cache.schema,
         node.cache.partition_table,
@@ -253,7 +253,7 @@ def services_of(node: BareNode, calls: PartitionClient) -> Services:
         slots=slots,
         stream_addresses=lambda: node.address.ingress().rstrip("/") + ADDRESSES,
         secret_bytes=node.ports.secret_bytes,
-        portions=Portions(node.ports.loop_processor_s),
+        portions=BurstBudget(node.ports.loop_processor_s),
         meters=node.ports.meters,
         tracer=node.ports.tracer,
     )
@@ -264,7 +264,7 @@ def _running_max(options: NodeOptions) -> int:
     return 0 if worker.disable_scheduler else worker.invoker.concurrent_invocations_limit
 
 
-def _snapshot_repository(node: BareNode, clock: Clock) -> SnapshotRepository | None:
+def _snapshot_repository(node: BaseNode, clock: Clock) -> SnapshotRepository | None:
     options, objects = node.options.worker.snapshots, node.ports.objects
     if objects is None or options.destination is None:
         return None
@@ -286,11 +286,11 @@ def _snapshot_repository(node: BareNode, clock: Clock) -> SnapshotRepository | N
     )
 
 
-async def _ask_node(node: BareNode, other: PlainNodeId) -> NodeState:
+async def _ask_node(node: BaseNode, other: PlainNodeId) -> NodeState:
     return await node.fabric.call(other, GetNodeState(), NodeState, timeout_s=1.0)
 
 
-def _count_workers(node: BareNode) -> int:
+def _count_workers(node: BaseNode) -> int:
     nodes = node.cache.nodes.value.all_nodes()
     return sum(Role.WORKER in entry.roles for entry in nodes)
 
@@ -300,7 +300,7 @@ def _log_damage(opened: OpenLogServer | None) -> str | None:
 
 
 def _report_without_processors(
-    node: BareNode, opened: OpenLogServer | None, _: Peer, __: GetNodeState, reply: Reply
+    node: BaseNode, opened: OpenLogServer | None, _: Peer, __: GetNodeState, reply: Reply
 ) -> None:
     assert node.cache.me is not None
     is_full = not node.disk_watch.has_room
@@ -311,8 +311,8 @@ def _report_without_processors(
 
 
 def start_admin(
-    node: BareNode, me: GenerationalNodeId, membership: Membership, log: LogParts
-) -> AdminParts | None:
+    node: BaseNode, me: GenerationalNodeId, membership: Membership, log: LogComponents
+) -> AdminComponents | None:
     """Start the controller, and build the services for operators."""
     if not node.has_role(Role.ADMIN):
         return None
@@ -342,11 +342,11 @@ def start_admin(
         SnapshotRequests(collector, node.fabric),
         membership.states,
     )
-    sources = ClusterSources(node.cache, membership, collector, node.client, node.fabric)
+    sources = ClusterContext(node.cache, membership, collector, node.client, node.fabric)
     query_service = QueryService(cluster_engine(sources, node.queries))
     if node.queries.processes is not None:
         node.tasks.spawn(TaskKind.BACKGROUND, "query processes", node.queries.processes.run())
     collector.start(node.tasks)
     controller.start(node.tasks)
     retirements = RetirementService(node.cache, node.client, log.bifrost, node.fabric, membership)
-    return AdminParts(controller, cluster_ctrl, sources, query_service, retirements)
+    return AdminComponents(controller, cluster_ctrl, sources, query_service, retirements)

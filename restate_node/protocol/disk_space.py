@@ -9,8 +9,9 @@ new work earlier. It also keeps a reserved file, and deletes it to finish the wo
 
 Between these limits nothing changes. Otherwise a node at the limit would switch with every call.
 
-Driven by `node.disk_watch`. Each node reports its state by gossip (`protocol.gossip.detector`). So
-`cluster.partition_client` can check on every ingress which partitions accept no new work.
+Driven by `node.disk_space_monitor`. Each node reports its state by gossip
+(`protocol.gossip.detector`). So `cluster.partition_client` can check on every ingress which
+partitions accept no new work.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
 Without conditions, snapshots are taken only on request of an operator. If there is no snapshot yet,
 the interval does not matter. A snapshot is never due if it would contain nothing new.
 
-Driven by `roles.worker.snapshots.taking`, once a second on leaders that have caught up.
+Driven by `roles.worker.snapshots.snapshotter`, once a second on leaders that have caught up.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ the log still has the records that follow it. Followers come first, because a tr
 processor time, and leaders serve calls. While replicas differ, any of them may be the wrong one, so
 only an operator can make one a source.
 
-Driven by `roles.worker.snapshots.peers`.
+Driven by `roles.worker.snapshots.checkpoint_client`.
 """
 
 from __future__ import annotations

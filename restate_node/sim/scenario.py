@@ -20,7 +20,7 @@ from typing import Final
 from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import buffered_rows, replay, store_cleanup
 from restate_node.roles.worker.snapshots import exports
-from restate_node.roles.worker.snapshots import taking as snapshots
+from restate_node.roles.worker.snapshots import snapshotter as snapshots
 from restate_node.runtime.simulated.patching import Patch, replaced
 from restate_node.sim.load import Load
 from restate_node.types.options.choices import DurabilityMode

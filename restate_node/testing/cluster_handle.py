@@ -24,7 +24,7 @@ from typing import Final, get_args
 
 from restate_node.node.node import Node
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
-from restate_node.roles.admin.registry import Registration, RegistryRefused, SchemaRegistry
+from restate_node.roles.admin.registry import Registration, RegistryError, SchemaRegistry
 from restate_node.runtime import python_sdk
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.simulated.hosts import Incarnation
@@ -439,7 +439,7 @@ class Cluster(Client):
         wanted = Registration(address=DeploymentAddress(uri, use_http_11, {}), force=True)
         try:
             registered = await self._ask(lambda node: _registry(node).register(wanted))
-        except (DiscoveryFailed, RegistryRefused) as error:
+        except (DiscoveryFailed, RegistryError) as error:
             raise NotRegistered(str(error)) from None
         await self._everybody_knows(registered.schema.version)
 

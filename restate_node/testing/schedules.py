@@ -11,7 +11,7 @@ import msgspec
 
 from restate_node.node.node import Node
 from restate_node.node.schedules import schedule_control
-from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
+from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.testing.errors import NotFound, NotPossible
 from restate_node.types.execution.schedule_models import (
     NewSchedule,
@@ -84,7 +84,7 @@ class ScheduleClient:
 
         try:
             return await self._ask_node(on_node)
-        except ScheduleRefused as refused:
+        except ScheduleError as refused:
             error = NotFound if refused.status is HTTPStatus.NOT_FOUND else NotPossible
             raise error(str(refused)) from None
 

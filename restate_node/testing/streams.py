@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from restate_node.application.streams.carriers import run_on
 from restate_node.node.node import Node
-from restate_node.roles.http_ingress.answers import Refused, refusal
+from restate_node.roles.http_ingress.responses import IngressError, refusal
 from restate_node.roles.http_ingress.stream_writes import submit_write
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.types.execution.invocations import parse_id_text
@@ -25,7 +25,7 @@ async def write_at(node: Node, path: str, body: bytes) -> LinkResponse:
     *_, invocation, secret = path.split("/")
     try:
         answer = await submit_write(node.parts.calls, parse_id_text(invocation), secret, body)
-    except Refused as refused:
+    except IngressError as refused:
         answer = refusal(refused)
     return LinkResponse(answer.status, answer.body)
 

@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias
 
 from restate_node.protocol.invocation.retry import RetryPolicy
 from restate_node.roles.worker.invoker.run import InvocationRun
-from restate_node.roles.worker.leader.timers import Timers
+from restate_node.roles.worker.leader.timers import TimerService
 from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
 from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.types.execution.attempts import ErrorCode
@@ -31,7 +31,7 @@ FAILURES_MAX: Final = 100
 MODEST_ATTEMPTS_MAX: Final = 1000
 """A policy that allows no more attempts than this runs to its end."""
 
-Watched: TypeAlias = Timers | InvocationRun
+Watched: TypeAlias = TimerService | InvocationRun
 Drive: TypeAlias = Callable[[Any], Coroutine[Any, Any, None]]
 
 
@@ -49,7 +49,7 @@ class Waits:
     def substitutions(self) -> list[Patch]:
         """The replacements. They must be active before the first node starts."""
         return [
-            Patch(Timers, "run", self._watch),
+            Patch(TimerService, "run", self._watch),
             Patch(InvocationRun, "drive", self._watch),
             around(InvocationRun, "_policy", self._note_policy),
         ]
@@ -75,7 +75,7 @@ class Waits:
             if due is None or due > now_ms:
                 continue
             match watched:
-                case Timers():
+                case TimerService():
                     watched.set(0)
                 case InvocationRun():
                     watched.go_on()
@@ -123,7 +123,7 @@ def failed_too_often(count: int) -> str:
 
 def _due_ms(watched: Watched) -> int | None:
     match watched:
-        case Timers():
+        case TimerService():
             return watched.next_ms
         case InvocationRun():
             return None if watched.attempt is not None else watched.next_retry_ms
@@ -132,4 +132,4 @@ def _due_ms(watched: Watched) -> int | None:
 def _is_late(watched: Watched, now_ms: int) -> bool:
     due_ms = _due_ms(watched)
     is_due = due_ms is not None and due_ms <= now_ms
-    return is_due or (isinstance(watched, Timers) and watched.is_late)
+    return is_due or (isinstance(watched, TimerService) and watched.is_late)

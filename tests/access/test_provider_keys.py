@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.node.reloading import provider_keys
+from restate_node.node.reloading import jwks_refresher
+from restate_node.node.reloading.jwks_refresher import JwksRefresher
 from restate_node.node.reloading.live_settings import LiveSettings
-from restate_node.node.reloading.provider_keys import ProviderKeys
 from restate_node.protocol.access.principals import Principal
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.real.clock import RealClock
@@ -122,7 +122,7 @@ async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a key set without the key ends its tokens, and a failure does not. How: one request
     for each answer, with a token that was verified before.
     """
-    monkeypatch.setattr(provider_keys, "TIMEOUT_S", 1.0)
+    monkeypatch.setattr(jwks_refresher, "TIMEOUT_S", 1.0)
     answers: list[bytes] = []
     async with server(lambda _: answers[-1]) as url:
         jwt = JwtOptions(jwks_url=url, issuer=ISSUER, audience=AUDIENCE)
@@ -137,7 +137,7 @@ async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:
             (answer(key_set(Signer("short", "RS256", 1024))), False),
         ):
             answers.append(said)
-            await (keys := ProviderKeys(live))._refresh(jwt)
+            await (keys := JwksRefresher(live))._refresh(jwt)
             facts = keys.facts()
             assert facts is None if said == answer() else facts and facts.has_keys is is_accepted
             assert isinstance(live.gates.admin.identify(token), Principal) is is_accepted

@@ -14,8 +14,8 @@ import grpc
 import pytest
 
 from restate_node.node.serving.admin_api import admin_api, admin_api_with_page
-from restate_node.roles.admin.rest.paths import AdminPath
-from restate_node.roles.http_ingress.paths import HealthPath, RequestPath, StreamAddressPath
+from restate_node.roles.admin.rest.routes import AdminRoute
+from restate_node.roles.http_ingress.paths import HealthPath, RequestPath, SignedStreamPath
 from restate_node.runtime.services import HttpVersion
 from restate_node.types.execution.invocations import parse_id_text
 from restate_node.wire.awakeable_ids import awakeable_id
@@ -81,9 +81,9 @@ READING = re.compile(
 
 
 @cache
-def admin_paths() -> dict[str, AdminPath]:
+def admin_paths() -> dict[str, AdminRoute]:
     """All routes of the admin port, from the applications of a simulated node."""
-    found: list[AdminPath] = []
+    found: list[AdminRoute] = []
 
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1")
@@ -105,9 +105,9 @@ def test_each_route_declares_its_role() -> None:
         one for one, role in roles.items() if role == "read" and not READING.fullmatch(one)
     ] == []
     without_role = [kind for kind in get_args(RequestPath) if kind.role is None]
-    assert without_role == [StreamAddressPath, HealthPath]
+    assert without_role == [SignedStreamPath, HealthPath]
     with pytest.raises(TypeError, match="role"):
-        AdminPath("GET", "/new", headers, "Without a role")  # type: ignore[call-arg]
+        AdminRoute("GET", "/new", headers, "Without a role")  # type: ignore[call-arg]
 
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["one member", "two members"])

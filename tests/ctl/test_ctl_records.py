@@ -15,7 +15,7 @@ from restate_node.ctl.client import log_pages
 from restate_node.ctl.output.record_rows import RecordDocuments, record_line
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
-from restate_node.roles.admin.grpc import log_reading
+from restate_node.roles.admin.grpc import log_read_service
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
@@ -37,7 +37,7 @@ def patch(key: str = "k", value: bytes = SECRET) -> bytes:
 
 
 def stretch(first: int, *records: bytes) -> LogStretch:
-    return log_reading.stretch_of(RecordRun(Lsn(first), pack(records)), last=1000)
+    return log_read_service.stretch_of(RecordRun(Lsn(first), pack(records)), last=1000)
 
 
 def serving(*answers: LogStretch | Refusal, tail: int = 100) -> Operable:
@@ -98,7 +98,7 @@ def test_each_command_is_shown_without_its_bytes(kind: type[msgspec.Struct]) -> 
 def test_gaps_and_unreadable_records_stop_nothing(ctl: Ctl) -> None:
     """Goal: each LSN is accounted for. How: a gap, damage, a newer format, and too large a one."""
     answers = (
-        log_reading.stretch_of(TrimGap(Lsn(1), Lsn(60)), last=1000),
+        log_read_service.stretch_of(TrimGap(Lsn(1), Lsn(60)), last=1000),
         stretch(61, b"\x01\xc1" + SECRET, b"\x09new", patch()),
         LogStretch(first_lsn=64, last_lsn=64, omitted_bytes=2**27),
         LogStretch(first_lsn=65, last_lsn=66, body=pack([patch()]).body + b"\xff"),
@@ -195,8 +195,8 @@ def test_refusals(arguments: str, code: int, said: str, ctl: Ctl) -> None:
 def test_a_node_bounds_its_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a stretch ends with the range, and too large a batch goes record by record."""
     run = RecordRun(Lsn(5), pack([b"a" * 10, b"b" * 10, b"c" * 10]))
-    assert log_reading.stretch_of(run, 6).body == pack([b"a" * 10, b"b" * 10]).body
-    assert log_reading.stretch_of(TrimGap(Lsn(5), Lsn(9)), 6).last_lsn == 6
-    monkeypatch.setattr(log_reading, "BATCH_BYTES_MAX", 20)
-    assert log_reading.stretch_of(run, 9) == stretch(5, b"a" * 10)
+    assert log_read_service.stretch_of(run, 6).body == pack([b"a" * 10, b"b" * 10]).body
+    assert log_read_service.stretch_of(TrimGap(Lsn(5), Lsn(9)), 6).last_lsn == 6
+    monkeypatch.setattr(log_read_service, "BATCH_BYTES_MAX", 20)
+    assert log_read_service.stretch_of(run, 9) == stretch(5, b"a" * 10)
     assert stretch(5, bytes(30)) == LogStretch(first_lsn=5, last_lsn=5, omitted_bytes=34)

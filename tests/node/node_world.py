@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
-from restate_node.node.config.resolution import NOTHING_INFERRED, Inferred, resolve
+from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions, resolve
 from restate_node.node.node import Node
 from restate_node.node.ports import Ports
 from restate_node.runtime.simulated.disk import SimDisk
@@ -34,7 +34,9 @@ class NodeWorld(SimWorld):
         """The address that leads to a host behind NAT."""
         self._lives: dict[str, Incarnation] = {}
 
-    def start(self, name: str, inferred: Inferred = NOTHING_INFERRED, **changes: Any) -> None:
+    def start(
+        self, name: str, inferred: InferredOptions = NOTHING_INFERRED, **changes: Any
+    ) -> None:
         """Start a process of that node. Its outcome is recorded in `causes` or `errors`."""
         life = self._lives[name] = self.loop.boot(name)
         self.causes.pop(name, None)
@@ -62,7 +64,7 @@ class NodeWorld(SimWorld):
         return modes.count(DetailedRunMode.LEADER)
 
     async def _live(
-        self, name: str, life: Incarnation, options: NodeOptions, inferred: Inferred
+        self, name: str, life: Incarnation, options: NodeOptions, inferred: InferredOptions
     ) -> None:
         address = self.published.get(name, f"http://{name}:5122/")
         ports = Ports(

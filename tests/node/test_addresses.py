@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.node.config.loading import load_config
-from restate_node.node.config.resolution import Inferred
+from restate_node.node.config.resolution import InferredOptions
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.nodes import MetadataServerState, Role
 from restate_node.types.options.metadata_client import MetadataClientOptions
@@ -18,7 +18,7 @@ from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
 
 ALL = "admin fabric ingress"
-AUTOMATIC = Inferred(frozenset(ALL.split()))
+AUTOMATIC = InferredOptions(frozenset(ALL.split()))
 LOOPBACK = "http://127.0.0.1:5122/"
 NAMED = 'advertised-address = "http://n1:5122"\n'
 
@@ -99,12 +99,12 @@ def test_a_stored_name_serves_only_a_single_host() -> None:
         world.start("node-1")
         await world.ready("node-1")
         world.kill("node-1")
-        world.start("node-1", Inferred(is_name_stored=True))
+        world.start("node-1", InferredOptions(is_name_stored=True))
         await world.ready("node-1")
         world.start("node-2")
         await until(lambda: len(_voters(world)) == 2)
         world.kill("node-1")
-        world.start("node-1", Inferred(is_name_stored=True))
+        world.start("node-1", InferredOptions(is_name_stored=True))
         await until(lambda: "node-1" in world.causes)
         assert 'set node-name = "node-1"' in str(world.causes["node-1"].error)
         server = world.nodes["node-1"].metadata_server
@@ -130,9 +130,9 @@ def test_a_stored_name_serves_a_single_host_behind_nat() -> None:
         await world.ready("node-1")
         world.kill("node-1")
         world.medium("clone").restore(world.medium("node-1").copy())
-        start("node-1", Inferred(is_name_stored=True))
+        start("node-1", InferredOptions(is_name_stored=True))
         await world.ready("node-1")
-        start("clone", Inferred(is_name_stored=True))
+        start("clone", InferredOptions(is_name_stored=True))
         await until(lambda: world.causes)
         assert "node-name" in str(world.causes["clone"].error)
 

@@ -12,7 +12,7 @@ import pytest
 
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.roles.worker.backup import record_files
-from restate_node.roles.worker.backup.archive import History
+from restate_node.roles.worker.backup.archive import ClusterArchive
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.control_plane import BackupSvc
 from restate_node.runtime.simulated.hosts import CrashKind
@@ -153,7 +153,7 @@ async def test_files_of_a_round_travel_side_by_side(case: Case) -> None:
         now_ms = await case.transfer(case.old, is_uploaded=False)
     uploader, began_ms = case.old.agent.uploader, case.clock.unix_ms()
     with substituted(
-        [replaced(record_files, "FILE_BYTES", 1), around(History, "write_file", slowly)]
+        [replaced(record_files, "FILE_BYTES", 1), around(ClusterArchive, "write_file", slowly)]
     ):
         increment = await case.old.ask("n1", lambda _: uploader.upload_all())
     assert len(increment.files) >= 6

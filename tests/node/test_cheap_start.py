@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 from restate_node.node.config.sources import merged
-from restate_node.node.serving.edges import METHODS_MODULE
+from restate_node.node.serving.control_endpoints import METHODS_MODULE
 
 
 def holds(program: str) -> bool:

@@ -13,8 +13,8 @@ from restate_node.protocol.comparison import row_hashes
 from restate_node.protocol.comparison.key_formatting import key_text
 from restate_node.protocol.comparison.verdict import KEYS_MAX, ComparisonResult, ComparisonStatus
 from restate_node.protocol.partition.rows import tables
-from restate_node.roles.worker.comparison import copies
-from restate_node.roles.worker.replica.errors import RebuildOrder
+from restate_node.roles.worker.comparison import checkpoints
+from restate_node.roles.worker.replica.errors import RebuildRequested
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.options.worker import WorkerOptions
@@ -68,7 +68,7 @@ async def compare(world: NodeWorld) -> ComparisonResult:
     return await world.run(leader(world), processor(world, leader(world)).compare())
 
 
-async def rebuild(world: NodeWorld, name: str, source: str | None = None) -> RebuildOrder:
+async def rebuild(world: NodeWorld, name: str, source: str | None = None) -> RebuildRequested:
     chosen = None if source is None else number(world, source)
     order = await world.run(name, processor(world, name).rebuild(chosen))
     await until(lambda: order.is_done or order.failure is not None)
@@ -231,7 +231,7 @@ def test_copies_are_deleted_when_the_leader_falls_silent(monkeypatch) -> None:
 
     async def scenario(world: NodeWorld) -> None:
         await three(world)
-        monkeypatch.setattr(copies.RowCopies, "close", lambda *_: None)
+        monkeypatch.setattr(checkpoints.RowCheckpoints, "close", lambda *_: None)
         await compare(world)
         assert leftovers(world)
         await until(lambda: not leftovers(world))

@@ -11,7 +11,7 @@ import pytest
 
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.resolution import settle_retries
-from restate_node.node.config.text import toml_text
+from restate_node.node.config.toml_dump import toml_text
 from restate_node.types.log.replication import LocationScope, ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.auth import NetworkOptions

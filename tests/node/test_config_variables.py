@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from restate_node.node.config.environment import structured
 from restate_node.node.config.loading import load_config
-from restate_node.node.config.variables import structured
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.options.settings import walk
 

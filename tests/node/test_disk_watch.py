@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from restate_node.node.disk_watch import POLL_S, RESERVED_FILE, DiskWatch
+from restate_node.node.disk_space_monitor import POLL_S, RESERVED_FILE, DiskSpaceMonitor
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.types.log.replication import ReplicationProperty
@@ -20,7 +20,7 @@ def test_the_reserved_file_is_given_back_and_made_again() -> None:
     async def scenario(world: NodeWorld) -> None:
         medium = world.medium("node-1")
         disk = SimDisk(medium, world.loop.boot("node-1"))
-        watch = DiskWatch(disk, SimClock(world.loop))
+        watch = DiskSpaceMonitor(disk, SimClock(world.loop))
         watching = asyncio.create_task(watch.run())
         await until(lambda: disk.exists(RESERVED_FILE))
         assert watch.no_room() is None
@@ -34,7 +34,9 @@ def test_the_reserved_file_is_given_back_and_made_again() -> None:
         medium.capacity_bytes = 3 * reserved_bytes
         await until(lambda: disk.exists(RESERVED_FILE))
         assert watch.has_room
-        assert DiskWatch(disk, SimClock(world.loop)).has_room and not disk.exists(RESERVED_FILE)
+        assert DiskSpaceMonitor(disk, SimClock(world.loop)).has_room and not disk.exists(
+            RESERVED_FILE
+        )
         watching.cancel()
 
     run(scenario)
@@ -47,7 +49,7 @@ def test_new_work_does_not_wait_for_the_next_look() -> None:
 
     async def scenario(world: NodeWorld) -> None:
         medium = world.medium("node-1")
-        watch = DiskWatch(SimDisk(medium, world.loop.boot("node-1")), SimClock(world.loop))
+        watch = DiskSpaceMonitor(SimDisk(medium, world.loop.boot("node-1")), SimClock(world.loop))
         assert watch.no_room() is None
         medium.capacity_bytes = 1
         await asyncio.sleep(POLL_S / 10)

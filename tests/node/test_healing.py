@@ -15,7 +15,7 @@ from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import replay
-from restate_node.roles.worker.snapshots import offers
+from restate_node.roles.worker.snapshots import checkpoint_server
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.simulated import disk
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
@@ -148,13 +148,13 @@ def test_a_transfer_survives_the_death_of_either_side(victim: str, monkeypatch) 
 
 def test_a_changed_piece_is_not_taken(monkeypatch) -> None:
     """Goal: the SHA-256 decides. How: the first piece changes after it was hashed."""
-    next_piece = offers._next_piece
+    next_piece = checkpoint_server._next_piece
 
     def changed(*arguments: Any) -> CheckpointPiece:
-        monkeypatch.setattr(offers, "_next_piece", next_piece)
+        monkeypatch.setattr(checkpoint_server, "_next_piece", next_piece)
         return CheckpointPiece(next_piece(*arguments).data[::-1])
 
-    monkeypatch.setattr(offers, "_next_piece", changed)
+    monkeypatch.setattr(checkpoint_server, "_next_piece", changed)
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1)

@@ -10,8 +10,8 @@ import pytest
 
 from restate_node.node.config.loading import ConfigError
 from restate_node.node.local_cluster import (
-    Child,
     LocalNode,
+    NodeProcess,
     ending,
     local_nodes,
     start,
@@ -52,7 +52,7 @@ def test_one_ends_and_the_others_go_on(tmp_path: Path) -> None:
     children = start([member(tmp_path, "a", refuses), member(tmp_path, "b", PAUSES)])
     said: list[str] = []
 
-    def ended(child: Child) -> None:
+    def ended(child: NodeProcess) -> None:
         said.append(ending(child).splitlines()[0].replace(str(tmp_path), "logs"))
         children[1].process.kill()
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from restate_node.node.serving.node_rows import OwnRows
+from restate_node.node.serving.node_rows import LocalRowReader
 from restate_node.roles.log_server.loglet_worker import LogletWorker
 from restate_node.types.cluster_tables import NODE_TABLES
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, SegmentIndex, loglet_id
@@ -26,7 +26,7 @@ def options(**snapshots: Any) -> NodeOptions:
     return replace(plain, worker=worker)
 
 
-def ask(own: OwnRows, table: str) -> msgspec.Struct | RpcFailure:
+def ask(own: LocalRowReader, table: str) -> msgspec.Struct | RpcFailure:
     answers: list[msgspec.Struct | RpcFailure] = []
     own.answer(PEER, ReadNodeRows(table), answers.append)
     (answer,) = answers
@@ -36,7 +36,7 @@ def ask(own: OwnRows, table: str) -> msgspec.Struct | RpcFailure:
 def test_configuration_is_reported_without_its_secrets() -> None:
     """Goal: the rows show the effective configuration, without secrets. How: a secret key."""
     given = options(aws_secret_access_key="do not tell", aws_access_key_id="AKIA1")
-    answer = ask(OwnRows(ME, lambda: given, bifrost=None, log_server=None), "config")  # type: ignore[arg-type]
+    answer = ask(LocalRowReader(ME, lambda: given, bifrost=None, log_server=None), "config")  # type: ignore[arg-type]
     assert isinstance(answer, NodeRows)
     assert {tuple(row[:2]) for row in answer.rows} == {("N1", "N1:2")}
     values = {row[2]: row[3] for row in answer.rows}
@@ -49,7 +49,7 @@ def test_configuration_is_reported_without_its_secrets() -> None:
 
 def test_a_node_can_hide_its_configuration() -> None:
     """Goal: `disable-config-sql-table` is obeyed for every query. How: ask such a node."""
-    own = OwnRows(
+    own = LocalRowReader(
         ME, lambda: NodeOptions(disable_config_sql_table=True), bifrost=None, log_server=None
     )  # type: ignore[arg-type]
     assert ask(own, "config") == NodeRows([])
@@ -80,7 +80,7 @@ class Loaded:
 
 def test_loglets_are_reported() -> None:
     """Goal: an operator sees what a log server promises. How: one that is sealed; none."""
-    own = OwnRows(ME, lambda: NodeOptions(), bifrost=None, log_server=Loaded())  # type: ignore[arg-type]
+    own = LocalRowReader(ME, lambda: NodeOptions(), bifrost=None, log_server=Loaded())  # type: ignore[arg-type]
     answer = ask(own, "loglet_workers")
     assert isinstance(answer, NodeRows)
     table = NODE_TABLES["loglet_workers"]
@@ -92,12 +92,12 @@ def test_loglets_are_reported() -> None:
         "seal_enqueued": False, "accepting_writes": False, "pending_seals": 0,
         "pending_tail_waiters": 0, "last_request_at": None,
     }  # fmt: skip
-    nothing = OwnRows(ME, lambda: NodeOptions(), bifrost=None, log_server=None)  # type: ignore[arg-type]
+    nothing = LocalRowReader(ME, lambda: NodeOptions(), bifrost=None, log_server=None)  # type: ignore[arg-type]
     assert ask(nothing, "loglet_workers") == NodeRows([])
 
 
 def test_unknown_tables_are_refused() -> None:
     """Goal: a node of an older release is named in the answer. How: a table of the future."""
-    own = OwnRows(ME, lambda: NodeOptions(), bifrost=None, log_server=None)  # type: ignore[arg-type]
+    own = LocalRowReader(ME, lambda: NodeOptions(), bifrost=None, log_server=None)  # type: ignore[arg-type]
     answer = ask(own, "gossip")
     assert isinstance(answer, RpcFailure) and answer.code is RpcCode.NOT_READY

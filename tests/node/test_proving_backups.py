@@ -12,7 +12,7 @@ import pytest
 
 from restate_node.fabric.router import Router
 from restate_node.protocol.backup import restore_time
-from restate_node.roles.worker.backup import workshop
+from restate_node.roles.worker.backup import workspace
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.control_plane import BackupSvc
 from restate_node.roles.worker.replica.buffered_rows import FAMILY
@@ -155,7 +155,7 @@ async def test_a_drill_compares_with_the_cluster(case: Case) -> None:
     assert not [path for path in (*medium.files, *medium.stores) if "verification" in path]
     busy.cancel()
     with (
-        substituted([replaced(workshop, "room_needed", lambda *_, **__: 2**60)]),
+        substituted([replaced(workspace, "room_needed", lambda *_, **__: 2**60)]),
         pytest.raises(GrpcError, match="MiB free: make space"),
     ):
         await ordered(case.old, BackupSvc.drill_backup, DrillResult)

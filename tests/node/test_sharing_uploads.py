@@ -9,9 +9,9 @@ from dataclasses import replace
 from itertools import pairwise
 from math import inf
 
-from restate_node.roles.worker.backup import record_files, sharing
+from restate_node.roles.worker.backup import distributed_upload, record_files
 from restate_node.roles.worker.backup.agent import BackupAgent
-from restate_node.roles.worker.backup.archive import History
+from restate_node.roles.worker.backup.archive import ClusterArchive
 from restate_node.roles.worker.backup.record_files import RecordFiles
 from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.runtime.ports import ObjectStoreDenied
@@ -28,7 +28,7 @@ from tests.node.test_backing_up import NEWEST, RARELY, Case, simulated
 HOSTS = ("n1", "n2", "n3")
 ON_DEMAND = replace(RARELY, upload_interval_ms=86_400_000)
 TINY = (
-    replaced(sharing, "ALONE_BYTES_MAX", 100),
+    replaced(distributed_upload, "ALONE_BYTES_MAX", 100),
     replaced(record_files, "READ_BYTES_MAX", 100),
     replaced(record_files, "FILE_BYTES", 1000),
 )
@@ -136,7 +136,7 @@ def on_three_nodes(scenario: Callable[[Cluster], Awaitable[None]]) -> Callable[[
 @on_three_nodes
 async def test_only_large_rounds_are_shared(cluster: Cluster) -> None:
     """Goal: all leaders write then, and leave nothing else. A backlog takes several increments."""
-    assert await cluster.round(replaced(sharing, "ALONE_BYTES_MAX", 10**6)) == {"n1"}
+    assert await cluster.round(replaced(distributed_upload, "ALONE_BYTES_MAX", 10**6)) == {"n1"}
     assert await cluster.round() == set(HOSTS)
     count = len(cluster.increments())
     await cluster.round(replaced(record_files, "NODE_BYTES_MAX", 1000))
@@ -152,7 +152,7 @@ async def test_a_leader_of_an_earlier_release_or_without_access(cluster: Cluster
         raise ObjectStoreDenied("no credentials")
 
     cluster.agent("n3").context.fabric.router.forget(UploadRecords)
-    assert await cluster.round(at("n2", History, "write_file", deny)) == {"n1"}
+    assert await cluster.round(at("n2", ClusterArchive, "write_file", deny)) == {"n1"}
     assert cluster.case.has_logged("no credentials") and cluster.case.has_logged("unknown method")
     assert await cluster.round() == {"n1"}
     await asyncio.sleep(10)
@@ -180,13 +180,13 @@ async def test_slow_leaders(cluster: Cluster) -> None:
     neither.
     """
     changes = (
-        at("n2", RecordFiles, "flush", lambda: asyncio.sleep(sharing.READING_S_MAX)),
-        at("n3", History, "write_file", lambda: asyncio.sleep(3600)),
+        at("n2", RecordFiles, "flush", lambda: asyncio.sleep(distributed_upload.READING_S_MAX)),
+        at("n3", ClusterArchive, "write_file", lambda: asyncio.sleep(3600)),
         replaced(record_files, "FILE_BYTES", 1),
-        replaced(sharing, "ALONE_BYTES_MAX", 1500),
+        replaced(distributed_upload, "ALONE_BYTES_MAX", 1500),
     )
     assert await cluster.round(*changes) == {"n1", "n2"}
-    assert cluster.took_s < sharing.SHARE_S_MAX + 3
+    assert cluster.took_s < distributed_upload.SHARE_S_MAX + 3
     assert await cluster.round(*changes) == {"n1"} and cluster.took_s < 3
 
 
@@ -198,8 +198,8 @@ async def test_a_leader_dies_during_its_upload(cluster: Cluster) -> None:
         cluster.world.later(0, lambda: cluster.world.crash("n2", CrashKind.POWER_LOST))
         await asyncio.sleep(1)
 
-    assert await cluster.round(at("n2", History, "write_file", die)) == {"n1", "n3"}
-    assert cluster.took_s < sharing.SHARE_S_MAX and cluster.case.has_logged(TAKES_OVER)
+    assert await cluster.round(at("n2", ClusterArchive, "write_file", die)) == {"n1", "n3"}
+    assert cluster.took_s < distributed_upload.SHARE_S_MAX and cluster.case.has_logged(TAKES_OVER)
 
 
 @on_three_nodes
@@ -207,13 +207,15 @@ async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
     """Goal: they change no named file. How: the puts of a leader arrive after the round."""
     late: dict[str, bytes] = {}
 
-    async def delay(write: Original, history: History, folder: str, file, content: bytes) -> None:
+    async def delay(
+        write: Original, history: ClusterArchive, folder: str, file, content: bytes
+    ) -> None:
         if _host() == "n2":
             late[history._key(folder, file.name)] = content
             await asyncio.sleep(3600)
         await write(history, folder, file, content)
 
-    assert await cluster.round(around(History, "write_file", delay)) == {"n1", "n3"}
+    assert await cluster.round(around(ClusterArchive, "write_file", delay)) == {"n1", "n3"}
     assert all(cluster.bucket.objects.get(key, content) == content for key, content in late.items())
     cluster.bucket.objects |= late
     assert cluster.unnamed_files() and await cluster.case.problems(cluster.site) == []

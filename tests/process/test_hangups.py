@@ -15,7 +15,7 @@ from threading import Event, Thread
 import psutil
 import pytest
 
-from restate_node.node.reloading.hangups import APART_S_MAX
+from restate_node.node.reloading.sighup import APART_S_MAX
 from tests.access.guarded_node import logged, wait_for_line
 from tests.process.node_processes import (
     NodeProcess,

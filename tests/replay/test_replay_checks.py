@@ -20,9 +20,9 @@ from restate_node.node.replays import fits, pause_misfits, replay_checks
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.roles.admin.discovery import DeploymentAddress
 from restate_node.roles.admin.replay import checks as pages
-from restate_node.roles.admin.replay import replayer, stored
-from restate_node.roles.admin.replay.checks import CheckRefused
-from restate_node.roles.admin.replay.uses import deployment_uses
+from restate_node.roles.admin.replay import invocation_reader, replayer
+from restate_node.roles.admin.replay.checks import ReplayCheckError
+from restate_node.roles.admin.replay.deployment_usage import deployment_uses
 from restate_node.runtime.services import EndpointAddress, RequestHead
 from restate_node.testing import Cluster, DoesNotFit, Invocation, NotPossible
 from restate_node.types.data_format import Format
@@ -220,7 +220,7 @@ async def test_nonsense_is_no_pass(restate: Cluster, answer: Any, detail: str) -
 @pytest.mark.restate(nodes=3)
 async def test_pages_survive_a_leader(restate: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: each invocation is counted once. How: small pages, and a node dies after one."""
-    monkeypatch.setattr(stored, "ROWS_MAX", 3)
+    monkeypatch.setattr(invocation_reader, "ROWS_MAX", 3)
     monkeypatch.setattr(pages, "PAGE_INVOCATIONS_MAX", 3)
     await orders(restate, *map(str, range(20)))
     address = DeploymentAddress((await restate.register(Shop("ends early").app)).uri, False, {})
@@ -245,7 +245,7 @@ async def test_a_move_takes_what_fits(restate: Cluster) -> None:
     made["idle"] = await restate.send("Order/idle/run", "waits")
     await asyncio.sleep(5)
     (old,) = await uses(restate)
-    with pytest.raises(CheckRefused, match="register the new code first"):
+    with pytest.raises(ReplayCheckError, match="register the new code first"):
         await move(restate, old.id)
     before = await status_of(made)
     assert before["waits"] == ("suspended", old.id)
@@ -351,11 +351,11 @@ async def test_a_journal_that_is_too_large(
     restate: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Goal: it is named, and not read. How: a lower limit."""
-    monkeypatch.setattr(stored, "JOURNAL_BYTES_MAX", 2 << 20)
+    monkeypatch.setattr(invocation_reader, "JOURNAL_BYTES_MAX", 2 << 20)
     made = await orders(restate, "large")
     (group,) = (await check(restate, Shop().app)).misfits
     assert group.misfit.cause is MismatchCause.TOO_LARGE
-    with pytest.raises(CheckRefused, match="larger than 2 MiB"):
+    with pytest.raises(ReplayCheckError, match="larger than 2 MiB"):
         await export(restate, made["large"])
 
 
@@ -373,7 +373,7 @@ async def test_older_nodes_refuse(restate: Cluster) -> None:
             checks.move(known.id, MoveInvocations()),
             checks.export(made["waits"].id),
         ):
-            with pytest.raises(CheckRefused, match=r"all nodes run 0\.4\.0"):
+            with pytest.raises(ReplayCheckError, match=r"all nodes run 0\.4\.0"):
                 await refused
 
     await on_node(restate, ask)

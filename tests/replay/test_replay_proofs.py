@@ -13,7 +13,7 @@ import restate as sdk
 from pydantic import BaseModel
 
 from restate_node.node.replays import fits, pause_misfits, replay_checks
-from restate_node.roles.admin.replay.checks import CheckRefused
+from restate_node.roles.admin.replay.checks import ReplayCheckError
 from restate_node.testing import Cluster, DoesNotFit, Invocation
 from restate_node.types.execution.replay_models import CheckPage, MoveInvocations
 from restate_node.types.execution.replays import Compatibility
@@ -262,9 +262,9 @@ async def test_a_lost_answer_keeps_the_count(restate: Cluster) -> None:
 async def test_an_unknown_name_is_refused(restate: Cluster) -> None:
     """Goal: a mistyped `skip` changes nothing. How: a check and a move."""
     old, _ = await begun(restate, app(approval))
-    with pytest.raises(CheckRefused, match="cannot skip 'Order/rum'"):
+    with pytest.raises(ReplayCheckError, match="cannot skip 'Order/rum'"):
         await check(restate, app(approval), skip=("Order/rum",))
-    with pytest.raises(CheckRefused, match="cannot skip 'order'"):
+    with pytest.raises(ReplayCheckError, match="cannot skip 'order'"):
         await move(restate, old, skip=("order",))
     assert (await uses(restate))[0].pinned == 1
 

@@ -9,7 +9,7 @@ from typing import Any, get_args, get_type_hints
 
 import pytest
 
-from restate_node.node.serving.edges import node_ctl
+from restate_node.node.serving.control_endpoints import node_ctl
 from restate_node.node.serving.grpc_table import grpc_handlers
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate

@@ -9,7 +9,7 @@ import pytest
 import restate as sdk
 
 from restate_node.protocol.cluster_format import CachedClusterFormat
-from restate_node.roles.admin.flow_control import NotUpgraded
+from restate_node.roles.admin.flow_control import UpgradeRequired
 from restate_node.testing import Cluster, HandlerFailed, NotPossible
 from restate_node.types import introspection as sql
 from restate_node.types.partition_keys import partition_key_of_scope
@@ -129,6 +129,6 @@ async def test_no_daily_rate_during_an_upgrade(
     with monkeypatch.context() as patch:
         patch.setattr(CachedClusterFormat, "__call__", staticmethod(lambda: 2))
         await restate.set_rule("s", rate=4, per="hour")
-        with pytest.raises(NotUpgraded, match="rates per day are not available"):
+        with pytest.raises(UpgradeRequired, match="rates per day are not available"):
             await restate.set_rule("s", rate=4, per="day")
     await restate.set_rule("s", rate=4, per="day")

@@ -1,5 +1,5 @@
 """The errors that the code answers with, read from its source: from calls such as
-`Refused(404, "not found")`, and from pairs such as `(409, "it is not running")` in tables.
+`IngressError(404, "not found")`, and from pairs such as `(409, "it is not running")` in tables.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ TASK_EXCEPTIONS = {
     "restate_node/runtime/simulated/services.py": "a simulated service runs outside of all nodes",
     "restate_node/bifrost/reader.py": "two waits raced in one function that ends both",
     "restate_node/node/disk_monitor.py": "a probe, which the function that times it ends",
-    "restate_node/roles/http_ingress/waiting_clients.py": "a listener ends with the wait of a call",
+    "restate_node/roles/http_ingress/pending_requests.py": "a listener ends with the wait of a call",
     "restate_node/testing/machines.py": "the lives of nodes themselves, on an ordinary loop",
     "restate_node/testing/threads.py": "a job of anyio, for which its caller waits",
     "restate_node/ctl/client/connection.py": "a command asks all nodes at once, and then ends",

@@ -17,12 +17,12 @@ from restate_node.node.marker import MarkerError
 from restate_node.protocol.joining import JoinRefused
 from restate_node.protocol.log.storage_start import RefuseStart
 from restate_node.protocol.schema_registration import RegistrationRejection
-from restate_node.roles.admin.rest.exchange import RequestRefused
+from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.roles.admin.sql.errors import QueryFailed, TooManyQueries
-from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import BadPath
+from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.roles.log_server.start import CannotStart
-from restate_node.roles.metadata_server.participant import WrongStorage
+from restate_node.roles.metadata_server.participant import StorageMismatchError
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.real.services.identity import IdentityKeyError
 from restate_node.runtime.real.sockets.certificates import CertificateError
@@ -37,9 +37,9 @@ HTTP, START = PAGE.split("\n## Start errors\n")
 CODE: Final = re.compile(r"\b(?:RT|META)[0-9]{4}\b")
 ADMIN: Final = ("restate_node/roles/admin/", "restate_node/protocol/schema_registration.py")
 MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
-    ("restate_node/roles/http_ingress/",): (HTTP, (Refused, BadPath)),
+    ("restate_node/roles/http_ingress/",): (HTTP, (IngressError, BadPath)),
     ("restate_node/types/execution/scopes.py",): (HTTP, (BadScope,)),
-    ADMIN: (HTTP, (RequestRefused, RegistrationRejection, TooManyQueries, QueryFailed)),
+    ADMIN: (HTTP, (ApiError, RegistrationRejection, TooManyQueries, QueryFailed)),
     ("restate_node/",): (
         START,
         (
@@ -55,7 +55,7 @@ MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
             UnsupportedFormat,
             RefuseStart,
             NodeSupersededError,
-            WrongStorage,
+            StorageMismatchError,
         ),
     ),
 }

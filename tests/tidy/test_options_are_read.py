@@ -33,7 +33,7 @@ LIVE_READERS = {
     "runtime/real/sockets/certificates.py": ("tls.",),
     "types/execution/schema.py": ("default-", "worker.invoker.inactivity", "worker.invoker.abort"),
     # They read the live value at each use, and their waits end when it changes, or within seconds.
-    "node/bare_node.py": ("workers.overflow",),
+    "node/base_node.py": ("workers.overflow",),
     "node/linking/apis.py": ("ingress.concurrent-api-requests-limit",),
     "node/releases.py": ("workers.move-after",),
     "roles/admin/rest/views.py": ("default-retry-policy.",),
@@ -41,7 +41,7 @@ LIVE_READERS = {
     "roles/worker/backup/": ("backup.",),
     "protocol/backup/scheduling.py": ("backup.",),
     "roles/worker/leader/log_trimmer.py": ("worker.snapshots.", "worker.trim-delay-interval"),
-    "roles/worker/snapshots/taking.py": ("worker.snapshots.",),
+    "roles/worker/snapshots/snapshotter.py": ("worker.snapshots.",),
     # Each reload runs them, or builds them again.
     "node/reloading/": ("",),
     "protocol/access/": ("auth.",),
@@ -67,7 +67,7 @@ def fields_of(options: Any, path: str = "") -> Iterator[tuple[str, tuple[str, st
 @cache
 def reads() -> dict[str, set[tuple[str, str]]]:
     """For each file, class and field of each read that has an effect."""
-    sources = [one for one in of_package() if "ptions" in one.text or "BareNode" in one.text]
+    sources = [one for one in of_package() if "ptions" in one.text or "BaseNode" in one.text]
     found = typed_reads(sources)
     return {
         path: places

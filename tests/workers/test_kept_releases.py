@@ -17,7 +17,7 @@ from restate_node.node.serving.metrics import _NodeCollector
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.protocol.schema_registration import RegistrationResult, with_deployment
 from restate_node.protocol.workers.releases import application_named, unchecked_services
-from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
+from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.types.execution.replays import CHECK_HEADER
 from restate_node.types.options.invoker import InvokerOptions
@@ -122,7 +122,7 @@ class Shop:
 
     async def why(self, invocation: str) -> Any:
         name, node = next(iter(self.world.nodes.items()))
-        reasons = InvocationReasons(node.parts.calls, node.cache.schema)
+        reasons = InvocationExplainer(node.parts.calls, node.cache.schema)
         asked = reasons.explain_invocation(ExplainInvocationRequest(id=invocation))
         return (await self.world.run(name, asked)).chain[0]
 

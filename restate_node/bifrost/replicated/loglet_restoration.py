@@ -102,7 +102,7 @@ class LogletRestoration:
         return LogletWork(work.log, work.base_lsn, work.params, tail)
 
     async def run(self) -> LogletOffset:
-        """Restore the loglet. Returns the highest trim point of its peers. Raises Refused,
+        """Restore the loglet. Returns the highest trim point of its peers. Raises IngressError,
         TargetFailed.
         """
         position, attempts = OLDEST_OFFSET, 0
@@ -123,7 +123,7 @@ class LogletRestoration:
 
     async def _advance(self, position: LogletOffset) -> LogletOffset:
         """Restore the window at `position`, and return where the next begins. Raises _Later,
-        Refused, TargetFailed.
+        IngressError, TargetFailed.
         """
         for _ in range(2):
             verdict = await self._judge(position)
@@ -154,7 +154,7 @@ class LogletRestoration:
             self._progress.plan(PlannedCopy(self._work.log, self._work.params.loglet_id, step))
 
     def _no_server_has(self, first: LogletOffset, tail: LogletOffset) -> None:
-        """Raise Refused if all peers have answered. Otherwise raise _Later, and ask all peers
+        """Raise IngressError if all peers have answered. Otherwise raise _Later, and ask all peers
         again.
         """
         where = self._where(first, tail)

@@ -24,12 +24,13 @@ from ipaddress import ip_network
 from typing import Any, cast
 
 from restate_node.node.config import restate_keys
+from restate_node.node.config.environment import CONFIG_VARIABLE, variables
 from restate_node.node.config.errors import CommandLineError, ConfigError
 from restate_node.node.config.flags import Flags, parse_flags
 from restate_node.node.config.keys import known_keys, known_tables, leaves, secret_keys, suggestion
 from restate_node.node.config.resolution import (
     NOTHING_INFERRED,
-    Inferred,
+    InferredOptions,
     automatic_addresses,
     choose_ports,
     follow_limits,
@@ -37,10 +38,9 @@ from restate_node.node.config.resolution import (
     settle_retries,
 )
 from restate_node.node.config.sources import merged
-from restate_node.node.config.text import WITHOUT_EFFECT, toml_text
+from restate_node.node.config.toml_dump import WITHOUT_EFFECT, toml_text
 from restate_node.node.config.unused_keys import matches, unused
 from restate_node.node.config.values import parse
-from restate_node.node.config.variables import CONFIG_VARIABLE, variables
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
 from restate_node.types.options.settings import (
@@ -75,7 +75,7 @@ class LoadedConfig:
     """The configuration file."""
     given: frozenset[str] = frozenset()
     """The keys that the file, a variable or a flag has set."""
-    inferred: Inferred = NOTHING_INFERRED
+    inferred: InferredOptions = NOTHING_INFERRED
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +148,7 @@ def load_config(
     shown = complete if flags.shows_secrets else without_secrets(complete)
     output = toml_text(shown, _DUMP_HEADER) if flags.dump else None
     notices = tuple(_unused(sources))
-    inferred = Inferred(automatic_addresses(options), is_name_stored=stored is not None)
+    inferred = InferredOptions(automatic_addresses(options), is_name_stored=stored is not None)
     return LoadedConfig(
         complete, warnings, notices, output, sources.path, frozenset(given), inferred
     )

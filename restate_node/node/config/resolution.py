@@ -43,16 +43,18 @@ Listener = TypeVar("Listener", NodeOptions, AdminOptions, IngressOptions)
 
 
 @dataclass(frozen=True, slots=True)
-class Inferred:
+class InferredOptions:
     """What resolved options no longer show: where the node, not an operator, chose a value."""
 
     automatic_addresses: frozenset[str] = frozenset()
-    """The ports that advertise loopback only until another machine joins (`node.own_address`)."""
+    """The ports that advertise loopback only until another machine joins
+    (`node.advertised_addresses`).
+    """
     is_name_stored: bool = False
     """The name is that of the data, and the host has another."""
 
 
-NOTHING_INFERRED: Final = Inferred()
+NOTHING_INFERRED: Final = InferredOptions()
 
 
 def automatic_addresses(options: NodeOptions) -> frozenset[str]:

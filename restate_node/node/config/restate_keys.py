@@ -73,7 +73,7 @@ MISSED: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class UnsupportedKey:
     """Why a node must not start with this key, if it has one of `values`, or any but `allowed`."""
 
     reason: str
@@ -81,27 +81,27 @@ class Refusal:
     allowed: tuple[str, ...] = ()
 
 
-_UNIX_ONLY: Final = Refusal(
+_UNIX_ONLY: Final = UnsupportedKey(
     "this node would listen on TCP all the same; write all, and bind-ip = 127.0.0.1 to be reached "
     "from this machine only",
     ("unix",),
 )
 REFUSED: Final = {
-    "metadata-client.type": Refusal(
+    "metadata-client.type": UnsupportedKey(
         "metadata is stored by the nodes with the role metadata-server; write replicated",
         allowed=("replicated", "embedded", "native", "local"),
     ),
     "listen-mode": _UNIX_ONLY,
     "admin.listen-mode": _UNIX_ONLY,
     "ingress.listen-mode": _UNIX_ONLY,
-    "networking.tls.mode": Refusal(
+    "networking.tls.mode": UnsupportedKey(
         "this section has no effect, at Restate neither; write it as [tls]",
         ("allow", "prefer", "require"),
     ),
-    "log-server.read-only": Refusal(
+    "log-server.read-only": UnsupportedKey(
         "this node would write to the log store; take the role log-server away instead", ("true",)
     ),
-    "log-server.rocksdb-wal-dir": Refusal(
+    "log-server.rocksdb-wal-dir": UnsupportedKey(
         "the write-ahead log is stored below base-dir; remove the key, and mount the volume there"
     ),
 }

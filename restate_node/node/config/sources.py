@@ -50,7 +50,7 @@ def _by_precedence(
         SettingsConfigDict,
     )
 
-    class Merge(BaseSettings):
+    class SourceMerger(BaseSettings):
         """Decides which sources there are, and their order."""
 
         model_config = SettingsConfigDict(extra="ignore")
@@ -71,7 +71,7 @@ def _by_precedence(
             )
 
     fields: dict[str, Any] = {_identifier(key): (Any, None) for key in known_keys()}
-    found = create_model("Node", __base__=Merge, **fields)().model_dump(exclude_unset=True)
+    found = create_model("Node", __base__=SourceMerger, **fields)().model_dump(exclude_unset=True)
     return {key: found[_identifier(key)] for key in known_keys() if _identifier(key) in found}
 
 

@@ -24,7 +24,7 @@ from math import ceil, isfinite
 from typing import Any, cast
 from urllib.parse import urlsplit
 
-from restate_node.node.config.variables import structured
+from restate_node.node.config.environment import structured
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation
 from restate_node.types.options.settings import HIDDEN, Setting, ValueKind

@@ -10,7 +10,7 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.fact_collection import ask_nodes
-from restate_node.node.bare_node import BareNode
+from restate_node.node.base_node import BaseNode
 from restate_node.node.diagnosing.own_facts import OwnFacts
 from restate_node.node.running_node import RunningNode
 from restate_node.protocol.diagnosis.changes import OpenFindings
@@ -32,7 +32,7 @@ FACTS_ONLY: Final = GetFacts()
 class Doctor:
     """Collects the facts of the cluster, on any node. An admin node also runs `watch`."""
 
-    def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
+    def __init__(self, node: BaseNode, running: Callable[[], RunningNode | None]) -> None:
         self.own = OwnFacts(node, running)
         self._node = node
         self._running = running

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.cluster.membership import Membership
-from restate_node.node.bare_node import BareNode
+from restate_node.node.base_node import BaseNode
 from restate_node.node.config.values import render
 from restate_node.node.running_node import RunningNode
 from restate_node.protocol.diagnosis.documents import vote_of
@@ -45,7 +45,7 @@ STALLED_WORKERS_MAX: Final = 32
 class OwnFacts:
     """Collects this node's facts for a diagnosis. `running` returns None while the node starts."""
 
-    def __init__(self, node: BareNode, running: Callable[[], RunningNode | None]) -> None:
+    def __init__(self, node: BaseNode, running: Callable[[], RunningNode | None]) -> None:
         self.security: Callable[[], SecurityFacts] = SecurityFacts
         self.mounted: Callable[[], Mapping[str, bool]] = dict
         self.rejected: Callable[[], tuple[str, ...]] = tuple

@@ -40,7 +40,7 @@ from restate_node.node.node import Node
 from restate_node.node.process import (
     CANNOT_BUILD,
     EXPECTED,
-    Hosting,
+    ProcessHooks,
     StartError,
     build_node,
     host_node,
@@ -136,7 +136,7 @@ class _Embedded:
         publish_sockets(home, sockets, resources)
         resources.callback((await accept_links(sockets / LINK_SOCKET, self._links.accept)).close)
         paths = {"fabric": sockets / FABRIC_SOCKET}
-        hosting = Hosting(
+        hosting = ProcessHooks(
             plane, security, config.addresses, paths, config.file, on_signal=ending.signalled
         )
         node.tasks.spawn(TaskKind.BOOT, "links", self._serve(node, hosting))
@@ -158,7 +158,7 @@ class _Embedded:
         for line in (*config.loaded.warnings, *complaints):
             logger.warning(line)
 
-    async def _serve(self, node: Node, hosting: Hosting) -> None:
+    async def _serve(self, node: Node, hosting: ProcessHooks) -> None:
         """Serve the links. Only this user can open one, so its requests need no token.
 
         A node that a caller has started suits no application: it lacks that one's variables.

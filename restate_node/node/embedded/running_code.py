@@ -36,7 +36,7 @@ from restate_node.protocol.workers.versions import (
     agree,
     choose,
 )
-from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
+from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.execution.schema import Deployment
@@ -49,7 +49,7 @@ from restate_node.workers.worker import GiveWay, Worker, WorkerConnection, Worke
 logger = structlog.get_logger(__name__)
 
 CODE_FILE: Final = ".versions"
-NOT_REGISTERED: Final = (RegistryRefused, MetadataError, StoreError)
+NOT_REGISTERED: Final = (RegistryError, MetadataError, StoreError)
 
 
 class _CodeFile(msgspec.Struct):

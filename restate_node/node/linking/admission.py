@@ -25,7 +25,7 @@ from restate_node.protocol.schema_registration import (
     RejectionKind,
 )
 from restate_node.protocol.workers.releases import Applicant, admit
-from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
+from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.schema import Deployment, Schema
@@ -110,7 +110,7 @@ class Admission:
         caller = self.authorize(credentials, application, services)
         try:
             await self._register(candidate, caller, self._registry.identified(found))
-        except RegistryRefused as error:
+        except RegistryError as error:
             status = NOT_NOW if error.refusal.kind is RejectionKind.BUSY else REFUSED
             raise self.refused(name, credentials, Denial(status, str(error))) from None
         except (MetadataError, CodecError) as error:
@@ -151,7 +151,7 @@ class Admission:
         with audited(change):
             try:
                 await self._registry.change(decide)
-            except RegistryRefused:
+            except RegistryError:
                 change.result = "failed"
                 raise
             change.result = "ok"

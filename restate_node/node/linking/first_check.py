@@ -21,9 +21,9 @@ from restate_node.node.replays import pause_misfits, replay_checks
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import checked, unchecked_services
 from restate_node.roles.admin.invocation_control import InvocationControl
-from restate_node.roles.admin.registry import RegistryRefused, SchemaRegistry
+from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
-from restate_node.roles.admin.replay.checks import CheckRefused, refusing
+from restate_node.roles.admin.replay.checks import ReplayCheckError, refusing
 from restate_node.runtime.tasks import TaskKind
 from restate_node.wire.storage_codec import CodecError
 from restate_node.workers.worker import Worker
@@ -72,7 +72,7 @@ class FirstChecks:
             try:
                 async with self._one_at_a_time:
                     await self._check(worker)
-            except (CheckRefused, RegistryRefused, MetadataError, CodecError) as error:
+            except (ReplayCheckError, RegistryError, MetadataError, CodecError) as error:
                 logger.warning(
                     "open invocations not checked yet", uri=worker.uri, reason=str(error)
                 )

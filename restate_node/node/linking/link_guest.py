@@ -15,7 +15,7 @@ from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX
 from restate_node.node.linking.session import Credentials, LinkSession, NotAdmitted
 from restate_node.protocol.workers.leases import SILENT_LEASE_S
 from restate_node.protocol.workers.releases import application_named, uri_of
-from restate_node.roles.admin.replay.stored import StoredInvocations
+from restate_node.roles.admin.replay.invocation_reader import InvocationReader
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.connection import PAYLOAD_BYTES_MAX, LinkConnection
 from restate_node.runtime.link.requests import respond
@@ -167,7 +167,7 @@ class LinkGuest:
         if self.worker is None and self._port.apis.refuses(scope, stream, AccessRole.READ):
             return
         node, idle_polls = self._node, 0
-        stored = StoredInvocations(node.parts.calls, node.cache.partition_table)
+        stored = InvocationReader(node.parts.calls, node.cache.partition_table)
         while idle_polls < 2 and not stream.is_over:
             await asyncio.sleep(IDLE_POLL_S)
             idle_polls, before = 0, idle_polls

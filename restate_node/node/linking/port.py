@@ -21,7 +21,7 @@ from restate_node.node.linking.apis import LinkApis
 from restate_node.node.linking.first_check import FirstChecks
 from restate_node.node.linking.session import NotAdmitted
 from restate_node.node.node import Node
-from restate_node.node.stop_times import StopTimes
+from restate_node.node.shutdown_deadlines import ShutdownDeadlines
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
@@ -129,7 +129,7 @@ class WorkersPort:
             self._is_stopping = True
             for stranger in list(self._ticks):
                 stranger.close()
-            time_s = StopTimes.of(self.node.options).requests_s
+            time_s = ShutdownDeadlines.of(self.node.options).requests_s
             if moves := [self._move(guest, time_s) for guest in self._guests]:
                 await asyncio.wait(moves)
 

@@ -8,6 +8,6 @@ from restate_node.node.imports import prepare_imports
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the first member
     prepare_imports()
-    from restate_node.node.members.program import main
+    from restate_node.node.members.child_process import main
 
     sys.exit(main())

@@ -16,10 +16,10 @@ import msgspec
 import structlog
 from structlog.typing import FilteringBoundLogger
 
-from restate_node.node.bare_node import BareNode
-from restate_node.node.members.leaving import FAILURES, Leaving
+from restate_node.node.base_node import BaseNode
+from restate_node.node.members.retirement import FAILURES, MemberRetirement
 from restate_node.node.running_node import RunningNode
-from restate_node.node.stop_times import StopTimes
+from restate_node.node.shutdown_deadlines import ShutdownDeadlines
 from restate_node.protocol.joining import why_no_members
 from restate_node.protocol.member_plan import MemberAction, MemberPlan
 from restate_node.runtime.processes import ChildProcess
@@ -61,9 +61,9 @@ class _Member:
 
     def __init__(
         self,
-        first: BareNode,
+        first: BaseNode,
         process: ChildProcess,
-        leaving: Leaving | None,
+        leaving: MemberRetirement | None,
         on_serving: Callable[[], None],
     ) -> None:
         self._first = first
@@ -95,7 +95,7 @@ class _Member:
             if retiring is not None:
                 retiring.cancel()
 
-    async def _retire(self, leaving: Leaving) -> None:
+    async def _retire(self, leaving: MemberRetirement) -> None:
         """Empty the member, then kill it: it would log its own removal as an error."""
         await leaving.empty()
         self.kill()
@@ -156,7 +156,7 @@ class MemberSupervisor:
     """The further members of a host. `start_member` takes a number, and may raise OSError."""
 
     def __init__(
-        self, first: BareNode, plan: MemberPlan, start_member: Callable[[int], ChildProcess]
+        self, first: BaseNode, plan: MemberPlan, start_member: Callable[[int], ChildProcess]
     ) -> None:
         self._first = first
         self._plan = plan
@@ -171,7 +171,7 @@ class MemberSupervisor:
         tasks = self._first.tasks
         tasks.spawn(TaskKind.INGRESS, "requests of members", self._end_requests_at_stop())
         for number in self._plan.further:
-            leaving = Leaving(self._first, running, number)
+            leaving = MemberRetirement(self._first, running, number)
             log = logger.bind(name=member_name(self._first.options.node_name, number))
             supervisor = Supervisor("member", log, self._first.ports.stream())
             keeping = supervisor.keep(partial(self._next_process, number, leaving, log))
@@ -212,7 +212,7 @@ class MemberSupervisor:
         return [one for one in self._members.values() if one.has_served and not one.has_ended]
 
     async def _next_process(
-        self, number: int, leaving: Leaving, log: FilteringBoundLogger
+        self, number: int, leaving: MemberRetirement, log: FilteringBoundLogger
     ) -> _Member | None:
         """Wait until the member should run, and start it. None if it has retired for good."""
         has_started = partial(self._has_started, number)
@@ -233,7 +233,7 @@ class MemberSupervisor:
         return self._members[number]
 
     async def _await_fate(
-        self, number: int, leaving: Leaving, log: FilteringBoundLogger
+        self, number: int, leaving: MemberRetirement, log: FilteringBoundLogger
     ) -> MemberAction:
         """Returns when the member can start, or is deleted and not wanted."""
         is_wanted, logged = number <= self._plan.wanted, None
@@ -257,7 +257,7 @@ class MemberSupervisor:
             self._has_started(number)
             await asyncio.sleep(POLL_AGAIN_S)
 
-    def _obstacle(self, fate: MemberAction, leaving: Leaving) -> str | None:
+    def _obstacle(self, fate: MemberAction, leaving: MemberRetirement) -> str | None:
         if fate is MemberAction.LEAVE_ALONE:
             return REMOVED
         if leaving.node is None:
@@ -271,6 +271,6 @@ class MemberSupervisor:
         try:
             await asyncio.Event().wait()
         finally:
-            timeout_s = StopTimes.of(self._first.options).processes_s
+            timeout_s = ShutdownDeadlines.of(self._first.options).processes_s
             ends = (one.ask(DrainRequests(), RequestsDrained, timeout_s) for one in self._serving())
             await asyncio.gather(*ends)

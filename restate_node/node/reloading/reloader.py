@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.loading import LoadedConfig, load_config
 from restate_node.node.config.sources import read_text
-from restate_node.node.reloading.changes import changed_keys, restart_keys, with_reloaded
+from restate_node.node.reloading.config_diff import changed_keys, restart_keys, with_reloaded
 from restate_node.node.reloading.key_files import (
     key_set_file,
     read_key_set,

@@ -1,3 +1,3 @@
-"""What a node serves on its ports. `edges` composes the servers, and the other modules give them
-their security, status, rows and metrics.
+"""What a node serves on its ports. `control_endpoints` composes the servers, and the other modules
+give them their security, status, rows and metrics.
 """

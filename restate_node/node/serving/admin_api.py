@@ -14,9 +14,9 @@ from restate_node.node.serving.control_audit import SENDER_NAME, claims_of
 from restate_node.node.serving.ingress_api import ingress_api
 from restate_node.protocol.access.principals import ANONYMOUS, Principal, with_included
 from restate_node.roles.admin.flow_control import FlowControl
-from restate_node.roles.admin.grpc.admin_relay import AdminRelay
+from restate_node.roles.admin.grpc.admin_proxy import AdminProxy
 from restate_node.roles.admin.grpc.deployment_service import DeploymentService
-from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
+from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.invocation_list import InvocationList
@@ -24,14 +24,14 @@ from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.application import PageApplication, PageSources
 from restate_node.roles.admin.page.stream_events import StreamEvents
 from restate_node.roles.admin.registry import SchemaRegistry
-from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
+from restate_node.roles.admin.rest.application import AdminApplication, AdminContext
+from restate_node.roles.admin.rest.authorization import RELAYED, ProxiedCaller
 from restate_node.roles.admin.rest.batch_routes import BatchRoutes
-from restate_node.roles.admin.rest.batches import Batches
-from restate_node.roles.admin.rest.cluster import About
-from restate_node.roles.admin.rest.guard import RELAYED, Relayed
-from restate_node.roles.admin.rest.invocations import Invocations
+from restate_node.roles.admin.rest.batches import BatchExecutor
+from restate_node.roles.admin.rest.cluster import ServerInfo
+from restate_node.roles.admin.rest.csrf import OriginPolicy
+from restate_node.roles.admin.rest.invocations import InvocationRoutes
 from restate_node.roles.admin.rest.replays import ReplayRoutes
-from restate_node.roles.admin.rest.web_pages import PageRule
 from restate_node.roles.admin.rest.workers import WorkerRoutes
 from restate_node.roles.admin.sql.cluster_catalog import ClusterRows
 from restate_node.roles.admin.sql.endpoint import query_endpoint
@@ -53,8 +53,8 @@ def admin_api(node: Node, gate: Authenticator | None = None) -> AsgiApplication:
     registry, admin = _registry(node), node.parts.admin
     listed = InvocationList(node.parts.calls, node.cache.partition_table, node.cluster_format)
     return AdminApplication(
-        AdminSources(
-            about=About(
+        AdminContext(
+            about=ServerInfo(
                 RESTATE_VERSION,
                 __version__,
                 node.address.ingress,
@@ -101,7 +101,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
                 _query_engine(node), _controls(node), node.cluster_format, node.clock
             ),
             defaults=node.live.handler_defaults,
-            reasons=InvocationReasons(node.parts.calls, node.cache.schema),
+            reasons=InvocationExplainer(node.parts.calls, node.cache.schema),
             streams=StreamEvents(
                 node.parts.calls,
                 node.cluster_format,
@@ -116,7 +116,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
     )
 
 
-def admin_relay(node: Node) -> AdminRelay:
+def admin_relay(node: Node) -> AdminProxy:
     """The admin API for `restatectl`. A caller that has proved nothing to the port for nodes gets
     the role operate, and any other one the role admin.
     """
@@ -124,15 +124,17 @@ def admin_relay(node: Node) -> AdminRelay:
     def caller() -> dict[str, Any]:
         sender, name = SENDER.get(), SENDER_NAME.get()
         role = AccessRole.OPERATE if name == ANONYMOUS else AccessRole.ADMIN
-        relayed = Relayed(Principal(name, with_included([role])), _operator(), claims_of(sender))
+        relayed = ProxiedCaller(
+            Principal(name, with_included([role])), _operator(), claims_of(sender)
+        )
         return {RELAYED: relayed, "client": None if sender.is_local else (sender.address, 0)}
 
-    return AdminRelay(admin_api(node), caller)
+    return AdminProxy(admin_api(node), caller)
 
 
 def invocation_service(node: Node) -> InvocationService:
     """The part of the admin API that `restatectl invocations` uses."""
-    invocations = Invocations(_controls(node), node.cache.schema)
+    invocations = InvocationRoutes(_controls(node), node.cache.schema)
     return InvocationService(_query_engine(node), invocations, _operator)
 
 
@@ -151,19 +153,21 @@ def _registry(node: Node) -> SchemaRegistry:
     return SchemaRegistry(node.cache, node.client, node.workers, node.clock, rng, node.synchronize)
 
 
-def _batches(node: Node) -> Batches:
-    return Batches(_controls(node), node.cache.schema, node.cluster_format, node.ports.stream())
+def _batches(node: Node) -> BatchExecutor:
+    return BatchExecutor(
+        _controls(node), node.cache.schema, node.cluster_format, node.ports.stream()
+    )
 
 
 def _controls(node: Node) -> InvocationControl:
     return InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format)
 
 
-def _page_rule(options: NodeOptions) -> PageRule:
+def _page_rule(options: NodeOptions) -> OriginPolicy:
     listeners = (options, options.admin, options.ingress)
     addresses = [str(listener.advertised_address or "") for listener in listeners]
     hosts = [urlsplit(address).hostname or "" for address in addresses]
-    return PageRule([*options.admin.allowed_hosts, *filter(None, hosts)])
+    return OriginPolicy([*options.admin.allowed_hosts, *filter(None, hosts)])
 
 
 def _query_engine(node: Node) -> QueryEngine:

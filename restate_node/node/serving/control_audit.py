@@ -115,7 +115,7 @@ def claims_of(sender: RequestSender) -> dict[str, str]:
     return {key: text[:TEXT_CHARACTERS_MAX] for key, text in claimed.items() if text}
 
 
-class _Names(msgspec.Struct):
+class _AuditedFields(msgspec.Struct):
     """The fields of JSON documents that say what a change concerns."""
 
     name: str | None = None
@@ -147,5 +147,5 @@ def _fields(message: Message, prefix: str = "") -> Iterator[str]:
 
 def _names_in(document: bytes) -> Iterator[str]:
     with suppress(*UNDECODABLE):
-        names = msgspec.structs.asdict(msgspec.json.decode(document, type=_Names))
+        names = msgspec.structs.asdict(msgspec.json.decode(document, type=_AuditedFields))
         yield from (f"{key}={without_credentials(text)}" for key, text in names.items() if text)

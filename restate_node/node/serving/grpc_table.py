@@ -1,4 +1,5 @@
-"""The gRPC methods of a node. `edges` imports this module late, because no call needs it.
+"""The gRPC methods of a node. `control_endpoints` imports this module late, because no call needs
+it.
 
 The handlers are plain classes of the roles. This module only assigns them to paths, and to the
 methods in the table that `protos/generate.py` writes: `find_tail` serves `FindTail`.
@@ -13,16 +14,16 @@ from typing import Any, Final, TypeVar
 
 from restate_node.node.diagnosing.service import DiagnosisService
 from restate_node.node.node import Node
-from restate_node.node.running_node import AdminParts, LogServerParts, RunningNode
+from restate_node.node.running_node import AdminComponents, LogServerComponents, RunningNode
 from restate_node.node.schedules import schedule_control
 from restate_node.node.serving.node_ctl import NodeCtl
-from restate_node.roles.admin.grpc.admin_relay import AdminRelay
+from restate_node.roles.admin.grpc.admin_proxy import AdminProxy
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.roles.admin.grpc.deployment_service import DeploymentService
-from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
+from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
-from restate_node.roles.admin.grpc.log_reading import LogReading
-from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
+from restate_node.roles.admin.grpc.log_read_service import LogReadService
+from restate_node.roles.admin.grpc.operator_service import OperatorContext, OperatorHandlers
 from restate_node.roles.admin.grpc.repair_service import RepairService
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.roles.admin.grpc.schedule_service import ScheduleService
@@ -106,7 +107,7 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
     restore = partial(_call, _restore, lambda: node)
     rows.append(StreamHandler(BackupMethods.Restore, restore, BACKUP_TIMEOUT_MS))
     rows += _late(
-        OperatorSvc, LogReading, lambda: LogReading(_running(node).log.bifrost, node.cache)
+        OperatorSvc, LogReadService, lambda: LogReadService(_running(node).log.bifrost, node.cache)
     )
     if node.has_role(Role.WORKER):
         rows += _late(BackupMethods, BackupSvc, lambda: _backup(node))
@@ -127,8 +128,8 @@ def grpc_handlers(node: Node, handlers: NodeCtl) -> list[AnyHandler]:
         rows += _late(SchedulesSvc, ScheduleService, lambda: _schedules(node))
         rows += _late(DeploymentsSvc, DeploymentService, lambda: _deployments(node))
         rows += _late(InvocationsSvc, InvocationService, lambda: _invocations(node))
-        rows += _late(OperatorSvc, InvocationReasons, lambda: _reasons(node))
-        rows += _late(OperatorSvc, AdminRelay, cache(lambda: _relay(node)))
+        rows += _late(OperatorSvc, InvocationExplainer, lambda: _reasons(node))
+        rows += _late(OperatorSvc, AdminProxy, cache(lambda: _relay(node)))
     return rows
 
 
@@ -145,7 +146,7 @@ def _operator(node: Node) -> OperatorHandlers:
         admin = node.running and node.running.admin
         return () if admin is None else admin.controller.events_of(partition)
 
-    sources = OperatorSources(
+    sources = OperatorContext(
         alive, log_events, partition_events, lambda: _running(node).membership.states
     )
     return OperatorHandlers(node.cache, node.client, sources)
@@ -157,13 +158,13 @@ def _running(node: Node) -> RunningNode:
     return node.running
 
 
-def _admin(node: Node) -> AdminParts:
+def _admin(node: Node) -> AdminComponents:
     admin = _running(node).admin
     assert admin is not None, "only an admin node serves this"
     return admin
 
 
-def _log_server(node: Node) -> LogServerParts:
+def _log_server(node: Node) -> LogServerComponents:
     if not node.has_role(Role.LOG_SERVER):
         text = "this node does not have the role log-server: choose one that has it"
         raise GrpcError(StatusCode.FAILED_PRECONDITION, text)
@@ -203,8 +204,8 @@ def _integrity(node: Node) -> IntegritySvc:
     return IntegritySvc(worker.partitions.processor, node.tasks)
 
 
-def _reasons(node: Node) -> InvocationReasons:
-    return InvocationReasons(_running(node).calls, node.cache.schema)
+def _reasons(node: Node) -> InvocationExplainer:
+    return InvocationExplainer(_running(node).calls, node.cache.schema)
 
 
 def _deployments(node: Node) -> DeploymentService:
@@ -221,7 +222,7 @@ def _invocations(node: Node) -> InvocationService:
     return invocation_service(node)
 
 
-def _relay(node: Node) -> AdminRelay:
+def _relay(node: Node) -> AdminProxy:
     from restate_node.node.serving.admin_api import admin_relay  # not before it is needed
 
     _running(node)

@@ -8,7 +8,7 @@ from typing import Final
 
 from restate_node.node.node import Node
 from restate_node.node.serving.ingress_api import ingress_server
-from restate_node.node.stop_times import StopTimes
+from restate_node.node.shutdown_deadlines import ShutdownDeadlines
 from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.real.host.open_files import open_files_max
@@ -66,7 +66,7 @@ def admin_server(
     limits = HttpServerOptions(
         requests_max=admin.concurrent_api_requests_limit,
         keep_alive_ms=admin.keep_alive_timeout_ms,
-        drain_s=StopTimes.of(node.options).requests_s,
+        drain_s=ShutdownDeadlines.of(node.options).requests_s,
         memory=node.memory,
     )
     options = options_within(open_files_max() // ADMIN_PART, limits)
@@ -85,6 +85,6 @@ def _admin_application(node: Node) -> AsgiApplication:
 
 
 def _admin_error(status: int, message: str) -> tuple[Headers, bytes]:
-    from restate_node.roles.admin.rest.exchange import error_answer
+    from restate_node.roles.admin.rest.json_bodies import error_answer
 
     return error_answer(status, message)

@@ -8,12 +8,12 @@ from typing import Final
 
 from restate_node.access.auth_middleware import Authenticator
 from restate_node.node.node import Node
-from restate_node.node.stop_times import StopTimes
-from restate_node.roles.http_ingress.answers import error_answer
+from restate_node.node.shutdown_deadlines import ShutdownDeadlines
 from restate_node.roles.http_ingress.application import Ingress
 from restate_node.roles.http_ingress.ingestion import IngestionContext, IngestionService
 from restate_node.roles.http_ingress.request_spans import RequestSpans
-from restate_node.roles.http_ingress.stream_addresses import StreamAddresses
+from restate_node.roles.http_ingress.responses import error_answer
+from restate_node.roles.http_ingress.signed_urls import StreamUrlSigner
 from restate_node.roles.http_ingress.streams import StreamContext, StreamRoutes
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.runtime.meters import Readings
@@ -86,7 +86,7 @@ def _stream_routes(node: Node) -> StreamRoutes:
         requests_max = node.live.options.ingress.concurrent_api_requests_limit
         return int(requests_max * READERS_SHARE_MAX) // (node.options.members or 1)
 
-    addresses = StreamAddresses(node.client, node.clock, node.ports.secret_bytes)
+    addresses = StreamUrlSigner(node.client, node.clock, node.ports.secret_bytes)
     cluster = node.cluster_format, node.cache.fingerprint
     return StreamRoutes(StreamContext(node.parts.calls, addresses, *cluster, readers_max))
 
@@ -111,7 +111,7 @@ def ingress_server(
         keep_alive_ms=options.keep_alive_timeout_ms,
         ping_interval_ms=options.ping_interval_ms,
         ping_timeout_ms=options.ping_timeout_ms,
-        drain_s=StopTimes.of(node.live.options).requests_s,
+        drain_s=ShutdownDeadlines.of(node.live.options).requests_s,
         memory=node.memory,
     )
     server = HttpServer(

@@ -48,7 +48,7 @@ SLOTS_MAX: Final = (1 << 32) - 1
 Values = list[dict[str, Any]]
 
 
-class OwnRows:
+class LocalRowReader:
     """Answers `ReadNodeRows` on every node."""
 
     def __init__(

@@ -4,7 +4,7 @@ Each leader gets the logs of its partitions, because it has their newest records
 uploader keeps all others: its own, those without a leader, and those of a leader that has failed
 lately. So a leader that cannot upload delays few rounds.
 
-Driven by `roles.worker.backup.sharing`.
+Driven by `roles.worker.backup.distributed_upload`.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@
 The verdict does not say which replica is right. Two replicas have no majority, and a replica that
 got its store from a wrong one would vote for it.
 
-Driven by `roles.worker.comparison.comparer`.
+Driven by `roles.worker.comparison.consistency_checker`.
 """
 
 from __future__ import annotations

@@ -40,12 +40,14 @@ SYNC_S_MAX: Final = 10.0
 Result = TypeVar("Result")
 
 
-class NotUpgraded(Exception):
+class UpgradeRequired(Exception):
     """A node of the cluster does not know the feature. Nothing was changed."""
 
 
 class FlowControl:
-    """All methods raise NotUpgraded. Changes of rules also raise MetadataError and CodecError."""
+    """All methods raise UpgradeRequired. Changes of rules also raise MetadataError and
+    CodecError.
+    """
 
     def __init__(
         self, rules: RuleStore, metadata: MetadataCache, calls: PartitionClient, clock: Clock
@@ -60,7 +62,7 @@ class FlowControl:
         """Create or replace rules. Raises RuleConflict, RuleBookFull."""
         for rate in (put.limits.rate for put in puts):
             if isinstance(rate, Rate) and not self._cluster_format.has(rate.feature):
-                raise NotUpgraded(
+                raise UpgradeRequired(
                     f"rates per {rate.per} are not available until all nodes of the cluster are "
                     "upgraded"
                 )
@@ -94,6 +96,6 @@ class FlowControl:
 
     def _check_format(self) -> None:
         if not self._cluster_format.has(Feature.FLOW_CONTROL):
-            raise NotUpgraded(
+            raise UpgradeRequired(
                 "flow control is not available until all nodes of the cluster are upgraded"
             )

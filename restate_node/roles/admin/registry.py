@@ -59,7 +59,7 @@ _ULID_RANDOM_BITS: Final = 80
 Decide = Callable[[Schema], RegistrationResult | RegistrationRejection]
 
 
-class RegistryRefused(Exception):
+class RegistryError(Exception):
     """Nothing was written."""
 
     def __init__(self, refusal: RegistrationRejection) -> None:
@@ -126,7 +126,7 @@ class SchemaRegistry:
     async def register(self, wanted: Registration) -> RegistrationResult:
         """Discover and store a deployment.
 
-        Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError.
+        Raises DiscoveryFailed, RegistryError, MetadataError, CodecError.
         """
         uri = wanted.address.uri
         if (uri.startswith(CONNECTED) or not wanted.force) and deployment_at(self.schema, uri):
@@ -185,12 +185,12 @@ class SchemaRegistry:
     async def update(self, deployment: str, change: DeploymentChange) -> RegistrationResult:
         """Change a deployment.
 
-        Raises DiscoveryFailed, RegistryRefused, MetadataError, CodecError.
+        Raises DiscoveryFailed, RegistryError, MetadataError, CodecError.
         """
         known = self.schema.deployments.get(deployment)
         if known is None:
             text = f"The requested deployment '{deployment}' does not exist"
-            raise RegistryRefused(RegistrationRejection(registration.RejectionKind.NOT_FOUND, text))
+            raise RegistryError(RegistrationRejection(registration.RejectionKind.NOT_FOUND, text))
         address = _address_after(known, change)
         found = await discover(self._transport, address)
 
@@ -200,7 +200,7 @@ class SchemaRegistry:
         return await self.change(decide, dry_run=change.dry_run)
 
     async def remove(self, deployment: str) -> None:
-        """Remove a deployment. Raises RegistryRefused, MetadataError, CodecError."""
+        """Remove a deployment. Raises RegistryError, MetadataError, CodecError."""
         await self._edit(lambda schema: registration.remove(schema, deployment))
         logger.info("deployment removed", deployment=deployment)
 
@@ -232,11 +232,11 @@ class SchemaRegistry:
         return removed
 
     async def modify(self, service: str, change: ServiceChange) -> Schema:
-        """Returns the changed registry. Raises RegistryRefused, MetadataError, CodecError."""
+        """Returns the changed registry. Raises RegistryError, MetadataError, CodecError."""
         return await self._edit(lambda schema: registration.modify(schema, service, change))
 
     async def change(self, decide: Decide, *, dry_run: bool = False) -> RegistrationResult:
-        """Store what the decision returns. Raises RegistryRefused, MetadataError, CodecError."""
+        """Store what the decision returns. Raises RegistryError, MetadataError, CodecError."""
         outcome: RegistrationResult | None = None
 
         def edit(schema: Schema) -> Schema | RegistrationRejection:
@@ -275,7 +275,7 @@ class SchemaRegistry:
             schema = Schema(Version(0)) if blob is None else await self._decoded(blob)
             decided = decide(schema)
             if isinstance(decided, RegistrationRejection):
-                raise RegistryRefused(decided)
+                raise RegistryError(decided)
             if decided is schema:
                 return None
             return await _encoded(decided, self._metadata.known_services)
@@ -297,14 +297,14 @@ class SchemaRegistry:
 
 
 async def _encoded(schema: Schema, known: ServiceCache) -> bytes:
-    """Encode the registry. Raises RegistryRefused if it is too large for the metadata store."""
+    """Encode the registry. Raises RegistryError if it is too large for the metadata store."""
     blob = await run_steps(encode_schema_in_steps(schema, known))
     if len(blob) > VALUE_BYTES_MAX:
         text = (
             f"The registry is full: it would have {len(blob)} bytes with this change, and at most "
             f"{VALUE_BYTES_MAX} are possible. Remove deployments that no invocation uses any more"
         )
-        raise RegistryRefused(RegistrationRejection(registration.RejectionKind.FULL, text))
+        raise RegistryError(RegistrationRejection(registration.RejectionKind.FULL, text))
     return blob
 
 

@@ -83,7 +83,7 @@ _REFUSALS: Final = {
 }
 
 
-class ScheduleRefused(Exception):
+class ScheduleError(Exception):
     """The request has changed nothing."""
 
     def __init__(self, status: HTTPStatus, message: str) -> None:
@@ -92,7 +92,7 @@ class ScheduleRefused(Exception):
 
 
 class ScheduleControl(msgspec.Struct, frozen=True):
-    """All methods raise ScheduleRefused, or LeaderTimeout if the result is unknown."""
+    """All methods raise ScheduleError, or LeaderTimeout if the result is unknown."""
 
     calls: PartitionClient
     handlers: Handlers
@@ -105,13 +105,13 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         try:
             creation = creation_of(new, self.handlers, ZoneInfo, self.clock.unix_ms())
         except InvalidSchedule as error:
-            raise ScheduleRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+            raise ScheduleError(HTTPStatus.BAD_REQUEST, str(error)) from None
         if not self.cluster_format.has(Feature.SCHEDULES):
             text = "schedules are available when all nodes of the cluster are upgraded"
-            raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, text)
+            raise ScheduleError(HTTPStatus.SERVICE_UNAVAILABLE, text)
         await self._check_steps(creation.schedule)
         if no_room := self.calls.no_room(SCHEDULES_KEY):
-            raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, no_room)
+            raise ScheduleError(HTTPStatus.SERVICE_UNAVAILABLE, no_room)
         changed = await self._change(new.name, creation)
         return view_of(_record_of(changed)), changed.status is ChangeStatus.DONE
 
@@ -153,7 +153,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         try:
             following = Recurrence(name, timing, ZoneInfo).after(self.clock.unix_ms())
         except InvalidSchedule as error:
-            raise ScheduleRefused(HTTPStatus.CONFLICT, str(error)) from None
+            raise ScheduleError(HTTPStatus.CONFLICT, str(error)) from None
         return view_of(_record_of(await self._change(name, Resume(timing, following))))
 
     async def delete(self, name: str) -> None:
@@ -199,12 +199,12 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         try:
             update = update_of(stored, new, self.handlers, ZoneInfo, self.clock.unix_ms())
         except InvalidSchedule as error:
-            raise ScheduleRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+            raise ScheduleError(HTTPStatus.BAD_REQUEST, str(error)) from None
         except CatchUpInProgress as error:
-            raise ScheduleRefused(HTTPStatus.CONFLICT, str(error)) from None
+            raise ScheduleError(HTTPStatus.CONFLICT, str(error)) from None
         if not self.cluster_format.has(Feature.SCHEDULE_UPDATES):
             text = "a schedule can be updated when all nodes of the cluster are upgraded"
-            raise ScheduleRefused(HTTPStatus.SERVICE_UNAVAILABLE, text)
+            raise ScheduleError(HTTPStatus.SERVICE_UNAVAILABLE, text)
         await self._check_steps(update.schedule)
         return update
 
@@ -214,7 +214,7 @@ class ScheduleControl(msgspec.Struct, frozen=True):
         if isinstance(rule, str) and (objection := step_objection(rule)):
             stored = await self._lookup(schedule.name)
             if stored is None or stored.schedule.timing.rule != rule:
-                raise ScheduleRefused(HTTPStatus.BAD_REQUEST, objection)
+                raise ScheduleError(HTTPStatus.BAD_REQUEST, objection)
 
     async def _find(self, name: str) -> ScheduleRecord:
         if (record := await self._lookup(name)) is None:
@@ -261,6 +261,6 @@ def _record_of(changed: ScheduleChanged) -> ScheduleRecord:
     return changed.record
 
 
-def _refusal(status: ChangeStatus, name: str) -> ScheduleRefused:
+def _refusal(status: ChangeStatus, name: str) -> ScheduleError:
     code, text = _REFUSALS[status]
-    return ScheduleRefused(code, text.format(name))
+    return ScheduleError(code, text.format(name))

@@ -23,22 +23,10 @@ from msgspec.structs import replace
 
 from restate_node.access.auth_middleware import AccessDenied, AuthContext, Authenticator
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.roles.http_ingress.answers import (
-    JSON,
-    Headers,
-    IngressResponse,
-    Refused,
-    expiry_header,
-    failure_answer,
-    id_header,
-    json_answer,
-    refusal,
-    status_answer,
-)
-from restate_node.roles.http_ingress.content import check_input, content_type_of
+from restate_node.roles.http_ingress.content_types import check_input, content_type_of
 from restate_node.roles.http_ingress.grpc_call import GrpcCall, is_grpc
 from restate_node.roles.http_ingress.ingestion import IngestionService
-from restate_node.roles.http_ingress.named_invocations import parse_invocation_name
+from restate_node.roles.http_ingress.invocation_lookup import parse_invocation_name
 from restate_node.roles.http_ingress.paths import (
     AwakeablePath,
     BadPath,
@@ -47,16 +35,29 @@ from restate_node.roles.http_ingress.paths import (
     IdempotentCall,
     InvocationName,
     InvocationPath,
-    NamedInBodyPath,
+    LookupPath,
     RequestedInfo,
     RequestPath,
-    StreamAddressPath,
+    SignedStreamPath,
     WorkflowRun,
     parse_path,
 )
+from restate_node.roles.http_ingress.pending_requests import PendingRequests, answered
 from restate_node.roles.http_ingress.request_metrics import RequestMetrics
 from restate_node.roles.http_ingress.request_spans import RequestSpans
-from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest, allow
+from restate_node.roles.http_ingress.requests import ClientDisconnected, IngressRequest, allow
+from restate_node.roles.http_ingress.responses import (
+    JSON,
+    Headers,
+    IngressError,
+    IngressResponse,
+    expiry_header,
+    failure_answer,
+    id_header,
+    json_answer,
+    refusal,
+    status_answer,
+)
 from restate_node.roles.http_ingress.streams import StreamRoutes
 from restate_node.roles.http_ingress.submission import (
     CallRequest,
@@ -65,7 +66,6 @@ from restate_node.roles.http_ingress.submission import (
     known_id,
     workflow_target,
 )
-from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
 from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.meters import Meters
@@ -148,7 +148,7 @@ class Ingress:
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._ingestion = ingestion
         self._spans = spans
-        self._waiting = WaitingClients()
+        self._waiting = PendingRequests()
         self._is_stopping = False
 
     def begin_stop(self) -> None:
@@ -175,7 +175,7 @@ class Ingress:
         with self._memory.share() as memory:
             try:
                 answer = await self._answer(request, receive, memory)
-            except ClientLeft:
+            except ClientDisconnected:
                 return None
             except Exception as error:
                 answer = refusal(_refused_for(error, request))
@@ -224,14 +224,14 @@ class Ingress:
         match path:
             case CallPath():
                 return await self._call(path, request, receive, memory)
-            case StreamAddressPath():
+            case SignedStreamPath():
                 return await self._streams.at_address(path, request, receive, memory)
             case InvocationPath(wanted=RequestedInfo.STREAM | RequestedInfo.STREAM_ADDRESS):
                 return await self._stream(path, request)
             case InvocationPath():
                 allow(request, "GET")
                 return await self._about(path, request, receive, memory)
-            case NamedInBodyPath():
+            case LookupPath():
                 allow(request, "POST")
                 return await self._named_in_body(path, request, receive, memory)
             case AwakeablePath():
@@ -240,9 +240,9 @@ class Ingress:
             case HealthPath():
                 allow(request, "GET")
                 if self._is_stopping:
-                    raise Refused(503, "this node is stopping: ask another one")
+                    raise IngressError(503, "this node is stopping: ask another one")
                 if (cut_off := self._cut_off()) is not None:
-                    raise Refused(503, cut_off)
+                    raise IngressError(503, cut_off)
                 _check_room(self._no_room())
                 return json_answer(200, {"services": self._services_for(request.visit)})
             case _:
@@ -306,26 +306,28 @@ class Ingress:
             memory.clear()
 
     def _wanted(self, path: CallPath, request: IngressRequest) -> CallRequest:
-        """Check the head of a call. The result has no argument yet. Raises Refused, BadScope."""
+        """Check the head of a call. The result has no argument yet. Raises IngressError,
+        BadScope.
+        """
         handler = self._handler(path)
         request.call = path
         allow(request, "GET", "POST")
         _check_room(self._no_room())
         idempotency_key = request.idempotency_key()
         if idempotency_key is not None and handler.kind.is_workflow_run:
-            raise Refused(
+            raise IngressError(
                 400,
                 "cannot use the idempotency key with workflow handlers. The handler invocation "
                 "will already be idempotent by the workflow key itself.",
             )
         delay_ms = request.delay_ms()
         if delay_ms is not None and not path.send:
-            raise Refused(
+            raise IngressError(
                 400, "a delay needs a send: add /send to the path, or leave out the delay"
             )
         limit_key = request.limit_key(path.scope)
         if path.scope is not None and not self._client.has_scopes:
-            raise Refused(503, NOT_UPGRADED)
+            raise IngressError(503, NOT_UPGRADED)
         headers, scope, ticket = request.passed_on(), path.scope, request.ticket
         return CallRequest(
             handler, path.key, b"", headers, idempotency_key, delay_ms, scope, limit_key, ticket
@@ -354,7 +356,7 @@ class Ingress:
     # ------------------------------------------------------------ outcomes
 
     async def _named_in_body(
-        self, path: NamedInBodyPath, request: IngressRequest, receive: Receive, memory: Reservation
+        self, path: LookupPath, request: IngressRequest, receive: Receive, memory: Reservation
     ) -> IngressResponse:
         name = parse_invocation_name(
             await request.body(receive, self._body_bytes_max(), memory).read()
@@ -382,7 +384,7 @@ class Ingress:
             case AttachStatus.NOT_FOUND:
                 return _unknown(id_field, wait)
             case AttachStatus.NOT_READY:
-                raise Refused(470, NOT_YET)
+                raise IngressError(470, NOT_YET)
             case AttachStatus.ENDED:
                 assert attached.outcome is not None, "an ended invocation has an outcome"
                 headers: Headers = (id_field,)
@@ -400,7 +402,7 @@ class Ingress:
         if path.wanted is RequestedInfo.STREAM:
             return await self._streams.read(invocation, name, request)
         if isinstance(name, bytes) and not await self._is_in_reach(request, invocation):
-            raise Refused(404, "invocation not found")
+            raise IngressError(404, "invocation not found")
         return await self._streams.sign(invocation, request)
 
     def _invocation_of(self, name: InvocationName) -> RawInvocationId:
@@ -437,7 +439,7 @@ class Ingress:
         try:
             invocation, number = parse_awakeable_id(path.id)
         except MalformedMessage as error:
-            raise Refused(400, f"bad awakeable id: {error}") from None
+            raise IngressError(400, f"bad awakeable id: {error}") from None
         if not await self._is_in_reach(request, invocation):
             return IngressResponse(202)
         with self._memory.share() as memory:
@@ -464,14 +466,14 @@ class Ingress:
     def _handler(self, path: CallPath) -> ResolvedHandler:
         handler = self._schema.value.handler(path.service, path.handler, self._defaults.value)
         if handler is None:
-            raise Refused(
+            raise IngressError(
                 404,
                 f"the service '{path.service}' exists, but the handler '{path.handler}' was not "
                 "found, check that the handler exists in the latest registered service version. "
                 + REGISTER_AGAIN,
             )
         if not handler.public:
-            raise Refused(400, "the invoked service is not public")
+            raise IngressError(400, "the invoked service is not public")
         return handler
 
 
@@ -480,23 +482,23 @@ def _check_room(no_room: str | None) -> None:
     awakeables are still served.
     """
     if no_room is not None:
-        raise Refused(503, no_room, ((b"retry-after", FULL_DISK_RETRY_S),))
+        raise IngressError(503, no_room, ((b"retry-after", FULL_DISK_RETRY_S),))
 
 
-def _refused_for(error: Exception, request: IngressRequest) -> Refused:
+def _refused_for(error: Exception, request: IngressRequest) -> IngressError:
     match error:
-        case Refused():
+        case IngressError():
             return error
         case AccessDenied():
             name, value = error.header
-            return Refused(error.status, str(error), ((name.encode(), value.encode()),))
+            return IngressError(error.status, str(error), ((name.encode(), value.encode()),))
         case BadPath():
-            return Refused(error.status, str(error))
+            return IngressError(error.status, str(error))
         case BadScope():
-            return Refused(400, str(error))
+            return IngressError(400, str(error))
         case _:
             logger.exception("request failed", path=request.raw_path[:200])
-            return Refused(500, "internal error: the log of this node has the details")
+            return IngressError(500, "internal error: the log of this node has the details")
 
 
 async def _send_in_pieces(body: bytes, send: Send) -> None:
@@ -510,17 +512,17 @@ async def _send_in_pieces(body: bytes, send: Send) -> None:
             await send({"type": "http.response.body", "body": piece, "more_body": more})
 
 
-def _unknown_service(schema: Schema, service: str) -> Refused:
+def _unknown_service(schema: Schema, service: str) -> IngressError:
     if schema.problem is not None:
-        return Refused(503, f"the registered services cannot be read here: {schema.problem}")
+        return IngressError(503, f"the registered services cannot be read here: {schema.problem}")
     text = f"service '{service}' not found, make sure to register the service before calling it."
-    return Refused(404, f"{text} {REGISTER_AGAIN}")
+    return IngressError(404, f"{text} {REGISTER_AGAIN}")
 
 
 def _unknown(id_field: tuple[bytes, bytes], wait: bool) -> IngressResponse:
     if wait:
         return failure_answer(NOT_FOUND, (id_field,))
-    raise Refused(404, "invocation not found")
+    raise IngressError(404, "invocation not found")
 
 
 def _send_answer(submitted: SubmitReply, id_field: tuple[bytes, bytes]) -> IngressResponse:

@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 from urllib.parse import quote
 
-from restate_node.roles.http_ingress.requests import ClientLeft
+from restate_node.roles.http_ingress.requests import ClientDisconnected
 from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.types.messages.grpc_status import StatusCode
 
@@ -23,7 +23,9 @@ def is_grpc(scope: Scope) -> bool:
 
 
 class GrpcCall:
-    """Reading and writing raise ClientLeft, also if the client does not read its responses."""
+    """Reading and writing raise ClientDisconnected, also if the client does not read its
+    responses.
+    """
 
     def __init__(self, receive: Receive, send: Send) -> None:
         self._receive = receive
@@ -39,7 +41,7 @@ class GrpcCall:
         """The next bytes of the client."""
         message = await self._receive()
         if message["type"] != "http.request":
-            raise ClientLeft
+            raise ClientDisconnected
         self.is_half_closed = not message.get("more_body", False)
         return message.get("body", b"")
 
@@ -59,4 +61,4 @@ class GrpcCall:
             async with asyncio.timeout(SEND_TIMEOUT_S):
                 await self._send(message)
         except TimeoutError:
-            raise ClientLeft from None
+            raise ClientDisconnected from None

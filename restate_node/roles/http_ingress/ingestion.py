@@ -30,7 +30,7 @@ from restate_node.protocol.ingestion.calls import SHOWN_CHARACTERS_MAX, CallFact
 from restate_node.protocol.ingestion.stream import IngestionStream
 from restate_node.roles.http_ingress.grpc_call import GrpcCall
 from restate_node.roles.http_ingress.last_records import serve_last_records
-from restate_node.roles.http_ingress.requests import ClientLeft
+from restate_node.roles.http_ingress.requests import ClientDisconnected
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.ports import Clock
@@ -100,7 +100,7 @@ class IngestionService:
     async def serve(self, scope: Scope, call: GrpcCall, gate: Authenticator) -> None:
         """Serve one call until it ends. All methods need the role invoke."""
         context, path = self._context, scope["path"]
-        with suppress(ClientLeft), context.memory.share() as memory:
+        with suppress(ClientDisconnected), context.memory.share() as memory:
             await call.begin()
             if (refusal := _denial(gate, scope) or self._refusal(path)) is not None:
                 await call.end(*refusal)
@@ -167,7 +167,9 @@ class _IngestionStream:
         self._logger = logger
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """Raises ClientLeft. Cancellation is safe: the producer repeats what is unacknowledged."""
+        """Raises ClientDisconnected. Cancellation is safe: the producer repeats what is
+        unacknowledged.
+        """
         has_left = False
         try:
             async with task_group() as group:
@@ -177,7 +179,7 @@ class _IngestionStream:
                     task.cancel()
         except* StreamError as errors:
             self._error = _first(errors)
-        except* ClientLeft:
+        except* ClientDisconnected:
             has_left = True
         if not has_left:
             await self._end()

@@ -29,7 +29,7 @@ TIMEOUT_S: Final = 45.0
 async def serve_last_records(
     call: GrpcCall, memory: Reservation, metadata: MetadataCache, calls: PartitionClient
 ) -> None:
-    """Answer one call. Raises ClientLeft."""
+    """Answer one call. Raises ClientDisconnected."""
     status, text = StatusCode.OK, ""
     try:
         async with asyncio.timeout(TIMEOUT_S):

@@ -131,7 +131,7 @@ class InvocationPath(msgspec.Struct, frozen=True):
     wanted: RequestedInfo
 
 
-class NamedInBodyPath(msgspec.Struct, frozen=True):
+class LookupPath(msgspec.Struct, frozen=True):
     """A request whose body names the invocation."""
 
     role: ClassVar[AccessRole | None] = AccessRole.INVOKE
@@ -146,7 +146,7 @@ class AwakeablePath(msgspec.Struct, frozen=True):
     resolve: bool
 
 
-class StreamAddressPath(msgspec.Struct, frozen=True):
+class SignedStreamPath(msgspec.Struct, frozen=True):
     """Read or write a stream. The secret replaces a token."""
 
     role: ClassVar[AccessRole | None] = None
@@ -168,7 +168,7 @@ _VERBS: Final = (
     RequestedInfo.STREAM_ADDRESS.value,
 )
 RequestPath: TypeAlias = (
-    CallPath | InvocationPath | NamedInBodyPath | AwakeablePath | StreamAddressPath | HealthPath
+    CallPath | InvocationPath | LookupPath | AwakeablePath | SignedStreamPath | HealthPath
 )
 TypeOf: TypeAlias = Callable[[str], ServiceType]
 """Returns the type of a service. Raises an exception if it is not registered."""
@@ -202,11 +202,11 @@ def _parse_reserved(kind: str, rest: list[str], type_of: TypeOf) -> RequestPath:
         case "attach" | "output" | "status":
             return _parse_by_id(kind, rest)
         case "streams" if len(rest) == 2:
-            return StreamAddressPath(invocation_of_text(rest[0]), rest[1])
+            return SignedStreamPath(invocation_of_text(rest[0]), rest[1])
         case "lookup":
             if rest:
                 raise BadPath(_LOOKUP_EXPECTED)
-            return NamedInBodyPath(RequestedInfo.ID)
+            return LookupPath(RequestedInfo.ID)
         case "scope":
             return _parse_scoped(rest, type_of)
         case _:
@@ -245,10 +245,10 @@ def _parse_scoped(segments: list[str], type_of: TypeOf) -> CallPath:
             raise BadPath(_SCOPE_EXPECTED)
 
 
-def _parse_by_id(verb: str, rest: list[str]) -> InvocationPath | NamedInBodyPath:
+def _parse_by_id(verb: str, rest: list[str]) -> InvocationPath | LookupPath:
     match rest:
         case []:
-            return NamedInBodyPath(RequestedInfo(verb))
+            return LookupPath(RequestedInfo(verb))
         case [text]:
             return InvocationPath(invocation_of_text(text), RequestedInfo(verb))
         case _:

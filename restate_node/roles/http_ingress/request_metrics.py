@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.roles.http_ingress.answers import IngressResponse
 from restate_node.roles.http_ingress.paths import CallPath
+from restate_node.roles.http_ingress.responses import IngressResponse
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
 from restate_node.types.monitoring import metrics

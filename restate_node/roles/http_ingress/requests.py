@@ -12,8 +12,8 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from restate_node.access.auth_middleware import AuthContext
-from restate_node.roles.http_ingress.answers import Refused
 from restate_node.roles.http_ingress.paths import CallPath
+from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.runtime.asgi import TICKET, WHOLE_BODY, Receive, Scope
 from restate_node.runtime.memory_budget import Reservation
 from restate_node.types.cluster.access import CALLER_HEADER
@@ -49,7 +49,7 @@ _NOT_PASSED_ON: Final = frozenset(
 """Headers that concern only the connection or the ingress, not the handler."""
 
 
-class ClientLeft(Exception):
+class ClientDisconnected(Exception):
     """The client disconnected before the request was complete. It gets no response."""
 
 
@@ -98,21 +98,23 @@ class IngressRequest:
         return self._parameters.get(name)
 
     def idempotency_key(self) -> str | None:
-        """The idempotency key; it may be empty. Raises Refused if it is too long or not UTF-8."""
+        """The idempotency key; it may be empty. Raises IngressError if it is too long or
+        not UTF-8.
+        """
         value = self.headers.get(_IDEMPOTENCY_KEY)
         if value is None:
             return None
         if len(value) > IDEMPOTENCY_KEY_BYTES_MAX:
             text = f"the idempotency key is longer than {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
-            raise Refused(400, text)
+            raise IngressError(400, text)
         try:
             return value.decode()
         except UnicodeDecodeError:
-            raise Refused(400, "bad idempotency header: it is not UTF-8") from None
+            raise IngressError(400, "bad idempotency header: it is not UTF-8") from None
 
     def delay_ms(self) -> int | None:
-        """The delay in a query like `?delay=10s`. Raises Refused if it is not a duration, or too
-        long.
+        """The delay in a query like `?delay=10s`. Raises IngressError if it is not a duration, or
+        too long.
         """
         given = self._parameters.get("delay")
         if given is None:
@@ -121,9 +123,11 @@ class IngressRequest:
             # The client of the Python SDK sends milliseconds without a unit.
             delay_ms = parse_duration_ms(f"{given}ms" if given.isdecimal() else given)
         except ValueError as error:
-            raise Refused(400, f"bad delay query parameter: {error}") from None
+            raise IngressError(400, f"bad delay query parameter: {error}") from None
         if delay_ms > DELAY_MS_MAX:
-            raise Refused(400, f"bad delay query parameter: {given!r} is longer than 5000 years")
+            raise IngressError(
+                400, f"bad delay query parameter: {given!r} is longer than 5000 years"
+            )
         return delay_ms
 
     def limit_key(self, scope: str | None) -> str | None:
@@ -147,14 +151,16 @@ class IngressRequest:
         return tuple(passed)
 
     def whole_body(self, bytes_max: int) -> bytes | None:
-        """The body, if it is small and has already arrived. Raises Refused if it is too large."""
+        """The body, if it is small and has already arrived. Raises IngressError if it is
+        too large.
+        """
         body: bytes | None = self._scope.get(WHOLE_BODY)
         if body is not None and len(body) > bytes_max:
             raise _too_large(bytes_max)
         return body
 
     def body(self, receive: Receive, bytes_max: int, memory: Reservation) -> RequestBody:
-        """The body, which is not read yet. Raises Refused if it will be too large."""
+        """The body, which is not read yet. Raises IngressError if it will be too large."""
         announced = self.headers.get(b"content-length")
         if announced is not None and announced.isdigit() and int(announced) > bytes_max:
             raise _too_large(bytes_max)
@@ -187,7 +193,7 @@ class RequestBody:
 
     async def read(self, piece_bytes: int | None = None) -> bytes:
         """The next piece, of at least this size unless it is the last; the rest without a size.
-        Raises Refused if the body is too large or too slow, and ClientLeft.
+        Raises IngressError if the body is too large or too slow, and ClientDisconnected.
         """
         began_s = asyncio.get_running_loop().time()
         try:
@@ -196,9 +202,9 @@ class RequestBody:
         except TimeoutError:
             if self._memory.is_waiting:
                 text = "other large requests use the memory of this node: retry later"
-                raise Refused(503, text, ((b"retry-after", b"5"),)) from None
+                raise IngressError(503, text, ((b"retry-after", b"5"),)) from None
             text = f"the request body did not arrive within {BODY_TIMEOUT_S:.0f} s"
-            raise Refused(408, text) from None
+            raise IngressError(408, text) from None
         self._waited_s += asyncio.get_running_loop().time() - began_s
         parts, self._parts = self._parts, []
         return parts[0] if len(parts) == 1 else b"".join(parts)
@@ -208,7 +214,7 @@ class RequestBody:
         while not self.is_complete and (piece_bytes is None or size < piece_bytes):
             message = await self._receive()
             if message["type"] != "http.request":
-                raise ClientLeft
+                raise ClientDisconnected
             part: bytes = message.get("body", b"")
             size += len(part)
             self._length += len(part)
@@ -220,9 +226,9 @@ class RequestBody:
 
 
 def allow(request: IngressRequest, *methods: str) -> None:
-    """Raise Refused unless the request has one of these methods."""
+    """Raise IngressError unless the request has one of these methods."""
     if request.method not in methods:
-        raise Refused(405, "method not allowed", ((b"allow", ", ".join(methods).encode()),))
+        raise IngressError(405, "method not allowed", ((b"allow", ", ".join(methods).encode()),))
 
 
 def _parse_query(query: bytes) -> Mapping[str, str]:
@@ -243,8 +249,8 @@ def _text(value: bytes) -> str:
         return value.decode("latin-1")
 
 
-def _too_large(bytes_max: int) -> Refused:
-    return Refused(
+def _too_large(bytes_max: int) -> IngressError:
+    return IngressError(
         413,
         f"the request body is larger than {bytes_max} bytes; "
         "send less, or raise ingress.request-size-limit",

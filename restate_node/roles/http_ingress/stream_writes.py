@@ -1,6 +1,6 @@
 """The writes to a stream, as they come over HTTP or over a link.
 
-    POST <address of the attempt>   `_Written` as JSON   ─▶ 204, or 200 if its step is cancelled
+    POST <address of the attempt>   `_WriteRequest` as JSON   ─▶ 204, or 200 if its step is cancelled
 
 The address is the only credential: its secret is known to the attempt and to its leader.
 """
@@ -16,7 +16,7 @@ import msgspec
 from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.protocol.invocation.stream_cursor import on_one_line
 from restate_node.protocol.invocation.stream_writers import WRITERS_MAX
-from restate_node.roles.http_ingress.answers import IngressResponse, Refused, json_answer
+from restate_node.roles.http_ingress.responses import IngressError, IngressResponse, json_answer
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.streams import (
@@ -33,7 +33,7 @@ from restate_node.types.texts.decoding import UNDECODABLE
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
-class _Written(msgspec.Struct, rename="camel"):
+class _WriteRequest(msgspec.Struct, rename="camel"):
     part: str
     writer: str
     sequence: _Count
@@ -46,7 +46,7 @@ class _Written(msgspec.Struct, rename="camel"):
     cancellable: bool = False
 
 
-_decoder: Final = msgspec.json.Decoder(_Written)
+_decoder: Final = msgspec.json.Decoder(_WriteRequest)
 _HALF: Final = re.compile(
     rb"\\(?:(?=ud[89ab][0-9a-f]{2}(?!\\ud[c-f]))|(?<!\\ud[89ab]..\\)(?=ud[c-f][0-9a-f]{2}))",
     re.IGNORECASE,
@@ -59,7 +59,7 @@ _MASK, _BACKSLASH = b"\xff", b"\xfe"
 async def submit_write(
     calls: PartitionClient, invocation: RawInvocationId, secret: str, body: bytes
 ) -> IngressResponse:
-    """Pass the write to the leader. Raises Refused."""
+    """Pass the write to the leader. Raises IngressError."""
     write, amendment, is_cancellable = _parse(body)
     try:
         answer = await calls.call(
@@ -71,19 +71,23 @@ async def submit_write(
         )
     except LeaderTimeout as unanswered:
         text = f"the write was not confirmed: {unanswered}; send it again"
-        raise Refused(503, text, ((b"retry-after", b"1"),)) from None
+        raise IngressError(503, text, ((b"retry-after", b"1"),)) from None
     match answer.status:
         case WriteStatus.DONE:
             return IngressResponse(204)
         case WriteStatus.CANCELLED:
             return json_answer(200, {"cancelled": True})
         case WriteStatus.STALE:
-            raise Refused(409, "no running attempt has this address: it has ended, or it is wrong")
+            raise IngressError(
+                409, "no running attempt has this address: it has ended, or it is wrong"
+            )
         case WriteStatus.OUT_OF_ORDER:
-            raise Refused(400, "the write is out of order: count from 0, and send none after end")
+            raise IngressError(
+                400, "the write is out of order: count from 0, and send none after end"
+            )
         case WriteStatus.FULL:
             limits = f"{STREAM_BYTES_MAX} bytes, with {WRITERS_MAX} writers in an attempt"
-            raise Refused(413, f"the stream is full: write at most {limits}")
+            raise IngressError(413, f"the stream is full: write at most {limits}")
         case _:
             assert_never(answer.status)
 
@@ -93,13 +97,13 @@ def _parse(body: bytes) -> tuple[StreamWrite, Amendment | None, bool]:
         body.decode()
         given = _decoder.decode(_with_masked_halves(body))
     except UNDECODABLE as error:
-        raise Refused(400, f"the body is not a write: {error}") from None
+        raise IngressError(400, f"the body is not a write: {error}") from None
     if not (is_name(given.part) and is_name(given.writer) and is_name(given.step or given.part)):
         text = f"part, writer and step need 1 to {NAME_CHARACTERS_MAX} printable characters"
-        raise Refused(400, text)
+        raise IngressError(400, text)
     chunks = tuple(bytes(chunk).replace(_MASK, b"\\") for chunk in given.chunks)
     if len(body) > CHUNK_BYTES_MAX and any(map(_is_too_large, chunks)):
-        raise Refused(413, f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it")
+        raise IngressError(413, f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it")
     if b"\n" in body or b"\r" in body:
         chunks = tuple(map(on_one_line, chunks))
     flags = given.end, given.step, given.replayed, given.step_number

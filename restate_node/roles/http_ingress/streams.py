@@ -21,12 +21,17 @@ from restate_node.cluster.partition_client import PartitionClient
 from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
-from restate_node.roles.http_ingress.answers import IngressResponse, Refused, id_header, json_answer
-from restate_node.roles.http_ingress.paths import InvocationName, StreamAddressPath
-from restate_node.roles.http_ingress.requests import ClientLeft, IngressRequest, allow
-from restate_node.roles.http_ingress.stream_addresses import StreamAddresses
+from restate_node.roles.http_ingress.paths import InvocationName, SignedStreamPath
+from restate_node.roles.http_ingress.pending_requests import PendingRequests, answered
+from restate_node.roles.http_ingress.requests import ClientDisconnected, IngressRequest, allow
+from restate_node.roles.http_ingress.responses import (
+    IngressError,
+    IngressResponse,
+    id_header,
+    json_answer,
+)
+from restate_node.roles.http_ingress.signed_urls import StreamUrlSigner
 from restate_node.roles.http_ingress.stream_writes import submit_write
-from restate_node.roles.http_ingress.waiting_clients import WaitingClients, answered
 from restate_node.runtime.asgi import Receive, Send
 from restate_node.runtime.memory_budget import Reservation
 from restate_node.runtime.timeouts import Timeouts
@@ -49,18 +54,18 @@ class StreamContext:
     """What the routes need of their node."""
 
     calls: PartitionClient
-    addresses: StreamAddresses
+    addresses: StreamUrlSigner
     cluster_format: ClusterFormat
     fingerprint: int
     readers_max: Callable[[], int]
 
 
 class StreamRoutes:
-    """Those of one ingress. Its methods raise Refused, AccessDenied and ClientLeft."""
+    """Those of one ingress. Its methods raise IngressError, AccessDenied and ClientDisconnected."""
 
     def __init__(self, context: StreamContext) -> None:
         self._context = context
-        self._readers = WaitingClients()
+        self._readers = PendingRequests()
         self._timeouts = Timeouts(asyncio.get_running_loop())
         self._reader_count = 0
         self._is_stopping = False
@@ -92,7 +97,7 @@ class StreamRoutes:
 
     async def at_address(
         self,
-        path: StreamAddressPath,
+        path: SignedStreamPath,
         request: IngressRequest,
         receive: Receive,
         memory: Reservation,
@@ -108,7 +113,7 @@ class StreamRoutes:
 
     def _check_format(self) -> None:
         if not self._context.cluster_format.has(Feature.STREAMS):
-            raise Refused(501, NOT_UPGRADED)
+            raise IngressError(501, NOT_UPGRADED)
 
     async def _begin(
         self, invocation: RawInvocationId, request: IngressRequest, awaits: bool
@@ -124,7 +129,7 @@ class StreamRoutes:
                 return reading, b""
             return reading, await answered(next_events(context.calls, reading))
         except StreamUnavailable as missing:
-            raise Refused(missing.status, str(missing)) from None
+            raise IngressError(missing.status, str(missing)) from None
 
     def _response(
         self, request: IngressRequest, reading: StreamCursor, events: bytes
@@ -133,7 +138,7 @@ class StreamRoutes:
             return IngressResponse(204)  # A browser then stops connecting.
         if self._reader_count >= (readers_max := self._context.readers_max()):
             text = f"more than {readers_max} readers of streams at once: try again later"
-            raise Refused(503, text, ((b"retry-after", b"1"),))
+            raise IngressError(503, text, ((b"retry-after", b"1"),))
         self._reader_count += 1
         accepted = request.headers.get(b"accept-encoding", b"").decode("latin-1")
         encoder = ResponseEncoder(accepted, events)
@@ -151,7 +156,7 @@ class StreamRoutes:
     ) -> None:
         """`first` is emptied, so that a reader that waits holds no page."""
         try:
-            with suppress(ClientLeft, TimeoutError):
+            with suppress(ClientDisconnected, TimeoutError):
                 async with asyncio.timeout(None) as deadline:
                     body = _Body(send, encoder, self._timeouts, partial(deadline.reschedule, 0))
                     await body.add(OPENING + first.pop())
@@ -167,7 +172,7 @@ class StreamRoutes:
             while not (reading.has_ended or self._is_stopping):
                 await body.add(await next_events(self._context.calls, reading))
 
-        with suppress(Refused):
+        with suppress(IngressError):
             await self._readers.wait(send_pages(), id_header(reading.invocation), receive)
         if body.is_stuck:
             raise TimeoutError
@@ -199,14 +204,18 @@ async def _body_of_write(request: IngressRequest, receive: Receive, memory: Rese
     try:
         body = request.whole_body(WRITE_BYTES_MAX)
         return body or await request.body(receive, WRITE_BYTES_MAX, memory).read()
-    except Refused as refused:
+    except IngressError as refused:
         if refused.status != 413:
             raise
-        raise Refused(413, f"a write is larger than {WRITE_BYTES_MAX} bytes: divide it") from None
+        raise IngressError(
+            413, f"a write is larger than {WRITE_BYTES_MAX} bytes: divide it"
+        ) from None
 
 
 def _valid_ms(given: str) -> int:
     with suppress(ValueError):
         if 0 < (valid_ms := parse_duration_ms(given)) <= VALID_DAYS_MAX * 86_400_000:
             return valid_ms
-    raise Refused(400, f"bad expires-in: give a duration of up to {VALID_DAYS_MAX} days, as in 10m")
+    raise IngressError(
+        400, f"bad expires-in: give a duration of up to {VALID_DAYS_MAX} days, as in 10m"
+    )

@@ -19,7 +19,7 @@ server needs them to elect a leader.
 A storage that is an older copy of itself (`cluster.store_generations`) takes no part in the group.
 The node goes on as a client of the other voters, until an operator lets it rejoin with a new one.
 
-`keeper` moves it between these phases, and `service` adds the answers to requests.
+`reconciler` moves it between these phases, and `service` adds the answers to requests.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from restate_node.roles.metadata_server.recovery import (
     plan_recovery,
     replayed,
 )
-from restate_node.roles.metadata_server.recovery_standing import RecoveryStanding, standing_of
+from restate_node.roles.metadata_server.recovery_precheck import RecoveryPrecheck, standing_of
 from restate_node.roles.metadata_server.registry import (
     left_behind_text,
 )
@@ -59,7 +59,7 @@ from restate_node.roles.metadata_server.storage import (
     REJOIN_ADVICE,
     CorruptMetadata,
     RaftStorage,
-    StorageMark,
+    StorageIdentity,
 )
 from restate_node.runtime.cooperative import start_steps
 from restate_node.runtime.full_disk import when_there_is_space
@@ -106,7 +106,7 @@ logger = structlog.get_logger(__name__)
 _KIND_OF: Final = {key: kind for kind, key in KEY_OF.items()}
 
 
-class WrongStorage(Exception):
+class StorageMismatchError(Exception):
     """The data directory belongs to another node. This process must not start."""
 
 
@@ -147,7 +147,7 @@ class Participant:
         self._meters = meters or Meters()
         self._generations = generations or StoreGenerations(disk)
         self._storage: RaftStorage | None = None
-        self._mark = StorageMark(0)
+        self._mark = StorageIdentity(0)
         self._founding = asyncio.Lock()
         self._running: asyncio.Task[None] | None = None
         self._transport: RaftTransport | None = None
@@ -161,13 +161,13 @@ class Participant:
     # ------------------------------------------------------------ life
 
     async def open(self) -> None:
-        """Open the database, and run its replica. Raises StoreError, CorruptMetadata, WrongStorage,
-        ClusterMismatchError.
+        """Open the database, and run its replica. Raises StoreError, CorruptMetadata,
+        StorageMismatchError, ClusterMismatchError.
         """
         storage = await when_there_is_space(lambda: RaftStorage.open(self._disk))
         stored = storage.load()
         if stored.mark is None:
-            self._mark = StorageMark(self.clock.unix_ms())
+            self._mark = StorageIdentity(self.clock.unix_ms())
             await storage.write_mark(self._mark)
         else:
             self._mark = stored.mark
@@ -323,16 +323,16 @@ class Participant:
                 await self._generations.record(DIRECTORY, self.cache.me.generation)
                 identity = ClusterIdentity(self.cache.cluster_name, self.cache.fingerprint)
                 created = self._mark.created_at_millis
-                self._mark = StorageMark(created, me, identity)
+                self._mark = StorageIdentity(created, me, identity)
                 await self._storage.write_mark(self._mark)
                 self._run_replica(me, RestoredState())
         assert self.replica is not None
         return self.replica
 
     def check_owner(self, me: PlainNodeId) -> None:
-        """Raises WrongStorage if the storage is another node's."""
+        """Raises StorageMismatchError if the storage is another node's."""
         if self._mark.node not in (None, me):
-            raise WrongStorage(
+            raise StorageMismatchError(
                 f"the metadata server's storage belongs to N{self._mark.node}, this is N{me}: "
                 "give the node its own data directory"
             )
@@ -406,7 +406,7 @@ class Participant:
 
     # ------------------------------------------------------------ recovery
 
-    async def recovery_standing(self) -> RecoveryStanding:
+    async def recovery_standing(self) -> RecoveryPrecheck:
         """Whether the group may be continued from this voter. Raises RecoveryRefused."""
         replica = self.replica
         if replica is None or not replica.is_voter:
@@ -486,7 +486,7 @@ class Participant:
         if isinstance(found, Rejected):
             return found
         identity = ClusterIdentity(command.cluster_name, command.fingerprint)
-        mark = StorageMark(self._mark.created_at_millis, found, identity)
+        mark = StorageIdentity(self._mark.created_at_millis, found, identity)
         voters = Voters(Version(1), {found: mark.created_at_millis})
         entry = Entry(Index(1), Term(1), EntryKind.NORMAL, encode_command(command))
         hard_state = HardState(Term(1), found, Index(1))

@@ -74,7 +74,7 @@ assert FrameLimits().frame_bytes_max > FRAGMENT_BYTES, "a fragment fits into a f
 
 
 @dataclass(slots=True)
-class _Assembly:
+class _ReassemblyBuffer:
     """The parts of a large message that have arrived."""
 
     stream: int
@@ -117,7 +117,7 @@ class RaftTransport:
         self._addresses: dict[PlainNodeId, str] = {}
         self._replaced: dict[PlainNodeId, str | None] = {}
         """The registered address of each sender whose last message has named another one."""
-        self._assemblies: dict[PlainNodeId, _Assembly] = {}
+        self._assemblies: dict[PlainNodeId, _ReassemblyBuffer] = {}
         self._under_way: set[PlainNodeId] = set()
         self._streams = 0
         fabric.router.on(RaftEnvelope, self._on_envelope)
@@ -212,7 +212,7 @@ class RaftTransport:
         """Return the message once its last part arrives. Raises RpcFailure if one is missing."""
         sender = fragment.route.sender
         if fragment.part == 0:
-            self._assemblies[sender] = _Assembly(fragment.stream, bytearray())
+            self._assemblies[sender] = _ReassemblyBuffer(fragment.stream, bytearray())
         assembly = self._assemblies.get(sender)
         if assembly is None or (assembly.stream, assembly.next_part) != (
             fragment.stream,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from restate_node.roles.metadata_server.recovery import RecoveredKey, RecoveryPlan, RecoveryRefused
-from restate_node.roles.metadata_server.recovery_standing import RecoveryStanding
+from restate_node.roles.metadata_server.recovery_precheck import RecoveryPrecheck
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.ports import StoreError
 from restate_node.types.cluster.metadata import MetadataKind
@@ -54,7 +54,7 @@ def _copies(request: messages.RecoverMetadataRequest) -> Mapping[MetadataKind, b
 
 
 def _response(
-    standing: RecoveryStanding, plan: RecoveryPlan, done: bool
+    standing: RecoveryPrecheck, plan: RecoveryPlan, done: bool
 ) -> messages.RecoverMetadataResponse:
     hard_state = plan.restored.hard_state
     return messages.RecoverMetadataResponse(

@@ -8,7 +8,7 @@ Raft decides which nodes are voters. All other nodes read it from the nodes conf
     no voter, provisioning  -> left alone: that node will ask to join
 
 The leader writes through the store, with a precondition, so it never undoes changes of others. This
-module only decides; `keeper` and `service` drive it.
+module only decides; `reconciler` and `service` drive it.
 """
 
 from __future__ import annotations

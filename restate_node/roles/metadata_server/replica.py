@@ -81,7 +81,7 @@ OnApplied = Callable[[str, VersionedValue], None]
 """Called on the loop with the new value of a key. Must not block."""
 
 
-class Unserved(Exception):
+class ReplicaUnavailable(Exception):
     """This replica cannot serve the request. `leader` is the replica to ask instead."""
 
     def __init__(
@@ -93,7 +93,7 @@ class Unserved(Exception):
         self.leader = leader
 
 
-class NotLeading(Unserved):
+class NotLeaderError(ReplicaUnavailable):
     """Another replica leads, or none does."""
 
 
@@ -101,7 +101,7 @@ class ChangeRefused(Exception):
     """The change of voters is invalid. Repeating it does not help."""
 
 
-class _Waiting(msgspec.Struct, frozen=True):
+class _PendingRequest(msgspec.Struct, frozen=True):
     """A caller that waits for a decision of this leadership."""
 
     term: Term
@@ -144,9 +144,9 @@ class Replica:
         self._applied = restored.snapshot.meta.index
         self._snapshot_index = restored.snapshot.meta.index
         self._bytes_since_snapshot = 0
-        self._proposals: dict[Index, _Waiting] = {}
-        self._reads: dict[bytes, _Waiting] = {}
-        self._confirmed: list[tuple[Index, _Waiting]] = []
+        self._proposals: dict[Index, _PendingRequest] = {}
+        self._reads: dict[bytes, _PendingRequest] = {}
+        self._confirmed: list[tuple[Index, _PendingRequest]] = []
         self._read_number = 0
         self._wakeup: asyncio.Future[None] | None = None
         self._fatal: Exception | None = None
@@ -201,7 +201,9 @@ class Replica:
     # ------------------------------------------------------------ requests
 
     async def execute(self, command: Command) -> Outcome:
-        """Replicate a command. Raises Unserved. If cancelled, it may still take effect."""
+        """Replicate a command. Raises ReplicaUnavailable. If cancelled, it may still take
+        effect.
+        """
         self._check_space()
         proposal = self._core.propose(encode_command(command))
         if isinstance(proposal, ProposalRefused):
@@ -211,7 +213,7 @@ class Replica:
         return outcome
 
     async def change_voters(self, change: VoterChange) -> None:
-        """Replicate a change of voters. Raises Unserved, ChangeRefused."""
+        """Replicate a change of voters. Raises ReplicaUnavailable, ChangeRefused."""
         self._check_space()
         proposal = self._core.propose_voters(change)
         if isinstance(proposal, ProposalRefused):
@@ -220,7 +222,7 @@ class Replica:
 
     async def read_barrier(self) -> None:
         """Wait until `kv` contains all writes that were acknowledged before the call. Raises
-        Unserved.
+        ReplicaUnavailable.
         """
         self._check_space()
         self._read_number += 1
@@ -269,11 +271,13 @@ class Replica:
         self.wake()
 
     def _check_space(self) -> None:
-        """Raise Unserved while the task waits for the disk, because it decides nothing then."""
+        """Raise ReplicaUnavailable while the task waits for the disk, because it decides nothing
+        then.
+        """
         if self._storage.awaits_space:
-            raise Unserved("the disk of this metadata server is full")
+            raise ReplicaUnavailable("the disk of this metadata server is full")
 
-    def _accepted(self, proposal: ProposalId | NotLeader | Busy) -> _Waiting:
+    def _accepted(self, proposal: ProposalId | NotLeader | Busy) -> _PendingRequest:
         if not isinstance(proposal, ProposalId):
             self._raise_unserved(proposal)
         former = self._proposals.pop(proposal.index, None)
@@ -285,11 +289,11 @@ class Replica:
         self.wake()
         return waiting
 
-    def _waiting(self, *, is_write: bool) -> _Waiting:
+    def _waiting(self, *, is_write: bool) -> _PendingRequest:
         decided: asyncio.Future[Outcome | None] = asyncio.get_running_loop().create_future()
-        return _Waiting(self._core.status().term, decided, is_write)
+        return _PendingRequest(self._core.status().term, decided, is_write)
 
-    async def _decision(self, waiting: _Waiting) -> Outcome | None:
+    async def _decision(self, waiting: _PendingRequest) -> Outcome | None:
         """Wait for a decision. If the caller is cancelled or times out, its entry is removed when
         the index is decided.
         """
@@ -298,14 +302,14 @@ class Replica:
                 return await waiting.decided
         except TimeoutError:
             text = f"no decision within {WAIT_MAX_S:.0f} s"
-            raise Unserved(text, maybe_executed=waiting.is_write) from None
+            raise ReplicaUnavailable(text, maybe_executed=waiting.is_write) from None
 
     def _raise_unserved(self, proposal: NotLeader | Busy) -> NoReturn:
         match proposal:
             case NotLeader(leader):
-                raise NotLeading("this server does not lead", leader=leader)
+                raise NotLeaderError("this server does not lead", leader=leader)
             case Busy(reason):
-                raise Unserved(reason)
+                raise ReplicaUnavailable(reason)
 
     # ------------------------------------------------------------ the task
 
@@ -456,7 +460,7 @@ class Replica:
     # ------------------------------------------------------------ waiting callers
 
     def _answer_reads(self) -> None:
-        still: list[tuple[Index, _Waiting]] = []
+        still: list[tuple[Index, _PendingRequest]] = []
         for index, waiting in self._confirmed:
             if index > self._applied:
                 still.append((index, waiting))
@@ -471,7 +475,7 @@ class Replica:
         if state.leader is not None:
             logger.info("metadata leader", leader=f"N{state.leader}", term=state.term)
 
-    def _fail_all(self, is_lost: Callable[[_Waiting], bool]) -> None:
+    def _fail_all(self, is_lost: Callable[[_PendingRequest], bool]) -> None:
         lost = [index for index, waiting in self._proposals.items() if is_lost(waiting)]
         failed = [self._proposals.pop(index) for index in lost]
         contexts = [context for context, waiting in self._reads.items() if is_lost(waiting)]
@@ -481,12 +485,12 @@ class Replica:
         for waiting in failed:
             self._fail(waiting)
 
-    def _fail(self, waiting: _Waiting) -> None:
+    def _fail(self, waiting: _PendingRequest) -> None:
         if waiting.decided.done():
             return
         if waiting.is_write:
-            lost = Unserved("this server lost the leadership", maybe_executed=True)
+            lost = ReplicaUnavailable("this server lost the leadership", maybe_executed=True)
         else:
-            lost = NotLeading("this server lost the leadership", leader=self.leader)
+            lost = NotLeaderError("this server lost the leadership", leader=self.leader)
         waiting.decided.set_exception(lost)
         waiting.decided.exception()  # avoids asyncio's warning if the caller has left

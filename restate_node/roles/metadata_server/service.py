@@ -12,14 +12,19 @@ from functools import cached_property
 from typing import assert_never
 
 from restate_node.protocol.raft.ready import AddVoter, RemoveVoter
-from restate_node.roles.metadata_server.keeper import VoteKeeper
 from restate_node.roles.metadata_server.operation_metrics import measured
 from restate_node.roles.metadata_server.participant import Participant
+from restate_node.roles.metadata_server.reconciler import VoterReconciler
 from restate_node.roles.metadata_server.registry import (
     objection_to_join,
     objection_to_removal,
 )
-from restate_node.roles.metadata_server.replica import ChangeRefused, NotLeading, Replica, Unserved
+from restate_node.roles.metadata_server.replica import (
+    ChangeRefused,
+    NotLeaderError,
+    Replica,
+    ReplicaUnavailable,
+)
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.cluster.metadata_kv import (
     Delete,
@@ -65,8 +70,8 @@ class MetadataServer(Participant):
         )
 
     @cached_property
-    def _keeper(self) -> VoteKeeper:
-        return VoteKeeper(self)
+    def _keeper(self) -> VoterReconciler:
+        return VoterReconciler(self)
 
     def _serve(self) -> None:
         router = self.fabric.router
@@ -104,12 +109,12 @@ class MetadataServer(Participant):
             async with self._in_flight:
                 with measured(operation, self._meters, self.clock):
                     return await self._operate(replica, operation)
-        except NotLeading as error:
+        except NotLeaderError as error:
             if isinstance(operation, Provision) and replica.kv.is_provisioned:
                 return Executed(Provisioned(newly_provisioned=False))
             leader = replica.leader if error.leader is None else error.leader
             return messages.NotLeaderReply(None if leader is None else self.hint(leader))
-        except Unserved as error:
+        except ReplicaUnavailable as error:
             return TryAgain(error.reason, error.maybe_executed)
 
     async def _operate(self, replica: Replica, operation: Operation) -> Answer:
@@ -189,10 +194,10 @@ class MetadataServer(Participant):
         try:
             await replica.read_barrier()
             objection = await change(replica)
-        except NotLeading:
+        except NotLeaderError:
             text = "command needs to be processed by the metadata cluster leader"
             return ChangeReply(VoterChangeStatus.NOT_LEADER, text, self.leader_hint())
-        except Unserved as error:
+        except ReplicaUnavailable as error:
             text = f"pending reconfiguration, try at a later point: {error.reason}"
             return ChangeReply(VoterChangeStatus.TRY_LATER, text)
         except ChangeRefused as error:

@@ -81,7 +81,7 @@ class CorruptMetadata(Exception):
     """The database is damaged. The server must not vote from it."""
 
 
-class StorageMark(msgspec.Struct, frozen=True, array_like=True, tag=_FORMAT):
+class StorageIdentity(msgspec.Struct, frozen=True, array_like=True, tag=_FORMAT):
     """The owner of the storage. `node` and `identity` are unknown until the node has a cluster."""
 
     created_at_millis: int
@@ -91,10 +91,10 @@ class StorageMark(msgspec.Struct, frozen=True, array_like=True, tag=_FORMAT):
     """When a recovery continued the group without this storage, which must not serve it now."""
 
 
-class Stored(msgspec.Struct, frozen=True):
+class PersistedState(msgspec.Struct, frozen=True):
     """The content of the database; `mark` is None in a new one."""
 
-    mark: StorageMark | None
+    mark: StorageIdentity | None
     raft: RestoredState
 
 
@@ -107,7 +107,7 @@ def _format_of(mark: bytes) -> str:
     return tag if isinstance(tag, str) and tag.startswith("metadata-storage-") else _FORMAT
 
 
-_mark_decoder = msgspec.msgpack.Decoder(StorageMark)
+_mark_decoder = msgspec.msgpack.Decoder(StorageIdentity)
 _hard_state_decoder = msgspec.msgpack.Decoder(HardState)
 _snapshot_decoder = msgspec.msgpack.Decoder(Snapshot)
 _entry_decoder = msgspec.msgpack.Decoder(Entry)
@@ -132,7 +132,7 @@ class RaftStorage:
 
     # ------------------------------------------------------------ reading
 
-    def load(self) -> Stored:
+    def load(self) -> PersistedState:
         """Read the whole content. Raises CorruptMetadata, also if synced votes or entries are
         missing.
         """
@@ -151,7 +151,7 @@ class RaftStorage:
                 f"vote: {REPLACE_ADVICE}"
             )
 
-    def _load(self) -> Stored:
+    def _load(self) -> PersistedState:
         mark = self._store.get(STATE, _MARK)
         if mark is not None and (written := _format_of(mark)) != _FORMAT:
             raise CorruptMetadata(
@@ -168,7 +168,7 @@ class RaftStorage:
             snapshot=Snapshot() if snapshot is None else _snapshot_decoder.decode(snapshot),
             entries=tuple(self._entries()),
         )
-        return Stored(None if mark is None else _mark_decoder.decode(mark), raft)
+        return PersistedState(None if mark is None else _mark_decoder.decode(mark), raft)
 
     def _entries(self) -> list[Entry]:
         entries: list[Entry] = []
@@ -180,12 +180,12 @@ class RaftStorage:
 
     # ------------------------------------------------------------ writing
 
-    async def write_mark(self, mark: StorageMark) -> None:
+    async def write_mark(self, mark: StorageIdentity) -> None:
         """Write the mark durably. Raises StoreError."""
         await self._write(lambda batch: batch.put(STATE, _MARK, _encode(mark)))
 
     async def found(
-        self, mark: StorageMark, snapshot: Snapshot, hard_state: HardState, entry: Entry
+        self, mark: StorageIdentity, snapshot: Snapshot, hard_state: HardState, entry: Entry
     ) -> None:
         """Write the first voter, its first entry and its commit, all durable together or not at
         all.

@@ -16,12 +16,12 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.memory_quotas import STATE_CACHE_BYTES_MAX
-from restate_node.roles.worker.invoker.context import Services
-from restate_node.roles.worker.leader.drain_pace import DrainPace
+from restate_node.roles.worker.invoker.context import InvokerServices
+from restate_node.roles.worker.leader.drain_throttle import DrainThrottle
+from restate_node.roles.worker.loop_budget import LoopBudget
 from restate_node.roles.worker.replica.log import Log
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
-from restate_node.roles.worker.store_jobs import StoreJobs
-from restate_node.roles.worker.turn_budget import TurnBudget
+from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.ports import Clock, Disk
 from restate_node.runtime.processes import Coprocess
 from restate_node.runtime.tasks import TaskCenter
@@ -54,7 +54,7 @@ class LeadershipListeners(msgspec.Struct, frozen=True):
     """This node is no longer the preferred writer. Called once after each `on_leader`."""
 
 
-class Neighbours(msgspec.Struct, frozen=True):
+class PeerClient(msgspec.Struct, frozen=True):
     """What a leader asks of other workers."""
 
     ask: Callable[[PlainNodeId], Awaitable[NodeState]]
@@ -93,10 +93,10 @@ class WorkerContext:
     rng: random.Random
     live_options: Watch[WorkerOptions]
     listeners: LeadershipListeners
-    services: Services
+    services: InvokerServices
     snapshots: SnapshotRepository | None = None
     """None: no repository is configured."""
-    neighbours: Neighbours | None = None
+    neighbours: PeerClient | None = None
     """None: this worker trims no logs."""
     cluster_format: ClusterFormat = ALL_FEATURES
     """The highest format that all nodes understand, as `protocol.cluster_format` decides."""
@@ -121,18 +121,18 @@ class WorkerContext:
     """Held while a processor reads its whole store."""
     comparing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a leader compares its replicas."""
-    drain_pace: DrainPace = field(default_factory=DrainPace)
-    turn_budget: TurnBudget = field(default_factory=TurnBudget)
+    drain_pace: DrainThrottle = field(default_factory=DrainThrottle)
+    turn_budget: LoopBudget = field(default_factory=LoopBudget)
     exporting: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(EXPORTS_MAX))
     """Held while a processor exports and uploads a snapshot."""
     downloading: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(DOWNLOADS_MAX))
     """Held while a processor downloads a snapshot."""
     rules: RuleStore = field(init=False)
-    jobs: StoreJobs = field(init=False)
+    jobs: StoreJobPool = field(init=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "rules", RuleStore(self.metadata))
-        jobs = StoreJobs(self.disk, self.start_job_process, is_urgent=False)
+        jobs = StoreJobPool(self.disk, self.start_job_process, is_urgent=False)
         object.__setattr__(self, "jobs", jobs)
 
     @property

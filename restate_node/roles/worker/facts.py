@@ -1,4 +1,4 @@
-"""Reads the facts of a worker for a diagnosis. `leader.waiting_work` reads those of one leader.
+"""Reads the facts of a worker for a diagnosis. `leader.pending_work` reads those of one leader.
 
 It also remembers what it has read: only a change over time shows that something is stuck.
 """
@@ -19,7 +19,7 @@ from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import dropped_handlers
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.leader.waiting_work import FACTS_MAX, WaitingWork
+from restate_node.roles.worker.leader.pending_work import FACTS_MAX, PendingWorkCollector
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
@@ -51,7 +51,7 @@ class WorkerFacts:
         self._why_untrimmed = why_untrimmed
         self._progress: dict[PartitionId, Trend[ReplicaPosition]] = {}
         self._backlog = Trend[int](BACKLOG_SPAN_S)
-        self._last_work: WaitingWork | None = None
+        self._last_work: PendingWorkCollector | None = None
 
     def replicas(self) -> tuple[ReplicaFacts, ...]:
         """The replicas of this node."""
@@ -77,7 +77,7 @@ class WorkerFacts:
         """The work of the partitions that this node leads. Cancellation-safe."""
         clock, budget = self._context.clock, self._context.turn_budget
         failing = self._context.services.failing.examples(clock.unix_ms())
-        work = WaitingWork(failing, clock.unix_ms(), self._last_work)
+        work = PendingWorkCollector(failing, clock.unix_ms(), self._last_work)
         for processor in self._processors().values():
             await budget.room_for(PARTITION_S_MAX)
             began_s, life = clock.monotonic(), processor.life

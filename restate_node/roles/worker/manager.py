@@ -4,8 +4,8 @@
     partition table ──────────────────────────┴─▶ reconcile ─▶ a processor per partition
     ingress, admin ─ `leader.requests.HANDLERS` ─▶ the partition's leader
     admin ─ CreateSnapshot ─▶ the partition's processor
-    another replica ─ OpenCheckpoint ─▶ a copy of the store (`snapshots.offers`)
-    a leader ─ HashRows ─▶ a copy of the rows (`comparison.copies`)
+    another replica ─ OpenCheckpoint ─▶ a copy of the store (`snapshots.checkpoint_server`)
+    a leader ─ HashRows ─▶ a copy of the rows (`comparison.checkpoints`)
     controller ─ GetNodeState ─▶ the status of each
 
 A node runs the partitions whose current or next replica set names it. It learns of them from the
@@ -32,9 +32,9 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.router import Reply, Router
 from restate_node.roles.worker.context import BackupGuard, WorkerContext
 from restate_node.roles.worker.facts import WorkerFacts
-from restate_node.roles.worker.leader.log_trimmer import LedPartition, LogTrimmer
+from restate_node.roles.worker.leader.log_trimmer import LeaderPartition, LogTrimmer
 from restate_node.roles.worker.leader.requests import HANDLERS
-from restate_node.roles.worker.leader.rule_feed import poll
+from restate_node.roles.worker.leader.rule_sync import poll
 from restate_node.roles.worker.partition_metrics import PartitionMetrics
 from restate_node.roles.worker.queries.introspection import (
     PAGE_S_MAX,
@@ -44,8 +44,8 @@ from restate_node.roles.worker.queries.introspection import (
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
-from restate_node.roles.worker.snapshots.offers import Offers
-from restate_node.roles.worker.snapshots.taking import remove_leftovers
+from restate_node.roles.worker.snapshots.checkpoint_server import CheckpointServer
+from restate_node.roles.worker.snapshots.snapshotter import remove_leftovers
 from restate_node.runtime.ports import StoreCorrupted
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import Watch
@@ -88,7 +88,7 @@ SHORT_LIST_ROWS_MAX: Final = 64
 ACTIVATION_PAUSE_S: Final = 0.5
 
 
-class ProcessorOrder(msgspec.Struct, frozen=True):
+class ProcessorCommand(msgspec.Struct, frozen=True):
     """The newest order of a controller for one partition."""
 
     metadata: EpochMetadata
@@ -96,7 +96,7 @@ class ProcessorOrder(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class RunningProcessor:
     """A processor and its task; while stopping it still holds the store."""
 
     processor: PartitionProcessor
@@ -114,8 +114,8 @@ class PartitionManager:
         self._router = router
         self._table = partition_table
         self._started_at = context.clock.monotonic()
-        self._orders: dict[PartitionId, ProcessorOrder] = {}
-        self._running: dict[PartitionId, Running] = {}
+        self._orders: dict[PartitionId, ProcessorCommand] = {}
+        self._running: dict[PartitionId, RunningProcessor] = {}
         self._cleanup = StoreCleanup(context, self._running)
         self._reading = asyncio.Lock()
         self._backup: BackupGuard | None = None
@@ -135,7 +135,7 @@ class PartitionManager:
             self._router.on(kind, self._on_request_to_leader)
         self._router.serve(HashRows, self._serve_hash_rows)
         self._router.on(EndComparison, self._on_end_comparison)
-        Offers(self._context, self._offered_store).serve(self._router)
+        CheckpointServer(self._context, self._offered_store).serve(self._router)
         remove_leftovers(self._context.disk)
         measured = PartitionMetrics(self._context, self._processors)
         self._context.services.meters.samplers.append(measured.sample)
@@ -196,7 +196,7 @@ class PartitionManager:
     def _processors(self) -> Mapping[PartitionId, PartitionProcessor]:
         return {number: running.processor for number, running in self._running.items()}
 
-    def _led(self) -> list[tuple[LedPartition, EpochMetadata]]:
+    def _led(self) -> list[tuple[LeaderPartition, EpochMetadata]]:
         """The partitions that this node leads, each with its replicas."""
         found = ((number, running.processor.led()) for number, running in self._running.items())
         return [(led, self._orders[number].metadata) for number, led in found if led is not None]
@@ -221,7 +221,7 @@ class PartitionManager:
         known = self._orders.get(number)
         if known is not None and metadata.version < known.metadata.version:
             return
-        self._orders[number] = ProcessorOrder(metadata, assignment.target_leader)
+        self._orders[number] = ProcessorCommand(metadata, assignment.target_leader)
         self._reconcile(number)
 
     def _on_get_node_state(self, _: Peer, request: GetNodeState, reply: Reply) -> None:
@@ -321,13 +321,13 @@ class PartitionManager:
         elif running is None and wanted and partition is not None:
             self._start(partition, order)
 
-    def _start(self, partition: Partition, order: ProcessorOrder) -> None:
+    def _start(self, partition: Partition, order: ProcessorCommand) -> None:
         self._cleanup.keep(partition.id)
         processor = PartitionProcessor(partition, self._context)
         self._instruct(processor, order)
         name = f"processor of partition {partition.id}"
         task = self._context.tasks.spawn(TaskKind.PARTITION_PROCESSOR, name, processor.run())
-        self._running[partition.id] = Running(processor, task)
+        self._running[partition.id] = RunningProcessor(processor, task)
         task.add_done_callback(lambda _: self._ended(partition.id))
 
     def _ended(self, number: PartitionId) -> None:
@@ -337,7 +337,7 @@ class PartitionManager:
             self._context.services.meters.counts[metrics.PROCESSOR_STOPS, "ordered"] += 1
             self._reconcile(number)
 
-    def _instruct(self, processor: PartitionProcessor, order: ProcessorOrder) -> None:
+    def _instruct(self, processor: PartitionProcessor, order: ProcessorCommand) -> None:
         leads = order.target_leader == self._context.me
         processor.replicas = order.metadata.replicas
         processor.order(RunMode.LEADER if leads else RunMode.FOLLOWER)

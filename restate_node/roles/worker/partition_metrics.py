@@ -18,7 +18,7 @@ from restate_node.protocol.partition.rows.backlog_table import waiting_calls
 from restate_node.protocol.workers.releases import applications
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorLife
+from restate_node.roles.worker.replica.processor import PartitionProcessor, ProcessorIncarnation
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import StoreError
 from restate_node.types.ids import PartitionId
@@ -65,7 +65,9 @@ class PartitionMetrics:
         with suppress(StoreError):  # the processor reports it
             yield metrics.INGESTION_BACKLOG, sum(waiting_calls(life.store) for life in leaders)
 
-    def _progress(self, lives: Mapping[PartitionId, ProcessorLife], replicas: int) -> Readings:
+    def _progress(
+        self, lives: Mapping[PartitionId, ProcessorIncarnation], replicas: int
+    ) -> Readings:
         clock, lags, ages = self._context.clock, list[float](), list[float]()
         for number, life in lives.items():
             yield (metrics.APPLIED_LSN, number), life.store.applied
@@ -81,12 +83,12 @@ class PartitionMetrics:
         self.sample()
         yield from ((series, lag.seconds(clock.monotonic())) for series, lag in self._lags.items())
 
-    def _slots(self, leaders: Sequence[ProcessorLife]) -> Readings:
+    def _slots(self, leaders: Sequence[ProcessorIncarnation]) -> Readings:
         shares = self._context.services.slots.shares
         yield metrics.SLOTS, shares.limit if leaders else 0
         yield metrics.SLOTS_RELEASED, self._meters.counts[metrics.SLOTS_ACQUIRED] - shares.taken
 
-    def _waiting_attempts(self, leaders: Sequence[ProcessorLife]) -> Readings:
+    def _waiting_attempts(self, leaders: Sequence[ProcessorIncarnation]) -> Readings:
         """Those in the pool, and the runs behind them, which wait for a slot of this node."""
         pool, schema = self._context.services.pool, self._context.services.schema.value
         by_uri = Counter[str]()
@@ -100,7 +102,7 @@ class PartitionMetrics:
             waiting = sum(by_uri[version.uri] for version in application.versions.values())
             yield (metrics.WAITING_ATTEMPTS, application.name), waiting
 
-    def _queues(self, leaders: Sequence[ProcessorLife]) -> Readings:
+    def _queues(self, leaders: Sequence[ProcessorIncarnation]) -> Readings:
         """Only leaders count, so the sum over all nodes is that of the cluster."""
         label, now_ms = self._meters.service, self._context.clock.unix_ms()
         registered = self._context.services.schema.value.service_names()
@@ -119,7 +121,7 @@ class PartitionMetrics:
             yield (metrics.INVOCATIONS_PAUSED, service), paused[service]
 
 
-def _positions(life: ProcessorLife | None) -> Iterator[tuple[Metric, int, int]]:
+def _positions(life: ProcessorIncarnation | None) -> Iterator[tuple[Metric, int, int]]:
     """Each lag of a replica, with its position and its target."""
     if life is None or (tail := life.replay.known_tail) is None:
         yield metrics.LAG_SECONDS, -1, 0  # behind, until it runs and knows the tail

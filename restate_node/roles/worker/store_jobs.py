@@ -38,7 +38,7 @@ class Job(Protocol[Result]):
     async def run(self, disk: Disk, report: Report) -> Result: ...
 
 
-class Cause(Enum):
+class JobFailureCause(Enum):
     """Why a job has failed."""
 
     DAMAGE = "damage"
@@ -53,13 +53,16 @@ class JobFailure(msgspec.Struct, frozen=True, array_like=True, tag="failure"):
     """Why a job has no result."""
 
     reason: str
-    cause: Cause = Cause.MACHINE
+    cause: JobFailureCause = JobFailureCause.MACHINE
 
     @classmethod
     def of(cls, error: Exception) -> JobFailure:
         if isinstance(error, StoreCorrupted | CorruptTable):
-            return cls(str(error), Cause.DAMAGE)
-        return cls(str(error), Cause.MACHINE if isinstance(error, StoreError) else Cause.RECORD)
+            return cls(str(error), JobFailureCause.DAMAGE)
+        return cls(
+            str(error),
+            JobFailureCause.MACHINE if isinstance(error, StoreError) else JobFailureCause.RECORD,
+        )
 
 
 async def outcome_of(job: Job[Result], disk: Disk, report: Report) -> Result | JobFailure:
@@ -81,7 +84,7 @@ def framed(message: object) -> bytes:
     return len(encoded).to_bytes(LENGTH_BYTES) + encoded
 
 
-class StoreJobs:
+class StoreJobPool:
     """Starts processes when they are needed. Its owner runs `keep_few`, or calls `end_idle`."""
 
     def __init__(

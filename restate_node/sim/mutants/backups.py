@@ -9,10 +9,10 @@ from restate_node.protocol.backup.clock_steps import IncrementTimes
 from restate_node.protocol.backup.consistent_cut import NEVER, Dependency, MessageHistory
 from restate_node.roles.worker.backup import catalog, increments
 from restate_node.roles.worker.backup.agent import BackupAgent
-from restate_node.roles.worker.backup.archive import History, number_in
-from restate_node.roles.worker.backup.catalog import End
+from restate_node.roles.worker.backup.archive import ClusterArchive, number_in
+from restate_node.roles.worker.backup.catalog import LastIncrement
 from restate_node.roles.worker.backup.inventory import Inventory
-from restate_node.roles.worker.backup.proofs import Proofs
+from restate_node.roles.worker.backup.verification_store import VerificationStore
 from restate_node.sim.mutant import mutant
 from restate_node.types.archives.backups import Increment
 from restate_node.types.log.offsets import Lsn
@@ -55,13 +55,17 @@ async def files_are_not_checked(*_: object) -> None:
 
 
 @mutant(catalog, "find_end")
-async def first_listed_is_newest(_: object, history: History, *__: object) -> End:
+async def first_listed_is_newest(_: object, history: ClusterArchive, *__: object) -> LastIncrement:
     """A reader takes the first increment of a listing for the newest."""
     numbers = [number_in("increments", file.key) or 0 async for file in history.names("increments")]
-    return End(await history.increment(numbers[0]), max(numbers)) if numbers else End()
+    return (
+        LastIncrement(await history.increment(numbers[0]), max(numbers))
+        if numbers
+        else LastIncrement()
+    )
 
 
-@mutant(Proofs, "_change")
+@mutant(VerificationStore, "_change")
 async def damage_is_forgotten(*_: object) -> None:
     """Known damage starts no full backup, and is no finding."""
 

@@ -24,11 +24,11 @@ from restate_node.protocol.partition.rows.tables import Mutation
 from restate_node.roles.http_ingress.submission import InvocationClient
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.leader import outbox
-from restate_node.roles.worker.leader import work as leader_work
+from restate_node.roles.worker.leader import services as leader_work
 from restate_node.roles.worker.leader.outbox import Outbox
 from restate_node.roles.worker.leader.requests import LeaderRequests
 from restate_node.roles.worker.leader.term import Term
-from restate_node.roles.worker.leader.timers import Timers
+from restate_node.roles.worker.leader.timers import TimerService
 from restate_node.roles.worker.replica import replay
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import Clock
@@ -73,10 +73,10 @@ class FastClock:
         return self._clock.monotonic()
 
 
-@mutant(leader_work, "Timers")
+@mutant(leader_work, "TimerService")
 def timer_early(
     inner: Original, store: PartitionStore, term: Term, clock: Clock, *others: object
-) -> Timers:
+) -> TimerService:
     """Timers fire almost a second before their time (P7)."""
     return inner(store, term, FastClock(clock), *others)
 

@@ -15,7 +15,7 @@ from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.worker.leader import log_trimmer
 from restate_node.roles.worker.replica import store_cleanup
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
-from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, Replay
+from restate_node.roles.worker.replica.replay import READ_BYTES_MAX, LogApplier
 from restate_node.roles.worker.snapshots import transfer as snapshot_transfer
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.runtime.ports import Unconditional
@@ -56,7 +56,7 @@ async def latest_without_condition(
     return replace(await inner(repository, partition), condition=Unconditional())
 
 
-@mutant(Replay, "run")
+@mutant(LogApplier, "run")
 async def skip_trim_gap(_: Original, replay: Any) -> None:
     """A replica that starts behind the trim point goes on behind the gap (P1, P8)."""
     # The applied LSN moves over the gap, and nothing else does.

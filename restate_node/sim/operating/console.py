@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from restate_node.node.serving.edges import node_ctl
+from restate_node.node.serving.control_endpoints import node_ctl
 from restate_node.node.serving.grpc_table import grpc_handlers
 from restate_node.sim.world import NodeLife, World
 from restate_node.types.messages.grpc_methods import Request, Response, UnaryMethod

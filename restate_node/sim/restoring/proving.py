@@ -24,8 +24,8 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog
-from restate_node.roles.worker.backup.restoration import restore
-from restate_node.roles.worker.backup.workshop import FAILURES
+from restate_node.roles.worker.backup.restore import restore
+from restate_node.roles.worker.backup.workspace import FAILURES
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.objects import ObjectStoreQuirks, SimBucket

@@ -20,11 +20,11 @@ from typing import Final
 
 from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.protocol.partition.rows import value_table
-from restate_node.roles.worker.backup import sharing
+from restate_node.roles.worker.backup import distributed_upload
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.catalog import find_catalog
-from restate_node.roles.worker.backup.restoration import restore
-from restate_node.roles.worker.backup.workshop import FAILURES
+from restate_node.roles.worker.backup.restore import restore
+from restate_node.roles.worker.backup.workspace import FAILURES
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.objects import ObjectFaults
@@ -193,7 +193,7 @@ def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> 
     if seed % 3 == 0:
         bug = [*pieces, *bug]
     if seed % 2 == 0:
-        bug = [replaced(sharing, "ALONE_BYTES_MAX", 0), *bug]
+        bug = [replaced(distributed_upload, "ALONE_BYTES_MAX", 0), *bug]
     run = run_to_end(lambda loop: _RestoringRun(loop, sink), seed, bug)
     return Outcome(run.first_findings(), run.summary, run.transfers, run.loop.log.digest())
 

@@ -8,8 +8,8 @@ from typing import Final
 
 from restate_node.roles.worker.backup.archive import Archive
 from restate_node.roles.worker.backup.verification import verify
-from restate_node.roles.worker.backup.workshop import Workshop
-from restate_node.roles.worker.store_jobs import StoreJobs
+from restate_node.roles.worker.backup.workspace import Workspace
+from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed
@@ -64,10 +64,10 @@ class Stage:
         """What `restatectl backup verify --from` finds."""
         return (await verify(self.archive(site), self.workshop(), self.clock.unix_ms())).problems
 
-    def workshop(self) -> Workshop:
+    def workshop(self) -> Workspace:
         """An empty directory on the operator's machine."""
         disk = SimDisk(SimVolume("operator", self.rng), self.operator)
-        return Workshop(disk, "replay", Progress(), StoreJobs(disk))
+        return Workspace(disk, "replay", Progress(), StoreJobPool(disk))
 
 
 class StagedRun(Stage, ABC):

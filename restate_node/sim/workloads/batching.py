@@ -22,8 +22,8 @@ from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.roles.admin.call_chains import CHAIN_COLUMNS
 from restate_node.roles.admin.invocation_control import InvocationControl
-from restate_node.roles.admin.rest.batches import Batches
-from restate_node.roles.admin.rest.exchange import RequestRefused
+from restate_node.roles.admin.rest.batches import BatchExecutor
+from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.sim.history.batches import TripCharged, TripReleased, UndoBegan
@@ -125,7 +125,7 @@ class _Traveller:
         self._trips = stage.trips
         self._client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
         controls = InvocationControl(node.parts.calls, node.ports.stream())
-        self._batches = Batches(
+        self._batches = BatchExecutor(
             controls, node.cache.schema, node.cluster_format, node.ports.stream()
         )
 
@@ -144,7 +144,7 @@ class _Traveller:
     async def run_batch(self) -> None:
         rng = self._life.rng
         trip, action = rng.choice(self._trips[-RECENT_TRIPS:])
-        with suppress(LeaderTimeout, RequestRefused, TimeoutError):
+        with suppress(LeaderTimeout, ApiError, TimeoutError):
             async with asyncio.timeout(rng.choice(PATIENCE_SECONDS)):
                 rows = [row for row in await self._rows(trip) if _needs(row, action)]
                 request = BatchRequest(action, Selection(service=SERVICE))

@@ -18,7 +18,7 @@ from typing import Final
 
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.replays import replay_checks
-from restate_node.roles.admin.replay.checks import CheckRefused
+from restate_node.roles.admin.replay.checks import ReplayCheckError
 from restate_node.runtime.simulated.services import ServiceCall, SimServices
 from restate_node.sim.history.invocations import HandlerReturned
 from restate_node.sim.history.moves import JournalRefused, StepRanInCheck
@@ -88,6 +88,6 @@ async def run(life: NodeLife, stage: Stage) -> None:
         if not book.planned_calls and book.under_way(SERVICE, "") < OPEN_MAX:
             book.planned_calls.append(PlannedCall(SERVICE, "run", waits=False))
         source, to = life.rng.sample(list(RELEASES), 2)
-        with suppress(CheckRefused, LeaderTimeout):
+        with suppress(ReplayCheckError, LeaderTimeout):
             await checks.move_all(source, MoveInvocations(to))
         await pause(life.rng, PAUSE_SECONDS)

@@ -11,7 +11,7 @@ from typing import Final
 
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.node.schedules import schedule_control
-from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
+from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.schedules import ScheduleConfirmed
 from restate_node.sim.workloads.workload import Stage, pause
@@ -45,7 +45,7 @@ class ScheduleLoad:
         """The client of one node."""
         control = schedule_control(life.node, self._rng)
         while stage.writing:
-            with suppress(ScheduleRefused, LeaderTimeout):
+            with suppress(ScheduleError, LeaderTimeout):
                 for new in self._schedules:
                     await self._operate(control, new)
             await pause(self._rng, PAUSE_SECONDS)

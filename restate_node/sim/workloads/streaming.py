@@ -20,7 +20,7 @@ from typing import Final
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.cluster.stream_reader import next_events
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
-from restate_node.roles.http_ingress.answers import Refused
+from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.roles.http_ingress.stream_writes import submit_write
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.simulated.hosts import Incarnation
@@ -212,7 +212,7 @@ async def _write_at(life: NodeLife, address: str, write: Mapping[str, object]) -
     body = json.dumps(write).encode()
     try:
         await submit_write(life.node.parts.calls, parse_id_text(invocation), secret, body)
-    except Refused:
+    except IngressError:
         return False
     return True
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from restate_node.cluster.metadata_client import MetadataUnavailable, NotProvisioned
-from restate_node.roles.metadata_server.keeper import VoteKeeper
+from restate_node.roles.metadata_server.reconciler import VoterReconciler
 from restate_node.roles.metadata_server.replica import LOG_BYTES_MAX
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
@@ -239,7 +239,7 @@ async def test_a_lost_disk_is_not_taken_for_the_member(loop: SimLoop) -> None:
     back = await world.restart(host, (leader.host,))
     await until(lambda: back.server is not None and back.server.replica is not None)
     assert back.server is not None
-    refused = await world.run(back, VoteKeeper(back.server).join(automatic=True))
+    refused = await world.run(back, VoterReconciler(back.server).join(automatic=True))
     assert refused.verdict is VoterChangeStatus.FORBIDDEN
     assert "has registered before with a different storage id" in refused.reason
     await asyncio.sleep(3)

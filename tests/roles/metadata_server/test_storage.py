@@ -14,7 +14,7 @@ from restate_node.roles.metadata_server.storage import (
     LOG,
     CorruptMetadata,
     RaftStorage,
-    StorageMark,
+    StorageIdentity,
 )
 from restate_node.runtime.ports import StoreOptions
 from restate_node.runtime.simulated.disk import SimDisk
@@ -66,7 +66,7 @@ async def test_what_is_written_is_loaded(loop: SimLoop) -> None:
     lives = {"n1": loop.boot("n1")}
     storage = reopen()
     assert storage.load().raft == RestoredState() and storage.load().mark is None
-    mark = StorageMark(7, PlainNodeId(1), ClusterIdentity("test", (1 << 63) + 5))
+    mark = StorageIdentity(7, PlainNodeId(1), ClusterIdentity("test", (1 << 63) + 5))
     await storage.write_mark(mark)
     state = HardState(Term(2), PlainNodeId(1), Index(2))
     await storage.persist(ready(*(entry(n) for n in range(1, 6)), hard_state=state))
@@ -94,7 +94,7 @@ async def test_founding_is_all_or_nothing(loop: SimLoop, seed: int) -> None:
     medium = SimVolume("n1", loop.streams.stream("disk"))
     life = loop.boot("n1")
     storage = RaftStorage.open(SimDisk(medium, life))
-    mark = StorageMark(7, PlainNodeId(1), ClusterIdentity("test", 5))
+    mark = StorageIdentity(7, PlainNodeId(1), ClusterIdentity("test", 5))
     hard_state = HardState(Term(1), PlainNodeId(1), Index(1))
     work = storage.found(mark, image(0), hard_state, entry(1))
     loop.spawn(life, work).add_done_callback(lambda _: None)

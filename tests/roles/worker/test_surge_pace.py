@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from restate_node.roles.worker.surge_pace import (
+from restate_node.roles.worker.burst_throttle import (
     LARGE_UNITS,
     OVER_AFTER_S,
     POLL_S,
@@ -14,8 +14,8 @@ from restate_node.roles.worker.surge_pace import (
     ROOM_UNITS_MAX,
     SMALL_FOR_S,
     SMALL_UNITS,
-    Pace,
-    Portions,
+    BurstBudget,
+    BurstThrottle,
 )
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types.ids import PartitionId
@@ -23,7 +23,7 @@ from restate_node.types.ids import PartitionId
 P0, P1, P2 = map(PartitionId, range(3))
 
 
-async def portion(pace: Pace, partition: PartitionId = P0) -> int:
+async def portion(pace: BurstThrottle, partition: PartitionId = P0) -> int:
     """Use all the room that there is."""
     await pace.room(partition)
     pace.use(units := pace.units)
@@ -43,7 +43,7 @@ def test_the_next_portion_waits(busy_s: float, applied_by: PartitionId, waits_s:
     """Goal: one portion at a time, unless more delay no call. How: a loop that seems busy."""
 
     async def main(loop: SimLoop) -> None:
-        pace = Portions(lambda: min(loop.time(), busy_s)).of_timers
+        pace = BurstBudget(lambda: min(loop.time(), busy_s)).of_timers
         await portion(pace, P0)
         loop.call_later(0.0045, pace.applied, applied_by)
         await portion(pace, P1)
@@ -56,7 +56,7 @@ def test_surges_take_turns_and_may_leave_the_line() -> None:
     """Goal: no partition starves. How: three surges, and the term of one ends."""
 
     async def main(loop: SimLoop) -> None:
-        portions, order = Portions(), []
+        portions, order = BurstBudget(), []
 
         async def surge(partition: PartitionId) -> None:
             await asyncio.sleep(partition * POLL_S / 10)
@@ -78,8 +78,8 @@ def test_portions_grow_unless_requests_arrive_beside_them() -> None:
     """Goal: a surge is fast while it is alone. How: a request before it, and one during it."""
 
     async def main(loop: SimLoop) -> None:
-        portions = Portions()
-        pace = Pace(portions)
+        portions = BurstBudget()
+        pace = BurstThrottle(portions)
         portions.note_request(loop.time())  # such as the call that causes the surge
         sizes = [await portion(pace) for _ in range(20)]
         assert sizes[:2] + sizes[-2:] == [SMALL_UNITS, 2 * SMALL_UNITS, LARGE_UNITS, LARGE_UNITS]
@@ -97,7 +97,7 @@ def test_new_timers_make_room_only_for_a_present_surge() -> None:
     """Goal: timers catch up, but old room causes no burst. How: add room, then use it or not."""
 
     async def main(loop: SimLoop) -> None:
-        pace = Portions(loop.time).of_timers
+        pace = BurstBudget(loop.time).of_timers
         await portion(pace)
         pace.add(1_000_000)
         assert (await portion(pace), loop.time()) == (ROOM_UNITS_MAX, 0)

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from restate_node.roles.worker.turn_budget import PARTITIONS_TURN_S_MAX, TurnBudget
+from restate_node.roles.worker.loop_budget import PARTITIONS_TURN_S_MAX, LoopBudget
 
 SLICES_PER_TURN = 4
 SLICE_S = PARTITIONS_TURN_S_MAX / (SLICES_PER_TURN + 0.5)
@@ -18,7 +18,7 @@ async def test_partitions_have_one_budget(partitions: int) -> None:
     """Goal: a turn has the slices of one budget, and all partitions get equal shares. How: all
     have endless work, and another task counts their slices in each turn.
     """
-    budget, slices = TurnBudget(), Counter[int]()
+    budget, slices = LoopBudget(), Counter[int]()
 
     async def replay(partition: int) -> None:
         while True:
@@ -37,7 +37,7 @@ async def test_partitions_have_one_budget(partitions: int) -> None:
 
 async def test_a_partition_that_stops_holds_up_no_other() -> None:
     """Goal: the line outlives its first member. How: cancel it while another waits behind it."""
-    budget = TurnBudget()
+    budget = LoopBudget()
     budget.spend(PARTITIONS_TURN_S_MAX)
     first, second = (asyncio.create_task(budget.room_for(SLICE_S)) for _ in range(2))
     await asyncio.sleep(0)
@@ -49,7 +49,7 @@ async def test_short_steps_do_not_starve_a_long_one() -> None:
     """Goal: a step that needs a whole turn gets one. How: another partition spends a little in
     each turn.
     """
-    budget = TurnBudget()
+    budget = LoopBudget()
 
     async def trickle() -> None:
         while True:

@@ -20,9 +20,9 @@ from restate_node.protocol.partition.apply import apply, raise_format
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
 from restate_node.protocol.partition.rows.transaction import Transaction
-from restate_node.roles.worker.context import LeadershipListeners, Neighbours, WorkerContext
-from restate_node.roles.worker.invoker.context import Services
-from restate_node.roles.worker.invoker.slots import Slots
+from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
+from restate_node.roles.worker.invoker.context import InvokerServices
+from restate_node.roles.worker.invoker.slots import SlotPool
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     RepositoryIdentity,
@@ -344,7 +344,7 @@ class Worker:
             LeadershipListeners(self._announced, self._leads, self._follows),
             self._services(),
             self._repository(),
-            Neighbours(self._ask_neighbour, lambda: len(self.world.workers)),
+            PeerClient(self._ask_neighbour, lambda: len(self.world.workers)),
             ClusterFormat(lambda: self.world.cluster_format),
             RecordLimit(
                 self.world.record_bytes_max, ClusterFormat(lambda: self.world.cluster_format)
@@ -362,9 +362,9 @@ class Worker:
         neighbour.router.dispatch(peer, GetNodeState(), answers.append)  # type: ignore[arg-type]
         return answers[0]
 
-    def _services(self) -> Services:
+    def _services(self) -> InvokerServices:
         world = self.world
-        return Services(
+        return InvokerServices(
             world.services.mount(self.process),
             world.schema,
             world.table,
@@ -373,7 +373,7 @@ class Worker:
             journal_codec,
             service_control,
             MemoryBudget(1024 * 1024),
-            slots=Slots(
+            slots=SlotPool(
                 world.options.invoker.concurrent_invocations_limit,
                 world.queued_runs_max,
                 world.schema,

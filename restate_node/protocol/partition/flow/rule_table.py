@@ -2,7 +2,7 @@
 
     qr | pattern        Limits
 
-The leader copies them from the rule book through the log (`roles.worker.leader.rule_feed`), so all
+The leader copies them from the rule book through the log (`roles.worker.leader.rule_sync`), so all
 replicas change a limit at the same record.
 """
 

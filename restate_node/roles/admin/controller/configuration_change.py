@@ -48,7 +48,7 @@ RETURN_WAIT_S: Final = 2.0
 NodeStates: TypeAlias = Watch[Mapping[PlainNodeId, NodeLiveness]]
 
 
-class ChangeRefusal(msgspec.Struct, frozen=True):
+class ChangeRejection(msgspec.Struct, frozen=True):
     """Why a change is refused. It can be forced only if the nodes cannot satisfy it yet."""
 
     reason: str
@@ -57,19 +57,19 @@ class ChangeRefusal(msgspec.Struct, frozen=True):
 
 async def refusal_of(
     metadata: MetadataCache, wanted: ClusterConfiguration, states: NodeStates | None = None
-) -> ChangeRefusal | None:
+) -> ChangeRejection | None:
     """Why the change is refused, or None. Without `states`, all nodes count as living."""
     current = ClusterConfiguration.of(metadata.logs.value, metadata.partition_table.value)
     never = refused_change(current, wanted)
     if never is not None:
-        return ChangeRefusal(never, forcible=False)
+        return ChangeRejection(never, forcible=False)
     nodes = metadata.nodes.value
     reason = _infeasible(current, wanted, nodes)
     if reason is None and states is not None:
         shortage = partial(_too_few_living, current, wanted, nodes)
         await wait_at_most(RETURN_WAIT_S, states.until(lambda now: not shortage(dead_in(now))))
         reason = shortage(dead_in(states.value))
-    return None if reason is None else ChangeRefusal(reason, forcible=True)
+    return None if reason is None else ChangeRejection(reason, forcible=True)
 
 
 async def change_configuration(
@@ -156,7 +156,7 @@ def infeasible_partition_replication(
     )
 
 
-def _check(refusal: ChangeRefusal | None, force: bool) -> None:
+def _check(refusal: ChangeRejection | None, force: bool) -> None:
     if refusal is None or (refusal.forcible and force):
         return
     if refusal.forcible:

@@ -52,11 +52,14 @@ from restate_node.protocol.controller.placement import (
     plan,
     unplaceable,
 )
+from restate_node.roles.admin.controller.assignments import AssignmentSender
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterStateCollector
-from restate_node.roles.admin.controller.epochs import EpochKeeper, Placement
-from restate_node.roles.admin.controller.instructions import Instructions
+from restate_node.roles.admin.controller.decision_log import (
+    partition_alternatives,
+    partition_inputs,
+)
+from restate_node.roles.admin.controller.epochs import EpochCache, Placement
 from restate_node.roles.admin.controller.liveness import Liveness
-from restate_node.roles.admin.controller.why import partition_alternatives, partition_inputs
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
@@ -162,8 +165,8 @@ class Controller:
         self._enabled = enabled
         self._nodes_expected = nodes_expected
         self._again = Watch(None)
-        self._epochs = EpochKeeper(store, clock)
-        self._instructions = Instructions(fabric, clock, self._again.touch)
+        self._epochs = EpochCache(store, clock)
+        self._instructions = AssignmentSender(fabric, clock, self._again.touch)
         self._targets: dict[PartitionId, _Target] = {}
         self._back_until: dict[PlainNodeId, float] = {}
         self._living: frozenset[PlainNodeId] = frozenset()

@@ -48,25 +48,25 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
-class KnownEpoch(msgspec.Struct, frozen=True):
+class CachedEpoch(msgspec.Struct, frozen=True):
     """The last known epoch metadata of a partition. Empty if the store has none."""
 
     metadata: EpochMetadata | None
     blob: bytes
 
 
-class EpochKeeper:
+class EpochCache:
     """The copies. A node that is not the controller drops them, because they become outdated."""
 
     def __init__(self, store: MetadataClient, clock: Clock) -> None:
         self._store = store
         self._clock = clock
-        self._known: dict[PartitionId, KnownEpoch] = {}
+        self._known: dict[PartitionId, CachedEpoch] = {}
         self.outdated: set[PartitionId] = set()
         """Found to be older than the store; to be read again."""
         self._malformed: set[PartitionId] = set()
 
-    def known(self, partition: PartitionId) -> KnownEpoch | None:
+    def known(self, partition: PartitionId) -> CachedEpoch | None:
         """The copy. None if it is unread or malformed: the controller must not change it then."""
         return self._known.get(partition)
 
@@ -112,9 +112,11 @@ class EpochKeeper:
         value = await self._store.get(epoch_metadata_key(partition))
         self.outdated.discard(partition)
         if value is None:
-            return self._learn(partition, KnownEpoch(None, b""))
+            return self._learn(partition, CachedEpoch(None, b""))
         try:
-            return self._learn(partition, KnownEpoch(decode_epoch_metadata(value.data), value.data))
+            return self._learn(
+                partition, CachedEpoch(decode_epoch_metadata(value.data), value.data)
+            )
         except CodecError as error:
             logger.warning("epoch metadata malformed", partition=partition, reason=str(error))
             self._known.pop(partition, None)
@@ -143,10 +145,10 @@ class EpochKeeper:
             logger.warning("epoch metadata rejected", partition=partition, reason=str(error))
             self.outdated.add(partition)
             return False
-        self._learn(partition, KnownEpoch(after, blob))
+        self._learn(partition, CachedEpoch(after, blob))
         return True
 
-    def _learn(self, partition: PartitionId, found: KnownEpoch) -> bool:
+    def _learn(self, partition: PartitionId, found: CachedEpoch) -> bool:
         """Two readers may overtake each other: the newer version stays."""
         known = self._known.get(partition)
         if known is not None and _version(found) <= _version(known):
@@ -166,7 +168,7 @@ async def read_epochs(
     return {p: decode_epoch_metadata(value.data) for p, value in found if value is not None}
 
 
-def _version(known: KnownEpoch) -> int:
+def _version(known: CachedEpoch) -> int:
     return known.metadata.version if known.metadata is not None else INVALID_VERSION
 
 

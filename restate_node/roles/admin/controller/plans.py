@@ -26,7 +26,7 @@ _NO_NODE = GenerationalNodeId(PlainNodeId(0), 0)
 """The writer of a log that has none yet."""
 
 
-class Planned(msgspec.Struct, frozen=True):
+class PlannedPlacement(msgspec.Struct, frozen=True):
     """Where a log or partition is, where it would go (None: it stays), and why."""
 
     present: str
@@ -34,7 +34,7 @@ class Planned(msgspec.Struct, frozen=True):
     reason: str
 
 
-def plan_logs(logs: Logs, nodes: NodesConfiguration) -> dict[LogId, Planned]:
+def plan_logs(logs: Logs, nodes: NodesConfiguration) -> dict[LogId, PlannedPlacement]:
     """The plan for every log, under the configuration in `logs`."""
     return {log: _plan_log(log, logs, chain, nodes) for log, chain in sorted(logs.chains.items())}
 
@@ -44,7 +44,7 @@ def plan_partitions(
     nodes: NodesConfiguration,
     epochs: Mapping[PartitionId, EpochMetadata],
     alive: Collection[GenerationalNodeId],
-) -> dict[PartitionId, Planned]:
+) -> dict[PartitionId, PlannedPlacement]:
     """The plan for every partition, under the replication in `table`."""
     view = ClusterView(nodes=nodes, table=table, epochs=epochs, alive=frozenset(alive))
     wanted = wanted_replica_sets(view)
@@ -56,13 +56,13 @@ def copies_text(replication: ReplicationProperty, nodes: Collection[PlainNodeId]
     return f"{replication} on {nodes_text(nodes)}"
 
 
-def _plan_log(log: LogId, logs: Logs, chain: Chain, nodes: NodesConfiguration) -> Planned:
+def _plan_log(log: LogId, logs: Logs, chain: Chain, nodes: NodesConfiguration) -> PlannedPlacement:
     writer = chain.replicated[-1].params.sequencer if chain.replicated else _NO_NODE
     decision = judge_log(log, chain, logs.configuration, nodes, writer)
     if isinstance(decision, Keep):
-        return Planned(_segment_text(chain), None, decision.reason)
+        return PlannedPlacement(_segment_text(chain), None, decision.reason)
     following = copies_text(decision.replication, decision.nodeset)
-    return Planned(_segment_text(chain), following, decision.reason)
+    return PlannedPlacement(_segment_text(chain), following, decision.reason)
 
 
 def _segment_text(chain: Chain) -> str:
@@ -77,18 +77,18 @@ def _segment_text(chain: Chain) -> str:
 
 def _plan_partition(
     view: ClusterView, partition: PartitionId, wanted: DesiredReplicas | None
-) -> Planned:
+) -> PlannedPlacement:
     epoch = view.epochs.get(partition)
     latest = None if epoch is None else epoch.next or epoch.placed
     present = "nowhere" if latest is None else copies_text(latest.replication, latest.replica_set)
     if epoch is not None and epoch.placement_policy.is_frozen:
-        return Planned(present, None, f"frozen: {epoch.placement_policy.freeze_reason}")
+        return PlannedPlacement(present, None, f"frozen: {epoch.placement_policy.freeze_reason}")
     if wanted is None:
-        return Planned(present, None, "there are not enough living, active workers")
+        return PlannedPlacement(present, None, "there are not enough living, active workers")
     following = copies_text(wanted.replication, wanted.replica_set)
     if present == following:
-        return Planned(present, None, "no better placement exists")
-    return Planned(present, following, _why_moved(latest, wanted))
+        return PlannedPlacement(present, None, "no better placement exists")
+    return PlannedPlacement(present, following, _why_moved(latest, wanted))
 
 
 def _why_moved(latest: ReplicaSetConfiguration | None, wanted: DesiredReplicas) -> str:

@@ -17,7 +17,7 @@ import msgspec
 
 from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.roles.admin.controller.plans import Planned, plan_logs
+from restate_node.roles.admin.controller.plans import PlannedPlacement, plan_logs
 from restate_node.types.ids import LogId, PlainNodeId, nodes_text
 from restate_node.types.log.chains import Logs, ProviderKind, ReplicatedSegment
 from restate_node.types.log.storage_rules import new_nodeset_candidates
@@ -33,7 +33,7 @@ class StoragePlan(msgspec.Struct, frozen=True):
 
     refusal: str | None
     warnings: tuple[str, ...]
-    logs: dict[LogId, Planned]
+    logs: dict[LogId, PlannedPlacement]
 
 
 def plan_storage_states(

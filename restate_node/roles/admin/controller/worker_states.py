@@ -12,7 +12,7 @@ from dataclasses import replace
 
 import msgspec
 
-from restate_node.roles.admin.controller.plans import Planned, plan_partitions
+from restate_node.roles.admin.controller.plans import PlannedPlacement, plan_partitions
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.log.storage_rules import new_replica_candidates, shortage
@@ -26,7 +26,7 @@ class WorkerPlan(msgspec.Struct, frozen=True):
     """What a change of worker states would mean."""
 
     refusal: str | None
-    partitions: dict[PartitionId, Planned]
+    partitions: dict[PartitionId, PlannedPlacement]
 
 
 def plan_worker_states(

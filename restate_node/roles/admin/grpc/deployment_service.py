@@ -11,8 +11,8 @@ from typing import Final, TypeVar
 import msgspec
 
 from restate_node.roles.admin.registry import DeploymentChange, SchemaRegistry
-from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
-from restate_node.roles.admin.replay.uses import deployment_uses
+from restate_node.roles.admin.replay.checks import ReplayChecker, ReplayCheckError, refusing
+from restate_node.roles.admin.replay.deployment_usage import deployment_uses
 from restate_node.types.execution.replay_models import (
     CheckDeployment,
     CheckPage,
@@ -37,7 +37,7 @@ _REFUSED: Final = StatusCode.FAILED_PRECONDITION
 class DeploymentService:
     """The handlers, one method each; errors are GrpcErrors."""
 
-    def __init__(self, checks: Checks, registry: SchemaRegistry) -> None:
+    def __init__(self, checks: ReplayChecker, registry: SchemaRegistry) -> None:
         self._checks = checks
         self._registry = registry
 
@@ -82,13 +82,13 @@ def _body(json: bytes, shape: type[Body]) -> Body:
 
 
 async def _answer(asked: Awaitable[bytes | msgspec.Struct]) -> Answer:
-    from restate_node.roles.admin.rest.exchange import RequestRefused
+    from restate_node.roles.admin.rest.json_bodies import ApiError
 
     try:
         with refusing():
             result = await asked
-    except CheckRefused as refused:
+    except ReplayCheckError as refused:
         raise GrpcError(_REFUSED, str(refused)) from None
-    except RequestRefused as refused:
+    except ApiError as refused:
         raise GrpcError(_REFUSED, refused.message) from None
     return Answer(json=result if isinstance(result, bytes) else msgspec.json.encode(result))

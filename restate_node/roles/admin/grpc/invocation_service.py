@@ -8,22 +8,22 @@ from collections.abc import AsyncGenerator, Callable
 from typing import TYPE_CHECKING
 
 from restate_node.roles.admin.sql.engine import QueryEngine
-from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.query_service import QueryService
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.types.execution.invocations import ACTED_ON_AT_ONCE_MAX
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode, as_status
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest, QueryResponse
 from restate_node.wire.pb.invocations_pb2 import ActRequest, ActResponse, ActResult, Subject
 
 if TYPE_CHECKING:  # A node loads the admin API after its start.
-    from restate_node.roles.admin.rest.invocations import Invocations
+    from restate_node.roles.admin.rest.invocations import InvocationRoutes
 
 
 class InvocationService:
     """The handlers; errors are GrpcErrors. `operator` names the sender of the current request."""
 
     def __init__(
-        self, engine: QueryEngine, invocations: Invocations, operator: Callable[[], str]
+        self, engine: QueryEngine, invocations: InvocationRoutes, operator: Callable[[], str]
     ) -> None:
         self._queries = QueryService(engine, ResultFormat.JSON)
         self._invocations = invocations

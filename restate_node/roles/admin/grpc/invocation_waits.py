@@ -3,7 +3,7 @@
     journal ─▶ the commands without a result ─┬▶ waits
     the future that the SDK has reported ─────┘  not all SDKs report one: then all such commands
 
-`roles.admin.grpc.invocation_reasons` reads the rows.
+`roles.admin.grpc.invocation_explainer` reads the rows.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Row: TypeAlias = Mapping[str, Any]
 JOURNAL_COLUMNS: Final = ("name", "invoked_id", "invoked_target", "entry_lite_json")
 
 
-class OpenSteps:
+class PendingSteps:
     """Takes the entries of a journal in order."""
 
     def __init__(self) -> None:

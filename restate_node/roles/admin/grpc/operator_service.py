@@ -18,11 +18,11 @@ from restate_node.roles.admin.controller.configuration_change import (
     change_configuration,
     refusal_of,
 )
+from restate_node.roles.admin.controller.decision_log import event_message
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import dead_in
-from restate_node.roles.admin.controller.plans import Planned, plan_logs, plan_partitions
+from restate_node.roles.admin.controller.plans import PlannedPlacement, plan_logs, plan_partitions
 from restate_node.roles.admin.controller.storage_states import plan_storage_states
-from restate_node.roles.admin.controller.why import event_message
 from restate_node.roles.admin.controller.worker_states import plan_worker_states
 from restate_node.roles.admin.grpc.configuration_message import read_choice, read_configuration
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
@@ -36,7 +36,7 @@ from restate_node.wire.storage_codec import CodecError
 
 
 @dataclass(frozen=True, slots=True)
-class OperatorSources:
+class OperatorContext:
     """Functions that return the state of this node."""
 
     alive: Callable[[], frozenset[GenerationalNodeId]]
@@ -49,7 +49,7 @@ class OperatorHandlers:
     """The handlers, one method each; errors are GrpcErrors."""
 
     def __init__(
-        self, metadata: MetadataCache, store: MetadataClient, sources: OperatorSources
+        self, metadata: MetadataCache, store: MetadataClient, sources: OperatorContext
     ) -> None:
         self._metadata = metadata
         self._store = store
@@ -152,14 +152,14 @@ def _configuration(
     return read_configuration(request.configuration)
 
 
-def _log_plans(plans: dict[LogId, Planned]) -> list[messages.LogPlan]:
+def _log_plans(plans: dict[LogId, PlannedPlacement]) -> list[messages.LogPlan]:
     return [
         messages.LogPlan(log_id=log, present=plan.present, next=plan.next, reason=plan.reason)
         for log, plan in plans.items()
     ]
 
 
-def _partition_plans(plans: dict[PartitionId, Planned]) -> list[messages.PartitionPlan]:
+def _partition_plans(plans: dict[PartitionId, PlannedPlacement]) -> list[messages.PartitionPlan]:
     return [
         messages.PartitionPlan(
             partition_id=partition, present=plan.present, next=plan.next, reason=plan.reason

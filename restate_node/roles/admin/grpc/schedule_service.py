@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
+from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.types.execution.schedule_models import NewSchedule, ScheduleView
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.types.texts.decoding import UNDECODABLE, with_choices
@@ -68,7 +68,7 @@ def _definition(request: Document) -> NewSchedule:
 async def _document(asked: Awaitable[object]) -> Document:
     try:
         return Document(json=msgspec.json.encode(await asked))
-    except ScheduleRefused as refused:
+    except ScheduleError as refused:
         raise GrpcError(_CODES[refused.status], str(refused)) from None
     except LeaderTimeout as error:
         text = f"not confirmed: {error}"

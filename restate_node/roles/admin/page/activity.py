@@ -23,7 +23,7 @@ from restate_node.roles.admin.call_chains import with_callers, with_journals
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import QueryFailed
-from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.runtime.ports import Clock
 from restate_node.types.execution.batches import BatchAction
 from restate_node.types.execution.failure_messages import headline

@@ -14,7 +14,7 @@
     any other path               the admin API, which the page uses for everything else
 
 The routes below `/ui/api` are private to the page. They use POST because browsers then send
-`Origin`, which `rest.web_pages` checks. Each is a row of `paths`, with its role. The files
+`Origin`, which `rest.csrf` checks. Each is a row of `paths`, with its role. The files
 are open to all: they contain no data. All addresses are relative, so a proxy may add a prefix.
 """
 
@@ -41,18 +41,18 @@ from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
 from restate_node.protocol.schedules.definition import next_runs
 from restate_node.protocol.schedules.recurrence import InvalidSchedule
-from restate_node.roles.admin.grpc.invocation_reasons import InvocationReasons
+from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
 from restate_node.roles.admin.page.activity import Activity
 from restate_node.roles.admin.page.cluster_map import cluster_map
 from restate_node.roles.admin.page.files import file_response
 from restate_node.roles.admin.page.login import Logins
 from restate_node.roles.admin.page.peers import AdminPeers
 from restate_node.roles.admin.page.stream_events import StreamEvents
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
-from restate_node.roles.admin.rest.guard import audit, forbidden, guarded
-from restate_node.roles.admin.rest.paths import AdminPath
-from restate_node.roles.admin.rest.web_pages import HARMLESS_METHODS, PageRule
-from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.roles.admin.rest.authorization import audit, forbidden, guarded
+from restate_node.roles.admin.rest.csrf import HARMLESS_METHODS, OriginPolicy
+from restate_node.roles.admin.rest.json_bodies import ApiError, json_response, read
+from restate_node.roles.admin.rest.routes import AdminRoute
+from restate_node.roles.admin.sql.cluster_catalog import ClusterContext
 from restate_node.roles.admin.sql.errors import QueryError
 from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
@@ -89,7 +89,7 @@ class PageSources:
     facts: Callable[[], Awaitable[ClusterFacts]]
     activity: Activity
     defaults: Watch[HandlerDefaults]
-    reasons: InvocationReasons
+    reasons: InvocationExplainer
     streams: StreamEvents
     clock: Clock
     gates: Authenticators
@@ -188,7 +188,7 @@ class PageApplication:
         try:
             return json_response(200, await self._sources.activity.summary())
         except QueryError as error:
-            raise RequestRefused(503, str(error)) from None
+            raise ApiError(503, str(error)) from None
 
     async def _condition(self, request: Request) -> Response:
         selection = await read(request, Selection)
@@ -200,7 +200,7 @@ class PageApplication:
             found = await self._sources.reasons.explain_invocation(asked)
         except GrpcError as error:
             status = 400 if error.code is StatusCode.INVALID_ARGUMENT else 503
-            raise RequestRefused(status, error.message) from None
+            raise ApiError(status, error.message) from None
         return json_response(200, MessageToDict(found, preserving_proto_field_name=True))
 
     async def _next_runs(self, request: Request) -> Response:

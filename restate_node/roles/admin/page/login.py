@@ -18,8 +18,8 @@ from restate_node.access.auth_middleware import Authenticator
 from restate_node.protocol.access.credentials import COOKIE, cookies_for
 from restate_node.protocol.access.keyring import SIGNED_BYTES_MAX
 from restate_node.protocol.access.principals import Principal
-from restate_node.roles.admin.rest.exchange import ErrorAnswer, RequestRefused, json_response, read
-from restate_node.roles.admin.rest.guard import visit_of
+from restate_node.roles.admin.rest.authorization import visit_of
+from restate_node.roles.admin.rest.json_bodies import ApiError, ErrorResponse, json_response, read
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.options.choices import AuthMode
 
@@ -50,10 +50,10 @@ class Logins:
         denial = caller.denial(AccessRole.READ)
         if denial is not None and (self._admin.is_enforcing or not isinstance(caller, Principal)):
             visit_of(request).report(denial)
-            return json_response(denial.status, ErrorAnswer(denial.reason), dict([denial.header]))
+            return json_response(denial.status, ErrorResponse(denial.reason), dict([denial.header]))
         if len(token) > SIGNED_BYTES_MAX or not _TOKEN.fullmatch(token):
             allowed = f"at most {SIGNED_BYTES_MAX} letters, digits and marks of base64"
-            raise RequestRefused(400, f"this token does not fit into a cookie: use {allowed}")
+            raise ApiError(400, f"this token does not fit into a cookie: use {allowed}")
         with audited(
             AuditRecord(caller.name, address_of(request.scope), "page", "log_in", [], "ok")
         ):

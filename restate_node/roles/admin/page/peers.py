@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.roles.admin.sql.cluster_catalog import ClusterSources
+from restate_node.roles.admin.sql.cluster_catalog import ClusterContext
 from restate_node.types.cluster_tables import CONFIG
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import RpcFailure
@@ -23,7 +23,7 @@ TIMEOUT_S: Final = 0.5
 class AdminPeers:
     """The peers of the node with this name."""
 
-    def __init__(self, own_name: str, cluster: ClusterSources) -> None:
+    def __init__(self, own_name: str, cluster: ClusterContext) -> None:
         self._own_name = own_name
         self._cluster = cluster
         self._asked: dict[str, GenerationalNodeId] = {}

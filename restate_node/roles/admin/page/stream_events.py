@@ -16,7 +16,7 @@ from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
 from restate_node.cluster.stream_reader import OPENING, next_events
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.stream_cursor import StreamCursor, StreamUnavailable
-from restate_node.roles.admin.rest.exchange import RequestRefused
+from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import parse_id_text
 from restate_node.types.execution.stream_encoding import ResponseEncoder
@@ -46,11 +46,11 @@ class StreamEvents:
                 return Response(status_code=204)
             first = await next_events(self.calls, reading)
         except ValueError as error:
-            raise RequestRefused(400, str(error)) from None
+            raise ApiError(400, str(error)) from None
         except StreamUnavailable as missing:
-            raise RequestRefused(missing.status, str(missing)) from None
+            raise ApiError(missing.status, str(missing)) from None
         except LeaderTimeout as error:
-            raise RequestRefused(503, str(error)) from None
+            raise ApiError(503, str(error)) from None
         encoder = ResponseEncoder(request.headers.get("accept-encoding", ""), first)
         body = self._events(request, reading, first, encoder)
         return StreamingResponse(body, headers=encoder.headers)

@@ -14,8 +14,8 @@ from typing import Final
 import structlog
 
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
-from restate_node.roles.admin.replay.checks import Checks
-from restate_node.roles.admin.replay.stored import PAUSED
+from restate_node.roles.admin.replay.checks import ReplayChecker
+from restate_node.roles.admin.replay.invocation_reader import PAUSED
 from restate_node.types.execution.incidents import CHECKS, RECONCILER
 from restate_node.types.execution.invocations import RawInvocationId, parse_id_text
 from restate_node.types.execution.schema import Deployment
@@ -33,9 +33,9 @@ _COLUMNS: Final = (
 
 
 async def unblock_schedules(
-    checks: Checks, controls: InvocationControl, code: Deployment, services: Container[str]
+    checks: ReplayChecker, controls: InvocationControl, code: Deployment, services: Container[str]
 ) -> None:
-    """For these services, whose new calls go to `code`. Raises as `Checks`."""
+    """For these services, whose new calls go to `code`. Raises as `ReplayChecker`."""
     async for view in checks.schedules.all():
         is_blocked = view.running and view.status == "active" and view.overlap != "allow"
         if is_blocked and view.last_run and view.target.partition("/")[0] in services:
@@ -45,7 +45,11 @@ async def unblock_schedules(
 
 
 async def _unblock(
-    checks: Checks, controls: InvocationControl, code: Deployment, name: str, run: RawInvocationId
+    checks: ReplayChecker,
+    controls: InvocationControl,
+    code: Deployment,
+    name: str,
+    run: RawInvocationId,
 ) -> None:
     row = await controls.columns_of(run, _COLUMNS)
     if row is None or row["status"] != PAUSED:

@@ -34,9 +34,9 @@ from restate_node.protocol.workers.rollout import Rollout
 from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
-from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
-from restate_node.roles.admin.replay.stored import PAUSED, RUNNABLE, Listed
-from restate_node.roles.admin.replay.uses import deployment_uses
+from restate_node.roles.admin.replay.checks import ReplayChecker, ReplayCheckError, refusing
+from restate_node.roles.admin.replay.deployment_usage import deployment_uses
+from restate_node.roles.admin.replay.invocation_reader import PAUSED, RUNNABLE, InvocationSummary
 from restate_node.types.execution.incidents import (
     CHECKS,
     RECONCILER,
@@ -53,7 +53,7 @@ logger = structlog.get_logger(__name__)
 RETRY_S: Final = 5.0
 
 _Counts: TypeAlias = Counter[tuple[str, str, str | None]]
-"""See `StoredInvocations.count_open`."""
+"""See `InvocationReader.count_open`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class ReleaseContext:
     """What the reconciler reads and changes."""
 
     registry: SchemaRegistry
-    checks: Checks
+    checks: ReplayChecker
     controls: InvocationControl
     rollout: Callable[[Application], Rollout]
 
@@ -101,7 +101,7 @@ class Drain:
                     for name in application.versions
                 }
                 found = {name: await self._drain(name) for name in application.versions}
-        except (CheckRefused, MetadataError, CodecError) as error:
+        except (ReplayCheckError, MetadataError, CodecError) as error:
             logger.warning(
                 "old versions not drained yet", application=application.name, reason=str(error)
             )
@@ -182,7 +182,7 @@ class Drain:
 
 @dataclass(frozen=True, slots=True)
 class _Move:
-    """The part of a pass that goes to one version, and its `Follower`."""
+    """The part of a pass that goes to one version, and its `MigrationCallbacks`."""
 
     context: ReleaseContext
     old: Deployment
@@ -198,8 +198,8 @@ class _Move:
             if counts := +self.counts:
                 audit("move_invocations", self.old, to=self.code.uri, **counts)
 
-    def wants(self, one: Listed) -> bool:
-        """See `Follower`. The rest of a pass waits if the old version returns."""
+    def wants(self, one: InvocationSummary) -> bool:
+        """See `MigrationCallbacks`. The rest of a pass waits if the old version returns."""
         is_idle = one.status not in RUNNABLE
         handover = self.draining.handovers.get(one.service)
         if handover is None or handover.code.id != self.code.id:
@@ -209,8 +209,8 @@ class _Move:
             return False
         return self.draining.wants(one.service, one.handler, is_idle=is_idle)
 
-    async def judged(self, one: Listed, verdict: Verdict) -> None:
-        """See `Follower`."""
+    async def judged(self, one: InvocationSummary, verdict: Verdict) -> None:
+        """See `MigrationCallbacks`."""
         is_idle = one.status not in RUNNABLE
         must_pause = self.draining.must_pause(one.service, one.handler, verdict, is_idle=is_idle)
         if verdict is None:
@@ -225,7 +225,7 @@ class _Move:
             if status in (ControlStatus.NOT_RUNNING, ControlStatus.PIN_FIXED):
                 self.draining.postpone(one.service, one.handler, is_idle=is_idle)
 
-    async def _is_paused_by_check(self, one: Listed) -> bool:
+    async def _is_paused_by_check(self, one: InvocationSummary) -> bool:
         columns = ("last_operation", "last_operation_by")
         row = await self.context.controls.columns_of(parse_id_text(one.id), columns) or {}
         return row.get("last_operation") == "pause" and row["last_operation_by"] in CHECKS

@@ -27,7 +27,7 @@ from restate_node.protocol.workers.releases import (
     applications,
     route,
 )
-from restate_node.roles.admin.registry import RegistryRefused
+from restate_node.roles.admin.registry import RegistryError
 from restate_node.roles.admin.releases.drain import RETRY_S, Drain, ReleaseContext, audit
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.execution.schema import Schema
@@ -102,7 +102,7 @@ class Reconciler:
         try:
             while not registry.has(decide) and await registry.change(decide) and changes:
                 _report(*changes[0])
-        except (RegistryRefused, MetadataError, CodecError) as error:
+        except (RegistryError, MetadataError, CodecError) as error:
             logger.warning("current version not changed", application=name, reason=str(error))
             await asyncio.sleep(RETRY_S)
         self._tick()  # The open invocations follow at once.

@@ -3,8 +3,9 @@
     schedules ─▶ open invocations, partition by partition ─▶ the newest completed ones
                  list ─▶ read the journal ─▶ replay ─▶ in a move: pin it
 
-A page ends after `PAGE_S` or `PAGE_INVOCATIONS_MAX`, with a `Position` that the client sends back.
-So memory does not grow with the number of invocations, and a client that stops ends the check.
+A page ends after `PAGE_S` or `PAGE_INVOCATIONS_MAX`, with a `CheckCursor` that the client sends
+back. So memory does not grow with the number of invocations, and a client that stops ends the
+check.
 
 A page of a move lists the invocations that the next page moves. So a client that has lost an answer
 repeats the same batch, and still learns how many of it have moved.
@@ -39,13 +40,13 @@ from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import has_same_source
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
-from restate_node.roles.admin.replay.replayer import HandlerNotes, InThread, Replayer
-from restate_node.roles.admin.replay.stored import (
+from restate_node.roles.admin.replay.invocation_reader import (
     COMPLETED,
+    InvocationReader,
+    InvocationSummary,
     JournalTooLarge,
-    Listed,
-    StoredInvocations,
 )
+from restate_node.roles.admin.replay.replayer import HandlerInfoCache, InThread, Replayer
 from restate_node.roles.admin.schedules import ScheduleControl
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.tasks import task_group
@@ -103,17 +104,17 @@ Act: TypeAlias = Callable[[Journal, Verdict], Awaitable[Verdict]]
 Cursor = TypeVar("Cursor")
 
 
-class Follower(Protocol):
+class MigrationCallbacks(Protocol):
     """Chooses the invocations of a move, and acts on their verdicts."""
 
-    def wants(self, one: Listed) -> bool: ...
+    def wants(self, one: InvocationSummary) -> bool: ...
 
-    async def judged(self, one: Listed, verdict: Verdict) -> None:
+    async def judged(self, one: InvocationSummary, verdict: Verdict) -> None:
         """None: it has moved. Raises LeaderTimeout."""
         ...
 
 
-class CheckRefused(Exception):
+class ReplayCheckError(Exception):
     """The request cannot be served."""
 
     def __init__(self, status: HTTPStatus, message: str) -> None:
@@ -123,17 +124,17 @@ class CheckRefused(Exception):
 
 @contextmanager
 def refusing() -> Generator[None]:
-    """Turn the other errors of `Checks` into CheckRefused."""
+    """Turn the other errors of `ReplayChecker` into ReplayCheckError."""
     try:
         yield
     except DiscoveryFailed as failed:
-        raise CheckRefused(HTTPStatus.BAD_GATEWAY, str(failed)) from None
+        raise ReplayCheckError(HTTPStatus.BAD_GATEWAY, str(failed)) from None
     except LeaderTimeout as error:
         text = f"no leader answered: {error}; try again"
-        raise CheckRefused(HTTPStatus.SERVICE_UNAVAILABLE, text) from None
+        raise ReplayCheckError(HTTPStatus.SERVICE_UNAVAILABLE, text) from None
 
 
-class Position(msgspec.Struct, array_like=True):
+class CheckCursor(msgspec.Struct, array_like=True):
     """Where a check continues."""
 
     partition: int = 0
@@ -141,23 +142,23 @@ class Position(msgspec.Struct, array_like=True):
     completed: int = 0
     """The number of completed invocations so far."""
     completed_before_ms: int | None = None
-    notes: HandlerNotes = msgspec.field(default_factory=HandlerNotes)
+    notes: HandlerInfoCache = msgspec.field(default_factory=HandlerInfoCache)
 
 
-class _MovePosition(msgspec.Struct, array_like=True):
+class _MigrationCursor(msgspec.Struct, array_like=True):
     """Where a move continues: with this batch, and then with the list."""
 
-    batch: list[Listed] = []
-    listing: Position = msgspec.field(default_factory=Position)
+    batch: list[InvocationSummary] = []
+    listing: CheckCursor = msgspec.field(default_factory=CheckCursor)
 
 
 @dataclass(frozen=True, slots=True)
-class Checks:
-    """Checks, moves and exports journals. Raises CheckRefused, DiscoveryFailed and
+class ReplayChecker:
+    """Checks, moves and exports journals. Raises ReplayCheckError, DiscoveryFailed and
     LeaderTimeout.
     """
 
-    stored: StoredInvocations
+    stored: InvocationReader
     calls: PartitionClient
     schema: Watch[Schema]
     schedules: ScheduleControl
@@ -172,7 +173,7 @@ class Checks:
         return await _all_pages(lambda at: self.check(address, replace(wanted, after=at), act))
 
     async def move_all(
-        self, source: str, wanted: MoveInvocations, follower: Follower | None = None
+        self, source: str, wanted: MoveInvocations, follower: MigrationCallbacks | None = None
     ) -> CheckPage:
         """All pages of a move as one."""
         return await _all_pages(lambda at: self.move(source, replace(wanted, after=at), follower))
@@ -183,28 +184,28 @@ class Checks:
         """A page of the check against the code at the address."""
         self._require_format()
         source = None if wanted.source is None else self.deployment(wanted.source).id
-        position, code = _position(wanted.after, Position), await self._code_at(address)
+        position, code = _position(wanted.after, CheckCursor), await self._code_at(address)
         scope = scope_of_check(self.schema.value, code, source, wanted.skip)
-        page = _Page(self, scope, position, act)
+        page = _PageBuilder(self, scope, position, act)
         if wanted.after is None:
             await self._require_names(wanted.skip, [code])
             await page.check_schedules()
         return await page.fill(wanted.completed)
 
     async def move(
-        self, source: str, wanted: MoveInvocations, follower: Follower | None = None
+        self, source: str, wanted: MoveInvocations, follower: MigrationCallbacks | None = None
     ) -> CheckPage:
         """A page of the move. The source may have been removed already."""
         self._require_format()
         source = self.deployment(source).id if source.startswith(CONNECTED) else source
-        schema, position = self.schema.value, _position(wanted.after, _MovePosition)
+        schema, position = self.schema.value, _position(wanted.after, _MigrationCursor)
         to = None if wanted.to is None else self.deployment(wanted.to)
         code = successors(schema, _checked_id(source), to)
         if not code:
             text = f"no other deployment has the services of {source}: register the new code first"
             if to is not None:
                 text = f"{source} cannot move to itself: name another deployment"
-            raise CheckRefused(HTTPStatus.CONFLICT, text)
+            raise ReplayCheckError(HTTPStatus.CONFLICT, text)
         if source not in schema.deployments and wanted.after is None:
             pins = {pinned for *_, pinned in await self.stored.count_open()}
             if source not in pins:
@@ -213,7 +214,7 @@ class Checks:
             await self._require_names(wanted.skip, [])
         scope = scope_of_move(schema, source, code, wanted.skip)
         pin = partial(self._pin, scope, wanted.accept_unproven)
-        return await _Page(self, scope, position.listing, pin, follower).move(position.batch)
+        return await _PageBuilder(self, scope, position.listing, pin, follower).move(position.batch)
 
     async def move_one(self, invocation: RawInvocationId, code: Deployment) -> bool:
         """Move a paused invocation, and return whether it can continue on the code. One that its
@@ -256,9 +257,9 @@ class Checks:
                 if journal is not None:
                     return encode_journal(journal)
         except JournalTooLarge as error:
-            raise CheckRefused(HTTPStatus.CONFLICT, f"cannot export {text}: {error}") from None
+            raise ReplayCheckError(HTTPStatus.CONFLICT, f"cannot export {text}: {error}") from None
         missing = f"{id_text(invocation)} does not exist, or its journal is no longer kept"
-        raise CheckRefused(HTTPStatus.NOT_FOUND, missing)
+        raise ReplayCheckError(HTTPStatus.NOT_FOUND, missing)
 
     def deployment(self, text: str) -> Deployment:
         """The registered deployment with this id, or at this address of workers."""
@@ -284,7 +285,7 @@ class Checks:
                 unknown -= {service, f"{service}/{handler}"}
         if unknown:
             text = f"cannot skip {min(unknown)!r}: there is no such service or handler"
-            raise CheckRefused(HTTPStatus.NOT_FOUND, f"{text}; write Order or Order/run")
+            raise ReplayCheckError(HTTPStatus.NOT_FOUND, f"{text}; write Order or Order/run")
 
     async def _pin(
         self, scope: CheckScope, accepts_doubt: bool, journal: Journal, verdict: Verdict
@@ -308,19 +309,19 @@ class Checks:
     def _require_format(self) -> None:
         if not self.cluster_format.has(Feature.REPLAYS):
             text = "journals can be checked, moved and exported when all nodes run 0.4.0 or newer"
-            raise CheckRefused(HTTPStatus.SERVICE_UNAVAILABLE, f"{text}: upgrade the others")
+            raise ReplayCheckError(HTTPStatus.SERVICE_UNAVAILABLE, f"{text}: upgrade the others")
 
 
-class _Page:
+class _PageBuilder:
     """A page in the making."""
 
     def __init__(
         self,
-        checks: Checks,
+        checks: ReplayChecker,
         scope: CheckScope,
-        position: Position,
+        position: CheckCursor,
         act: Act | None,
-        follower: Follower | None = None,
+        follower: MigrationCallbacks | None = None,
     ) -> None:
         self._stored = checks.stored
         self._schedules = checks.schedules
@@ -354,10 +355,10 @@ class _Page:
                 return self._report.page(_text(self._position))
         return self._report.page()
 
-    async def move(self, batch: Sequence[Listed]) -> CheckPage:
+    async def move(self, batch: Sequence[InvocationSummary]) -> CheckPage:
         """Move the batch, and list the next."""
         await self._check_all(batch)
-        loop, following = asyncio.get_running_loop(), _MovePosition(listing=self._position)
+        loop, following = asyncio.get_running_loop(), _MigrationCursor(listing=self._position)
         due_s = loop.time() + PAGE_S
         while (listed := await self._list(completed_max=0)) is not None:
             following.batch += listed
@@ -366,7 +367,7 @@ class _Page:
         is_last = listed is None and not following.batch
         return self._report.page(None if is_last else _text(following))
 
-    async def _list(self, completed_max: int) -> list[Listed] | None:
+    async def _list(self, completed_max: int) -> list[InvocationSummary] | None:
         """The next invocations, or None at the end. Advances the position."""
         position, scope = self._position, self._scope
         partition = next(
@@ -388,7 +389,7 @@ class _Page:
         position.completed_before_ms = listed[-1].created_at_ms
         return listed
 
-    async def _check_all(self, listed: Sequence[Listed]) -> None:
+    async def _check_all(self, listed: Sequence[InvocationSummary]) -> None:
         follower = self._follower
         waiting = (one for one in listed if follower is None or follower.wants(one))
 
@@ -402,17 +403,17 @@ class _Page:
             async with task_group() as group:
                 for _ in range(min(len(listed), REPLAYS_MAX)):
                     group.create_task(work())
-        except* (LeaderTimeout, CheckRefused) as failures:
+        except* (LeaderTimeout, ReplayCheckError) as failures:
             raise failures.exceptions[0] from None
 
-    async def _final_verdict(self, one: Listed) -> Verdict:
+    async def _final_verdict(self, one: InvocationSummary) -> Verdict:
         for pause_s in MOVE_PAUSES_S:
             if (verdict := await self._verdict(one)) is not _BUSY:
                 return verdict
             await asyncio.sleep(pause_s)
         return await self._verdict(one)
 
-    async def _verdict(self, one: Listed) -> Verdict:
+    async def _verdict(self, one: InvocationSummary) -> Verdict:
         obstacle = self._scope.obstacle(one.service, one.handler, one.service_type)
         if obstacle is not None:
             return obstacle
@@ -422,7 +423,7 @@ class _Page:
         except JournalTooLarge as error:
             return Mismatch(MismatchCause.TOO_LARGE, str(error))
 
-    async def _verdict_of(self, one: Listed, journal: Journal) -> Verdict:
+    async def _verdict_of(self, one: InvocationSummary, journal: Journal) -> Verdict:
         scope, target = self._scope, journal.target
         if (target.service, target.handler) != (one.service, one.handler):
             return _ENDED  # The client has changed the batch.
@@ -439,7 +440,7 @@ class _Page:
             return verdict
         return await self._act(journal, verdict)
 
-    def _add(self, one: Listed, verdict: Verdict) -> None:
+    def _add(self, one: InvocationSummary, verdict: Verdict) -> None:
         report, name = self._report, f"{one.service}/{one.handler}"
         subject = _SUBJECTS.get(one.status, "open")
         if isinstance(verdict, Mismatch):
@@ -465,7 +466,7 @@ def _is_unproven(verdict: Verdict) -> bool:
     return verdict == EXPLICIT_RECOVERY or (isinstance(verdict, Mismatch) and bool(verdict.doubt))
 
 
-def _text(position: Position | _MovePosition) -> str:
+def _text(position: CheckCursor | _MigrationCursor) -> str:
     return urlsafe_b64encode(msgspec.msgpack.encode(position)).decode()
 
 
@@ -473,14 +474,16 @@ def _position(text: str | None, shape: type[Cursor]) -> Cursor:
     try:
         return msgspec.msgpack.decode(urlsafe_b64decode(text), type=shape) if text else shape()
     except (*UNDECODABLE, ValueError):
-        raise CheckRefused(HTTPStatus.BAD_REQUEST, "'after' is not the 'next' of a page") from None
+        raise ReplayCheckError(
+            HTTPStatus.BAD_REQUEST, "'after' is not the 'next' of a page"
+        ) from None
 
 
 def _checked_id(text: str) -> str:
     try:
         parse_id(IdKind.DEPLOYMENT, text)
     except ValueError as error:
-        raise CheckRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+        raise ReplayCheckError(HTTPStatus.BAD_REQUEST, str(error)) from None
     return text
 
 
@@ -488,9 +491,9 @@ def _invocation(text: str) -> RawInvocationId:
     try:
         return parse_id_text(text)
     except ValueError as error:
-        raise CheckRefused(HTTPStatus.BAD_REQUEST, str(error)) from None
+        raise ReplayCheckError(HTTPStatus.BAD_REQUEST, str(error)) from None
 
 
-def _unknown(deployment: str) -> CheckRefused:
+def _unknown(deployment: str) -> ReplayCheckError:
     text = f"there is no deployment {deployment}: `restatectl deployments list` shows all"
-    return CheckRefused(HTTPStatus.NOT_FOUND, text)
+    return ReplayCheckError(HTTPStatus.NOT_FOUND, text)

@@ -72,15 +72,15 @@ _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
 InThread: TypeAlias = Callable[[Callable[[], Verdict]], Awaitable[Verdict]]
 
 
-class NoAnswer(Exception):
+class InvalidSdkResponse(Exception):
     """The service has not answered as an SDK does."""
 
 
-class _ClosedAtOnce(NoAnswer):
+class _EmptyResponse(InvalidSdkResponse):
     """An SDK has accepted the request, and closed its stream without a message."""
 
 
-class HandlerNotes(msgspec.Struct):
+class HandlerInfoCache(msgspec.Struct):
     """What a check has learned about the handlers so far, by `Service/handler` and deployment."""
 
     replays: dict[str, bool] = {}
@@ -95,12 +95,12 @@ class Replayer:
         self,
         transport: ServiceTransport,
         in_thread: InThread,
-        notes: HandlerNotes | None = None,
+        notes: HandlerInfoCache | None = None,
         timeout_s: float | None = TIMEOUT_S,
     ) -> None:
         self._transport = transport
         self._in_thread = in_thread
-        self._notes = notes or HandlerNotes()
+        self._notes = notes or HandlerInfoCache()
         self._timeout_s = timeout_s
         self._first = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._destinations: dict[tuple[str, int], Destination] = {}
@@ -178,7 +178,7 @@ class Replayer:
         destination = self._destination(name, journal, code)
         try:
             ending = await self._replay(journal, destination, is_first=replays is None)
-        except NoAnswer as error:
+        except InvalidSdkResponse as error:
             notes.silences[name] = notes.silences.get(name, 0) + 1
             return _unanswered(str(error))
         notes.silences.pop(name, None)
@@ -210,14 +210,14 @@ class Replayer:
         fenced = entries if is_fenced else (entries[0], fence)
         try:
             answer = await self._ask(journal, (*fenced, replay_entries.unreadable_step()), to)
-        except _ClosedAtOnce:
+        except _EmptyResponse:
             return None
         if isinstance(answer, EntriesProposed):
             return None
         return answer if is_fenced else await self._ask(journal, entries, to)
 
     async def _ask(self, journal: Journal, entries: Sequence[Entry], to: Destination) -> Answer:
-        """One exchange. Raises NoAnswer."""
+        """One exchange. Raises InvalidSdkResponse."""
         head = to.head(journal.invocation, journal.target.key, ((CHECK_HEADER, "true"),))
         session = Session(_beginning(journal, entries, to.protocol_version), service_control)
         try:
@@ -230,9 +230,11 @@ class Replayer:
                     exchange.abort()
                     raise
         except ServiceError as error:
-            raise NoAnswer(str(error)) from None
+            raise InvalidSdkResponse(str(error)) from None
         except TimeoutError:
-            raise NoAnswer(f"{to.shown_uri} was silent for {self._timeout_s or 0:.0f} s") from None
+            raise InvalidSdkResponse(
+                f"{to.shown_uri} was silent for {self._timeout_s or 0:.0f} s"
+            ) from None
         if isinstance(answer, EntriesProposed):
             exchange.abort()  # The handler is running.
         else:
@@ -281,7 +283,7 @@ def _beginning(journal: Journal, entries: Sequence[Entry], version: int) -> Sess
 
 
 async def _send(session: Session, exchange: Exchange, destination: Destination) -> None:
-    """Send the whole request, and wait until the service accepts it. Raises NoAnswer."""
+    """Send the whole request, and wait until the service accepts it. Raises InvalidSdkResponse."""
     for chunk in session.opening():
         await exchange.drained()
         exchange.send(chunk)
@@ -289,11 +291,11 @@ async def _send(session: Session, exchange: Exchange, destination: Destination) 
     response = await exchange.response()
     if not destination.is_conversation(response):
         body = (await exchange.receive())[:BODY_SHOWN_MAX]
-        raise NoAnswer(destination.refusal(response, body, 0).message)
+        raise InvalidSdkResponse(destination.refusal(response, body, 0).message)
 
 
 async def _first_answer(session: Session, exchange: Exchange) -> Answer:
-    """The service's first answer. Raises NoAnswer."""
+    """The service's first answer. Raises InvalidSdkResponse."""
     is_empty, reason = True, "the service closed its stream without an answer"
     is_of_an_sdk = (await exchange.response()).header("x-restate-server") is not None
     try:
@@ -301,12 +303,12 @@ async def _first_answer(session: Session, exchange: Exchange) -> Answer:
             is_empty = False
             for event in session.receive(data):
                 if isinstance(event, AttemptFailed) and _is_nonsense(event.failure, is_of_an_sdk):
-                    raise NoAnswer(event.failure.message)
+                    raise InvalidSdkResponse(event.failure.message)
                 if not isinstance(event, AwaitHint):
                     return event
     except ExchangeBroken as error:
         reason = str(error)
-    raise _ClosedAtOnce(reason) if is_empty and is_of_an_sdk else NoAnswer(reason)
+    raise _EmptyResponse(reason) if is_empty and is_of_an_sdk else InvalidSdkResponse(reason)
 
 
 def _is_nonsense(failure: AttemptFailure, is_of_an_sdk: bool) -> bool:

@@ -1,23 +1,23 @@
 """The admin API over HTTP, an ASGI application: it routes each path to its handlers.
 
     /health /version /signing-key /cluster-health    rest.cluster
-    /openapi                                         rest.paths
+    /openapi                                         rest.routes
     /deployments …                                   rest.deployments
     /deployments/check …                             rest.replays
     /services …                                      rest.services
-    /invocations …                                   rest.invocations, rest.invocation_pages
+    /invocations …                                   rest.invocations, rest.invocation_listing
     /internal/batches …                              rest.batch_routes
     /schedules …                                     rest.schedules
     /workers …                                       rest.workers
     /limits/rules /vqueues …                         rest.limits
     /internal/services/…/serdes …                    rest.previews
-    /query                                           the handler in `AdminSources`
+    /query                                           the handler in `AdminContext`
 
 Tools may put the version of the API that they use before a path: `/v3/deployments`. All supported
 versions get the same responses.
 
-Requests from foreign web pages are refused first (`rest.web_pages`). Each path declares the role
-that it needs, and `rest.guard` checks it.
+Requests from foreign web pages are refused first (`rest.csrf`). Each path declares the role
+that it needs, and `rest.authorization` checks it.
 
 Errors have a JSON body `{"message": …, "restate_code": …}`; an unknown path is a 404 without one.
 Everything that a client sends is bounded before it is read.
@@ -40,31 +40,31 @@ from restate_node.access.auth_middleware import Authenticator
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_list import InvocationList
 from restate_node.roles.admin.registry import SchemaRegistry
+from restate_node.roles.admin.rest.authorization import closed, forbidden, guarded
 from restate_node.roles.admin.rest.batch_routes import BatchRoutes
 from restate_node.roles.admin.rest.cluster import (
     ADMIN_API_VERSION_MAX,
     ADMIN_API_VERSION_MIN,
-    About,
-    ClusterPages,
+    ClusterRoutes,
+    ServerInfo,
 )
-from restate_node.roles.admin.rest.deployments import Deployments
-from restate_node.roles.admin.rest.exchange import (
+from restate_node.roles.admin.rest.csrf import OriginPolicy
+from restate_node.roles.admin.rest.deployments import DeploymentRoutes
+from restate_node.roles.admin.rest.invocation_listing import InvocationListRoute
+from restate_node.roles.admin.rest.invocations import InvocationController, InvocationRoutes
+from restate_node.roles.admin.rest.json_bodies import (
     Handler,
     json_response,
 )
-from restate_node.roles.admin.rest.guard import closed, forbidden, guarded
-from restate_node.roles.admin.rest.invocation_pages import InvocationPages
-from restate_node.roles.admin.rest.invocations import Controls, Invocations
 from restate_node.roles.admin.rest.limits import LimitHandlers
-from restate_node.roles.admin.rest.paths import AdminPath, describe, paths_of
-from restate_node.roles.admin.rest.previews import Previews
+from restate_node.roles.admin.rest.previews import PreviewRoutes
 from restate_node.roles.admin.rest.replays import ReplayRoutes
+from restate_node.roles.admin.rest.routes import AdminRoute, describe, paths_of
 from restate_node.roles.admin.rest.schedules import ScheduleRoutes
-from restate_node.roles.admin.rest.services import Patches, ServiceHandlers
-from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.rest.services import ServiceHandlers, StatePatchSender
 from restate_node.roles.admin.rest.workers import WorkerRoutes
 from restate_node.roles.admin.schedules import ScheduleControl
-from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery, SqlRows
+from restate_node.roles.admin.sql.result_types import ResultFormat, SqlQuery, SqlRows
 from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.runtime.services import ServiceTransport
 from restate_node.runtime.watch import Watch
@@ -77,18 +77,18 @@ _VERSIONED: Final = re.compile(r"/v([1-9])(/.*|$)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AdminSources:
+class AdminContext:
     """What the API shows and changes."""
 
-    about: About
+    about: ServerInfo
     defaults: Watch[HandlerDefaults]
     gate: Authenticator
     nodes: Watch[NodesConfiguration]
     registry: SchemaRegistry
     services: ServiceTransport
-    patcher: Patches
-    controls: Controls
-    page_rule: PageRule
+    patcher: StatePatchSender
+    controls: InvocationController
+    page_rule: OriginPolicy
     flow: FlowControl
     query: Handler
     """Answers `POST /query`."""
@@ -104,8 +104,8 @@ class AdminSources:
 class AdminApplication:
     """The application."""
 
-    def __init__(self, sources: AdminSources) -> None:
-        description = AdminPath("GET", "/openapi", self._openapi, "Describe", role=AccessRole.READ)
+    def __init__(self, sources: AdminContext) -> None:
+        description = AdminRoute("GET", "/openapi", self._openapi, "Describe", role=AccessRole.READ)
         self.paths = [*_pages(sources), description]
         handlers: dict[str, dict[str, Handler]] = {}
         for page in self.paths:
@@ -152,26 +152,26 @@ def _route(path: str, handlers: Mapping[str, Handler]) -> Route:
     return Route(path, answer, methods=[*handlers])
 
 
-def _pages(sources: AdminSources) -> list[AdminPath]:
-    cluster = ClusterPages(sources.about, sources.nodes, sources.no_room)
-    deployments = Deployments(sources.registry, sources.defaults)
+def _pages(sources: AdminContext) -> list[AdminRoute]:
+    cluster = ClusterRoutes(sources.about, sources.nodes, sources.no_room)
+    deployments = DeploymentRoutes(sources.registry, sources.defaults)
     services = ServiceHandlers(
         sources.registry, sources.patcher, sources.defaults, sources.about.ingress_endpoint
     )
-    invocations = Invocations(sources.controls, sources.registry.watch)
+    invocations = InvocationRoutes(sources.controls, sources.registry.watch)
     return [
         *paths_of(cluster),
         *(paths_of(sources.replays) if sources.replays else ()),
         *paths_of(deployments),
         *paths_of(services),
-        *(paths_of(InvocationPages(sources.listed)) if sources.listed else ()),
+        *(paths_of(InvocationListRoute(sources.listed)) if sources.listed else ()),
         *invocations.paths(),
         *(sources.batches.paths() if sources.batches else ()),
         *(paths_of(ScheduleRoutes(sources.schedules)) if sources.schedules else ()),
         *(paths_of(sources.workers) if sources.workers else ()),
         *paths_of(LimitHandlers(sources.flow)),
-        *Previews(sources.registry.watch, sources.services).paths(),
-        AdminPath(
+        *PreviewRoutes(sources.registry.watch, sources.services).paths(),
+        AdminRoute(
             "POST",
             "/query",
             sources.query,
@@ -194,9 +194,9 @@ def _pages(sources: AdminSources) -> list[AdminPath]:
     ]
 
 
-def _of_kafka(method: str, path: str, handler: Handler) -> AdminPath:
+def _of_kafka(method: str, path: str, handler: Handler) -> AdminRoute:
     role = AccessRole.READ if method == "GET" else AccessRole.ADMIN
-    return AdminPath(method, path, handler, "Use restate-ingest", role=role)
+    return AdminRoute(method, path, handler, "Use restate-ingest", role=role)
 
 
 def _unsupported(version: int) -> Response:

@@ -22,14 +22,14 @@ from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.roles.admin.call_chains import CHAIN_COLUMNS, portions
 from restate_node.roles.admin.invocation_list import InvocationList
-from restate_node.roles.admin.rest.batches import Batches
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
-from restate_node.roles.admin.rest.guard import audit, operator_of
+from restate_node.roles.admin.rest.authorization import audit, operator_of
+from restate_node.roles.admin.rest.batches import BatchExecutor
 from restate_node.roles.admin.rest.invocations import last_entry_of, parse_invocation
-from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.roles.admin.rest.json_bodies import ApiError, json_response, read
+from restate_node.roles.admin.rest.routes import AdminRoute
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import QueryError, QueryRefused
-from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.batches import APPLY_PATH, PLAN_PATH, BatchPart, BatchRequest
 from restate_node.types.execution.invocation_filters import (
@@ -41,7 +41,7 @@ from restate_node.types.execution.invocation_filters import (
 from restate_node.types.messages.invocations import Reading
 
 
-class _Selected(msgspec.Struct):
+class _SelectedRows(msgspec.Struct):
     rows: list[msgspec.Raw]
 
 
@@ -52,26 +52,30 @@ class BatchRoutes:
     """The handlers."""
 
     def __init__(
-        self, batches: Batches, engine: QueryEngine, listed: InvocationList, formats: ClusterFormat
+        self,
+        batches: BatchExecutor,
+        engine: QueryEngine,
+        listed: InvocationList,
+        formats: ClusterFormat,
     ) -> None:
         self._batches = batches
         self._engine = engine
         self._listed = listed
         self._formats = formats
 
-    def paths(self) -> Sequence[AdminPath]:
+    def paths(self) -> Sequence[AdminRoute]:
         preview = "/internal/invocations/{invocation}/restart-preview"
         return [
-            AdminPath("POST", LIST_PATH, self._list, "List a selection", role=AccessRole.READ),
-            AdminPath("POST", PLAN_PATH, self._plan, "Plan a batch", role=AccessRole.READ),
-            AdminPath("POST", APPLY_PATH, self._apply, "Apply a batch", role=AccessRole.OPERATE),
-            AdminPath("GET", preview, self._preview, "Check a restart", role=AccessRole.READ),
+            AdminRoute("POST", LIST_PATH, self._list, "List a selection", role=AccessRole.READ),
+            AdminRoute("POST", PLAN_PATH, self._plan, "Plan a batch", role=AccessRole.READ),
+            AdminRoute("POST", APPLY_PATH, self._apply, "Apply a batch", role=AccessRole.OPERATE),
+            AdminRoute("GET", preview, self._preview, "Check a restart", role=AccessRole.READ),
         ]
 
     async def _list(self, request: Request) -> Response:
         wanted = await read(request, ListRequest)
         if wanted.selection.where:
-            raise RequestRefused(400, "this list takes no SQL: send it to /query")
+            raise ApiError(400, "this list takes no SQL: send it to /query")
         for text in wanted.selection.ids:
             parse_invocation(text)
         condition = wanted.selection.condition(self._formats())
@@ -106,7 +110,7 @@ class BatchRoutes:
         try:
             return await self._listed.selected(condition, limit, reading)
         except LeaderTimeout as error:
-            raise RequestRefused(503, f"cannot select the invocations: {error}") from None
+            raise ApiError(503, f"cannot select the invocations: {error}") from None
 
     async def _query(self, condition: str, rows_max: int) -> list[ChainRow]:
         code = "left(completion_failure, 5) as completion_failure"
@@ -120,9 +124,9 @@ class BatchRoutes:
                 answer = b"".join([chunk async for chunk in chunks])
         except QueryError as error:
             status = 400 if isinstance(error, QueryRefused) else 503
-            raise RequestRefused(status, f"cannot select the invocations: {error}") from None
+            raise ApiError(status, f"cannot select the invocations: {error}") from None
         rows: list[ChainRow] = []
-        for some in portions(msgspec.json.decode(answer, type=_Selected).rows):
+        for some in portions(msgspec.json.decode(answer, type=_SelectedRows).rows):
             rows += map(_row_decoder.decode, some)
             await asyncio.sleep(0)
         return rows

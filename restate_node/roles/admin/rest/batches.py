@@ -36,12 +36,8 @@ from restate_node.roles.admin.call_chains import (
     with_journals,
 )
 from restate_node.roles.admin.invocation_control import DELETING, InvocationControl
-from restate_node.roles.admin.rest.exchange import RequestRefused
-from restate_node.roles.admin.rest.invocations import (
-    Invocations,
-    parse_invocation,
-    refusal_of,
-)
+from restate_node.roles.admin.rest.invocations import InvocationRoutes, parse_invocation, refusal_of
+from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.runtime.watch import Watch
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import (
@@ -82,11 +78,11 @@ SAMPLED_SUBJECTS_MAX: Final = 100
 SAMPLED_CALLS_MAX: Final = 1000
 
 Select = Callable[[Condition, int], Awaitable[list[ChainRow]]]
-"""The oldest invocations with a condition, up to a number. Raises RequestRefused."""
+"""The oldest invocations with a condition, up to a number. Raises ApiError."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Rule:
+class _ActionSpec:
     """What an action needs."""
 
     control: ControlAction
@@ -99,28 +95,30 @@ class _Rule:
 
 
 _RULES: Final = {
-    BatchAction.CANCEL: _Rule(
+    BatchAction.CANCEL: _ActionSpec(
         ControlAction.CANCEL,
         UNFINISHED & has("stop_reason", None),
         "has ended, or is being cancelled",
         "left to a cancelled caller, which cancels its calls and may make others to undo its work",
     ),
-    BatchAction.KILL: _Rule(ControlAction.KILL, UNFINISHED, "has ended", "killed with a caller"),
-    BatchAction.PAUSE: _Rule(
+    BatchAction.KILL: _ActionSpec(
+        ControlAction.KILL, UNFINISHED, "has ended", "killed with a caller"
+    ),
+    BatchAction.PAUSE: _ActionSpec(
         ControlAction.PAUSE,
         in_status("ready", "running", "backing-off", "suspended"),
         "is paused, has not begun, or has ended",
     ),
-    BatchAction.RESUME: _Rule(
+    BatchAction.RESUME: _ActionSpec(
         ControlAction.RESUME, in_status("paused", "backing-off"), "is not paused"
     ),
-    BatchAction.RESTART: _Rule(
+    BatchAction.RESTART: _ActionSpec(
         ControlAction.RESTART_AS_NEW,
         COMPLETED & has("restarted_as", None),
         "has not ended, or has been restarted",
         "left to the restart of a caller",
     ),
-    BatchAction.PURGE: _Rule(ControlAction.PURGE, COMPLETED, "has not ended"),
+    BatchAction.PURGE: _ActionSpec(ControlAction.PURGE, COMPLETED, "has not ended"),
 }
 _NOT_REPEATED: Final = {
     RestartEffect.OMITTED: "its caller was, but no retained journal shows this call again; "
@@ -151,7 +149,7 @@ _HANDLED_CALLEES: Final = FAILED & Condition(
 
 
 @dataclass(slots=True)
-class _Draft:
+class _PlanBuilder:
     """A plan while its invocations are checked."""
 
     request: BatchRequest
@@ -163,8 +161,8 @@ class _Draft:
     has_workflows: bool = False
 
 
-class Batches:
-    """Plans and applies batches. All methods raise RequestRefused."""
+class BatchExecutor:
+    """Plans and applies batches. All methods raise ApiError."""
 
     def __init__(
         self,
@@ -174,7 +172,7 @@ class Batches:
         rng: random.Random,
     ) -> None:
         self._controls = controls
-        self._invocations = Invocations(controls, schema)
+        self._invocations = InvocationRoutes(controls, schema)
         self._schema = schema
         self._formats = formats
         self._rng = rng
@@ -199,22 +197,22 @@ class Batches:
 
     def _validate(self, request: BatchRequest) -> None:
         if request.selection == Selection():
-            raise RequestRefused(400, "give ids or a filter")
+            raise ApiError(400, "give ids or a filter")
         for text in request.selection.ids:
             parse_invocation(text)
         if "" in (request.step, request.key):
-            raise RequestRefused(400, "the step and the new key must not be empty")
+            raise ApiError(400, "the step and the new key must not be empty")
         where = request.deployment
         is_named = where is not None and where.lower() not in ("keep", "latest")
         if is_named and where not in self._schema.value.deployments:
             text = f"there is no deployment {_shown(where)}: name one, or 'latest', or 'keep'"
-            raise RequestRefused(400, text)
+            raise ApiError(400, text)
         self._require_upgraded(request.action)
 
     def _require_upgraded(self, action: BatchAction) -> None:
         needs_chains = action in (BatchAction.CANCEL, BatchAction.RESTART)
         if needs_chains and not self._formats.has(Feature.BATCHES):
-            raise RequestRefused(
+            raise ApiError(
                 503,
                 f"cannot {action} in a batch until all nodes are upgraded: "
                 "act on single invocations, on the page or with the admin API",
@@ -248,7 +246,7 @@ class Batches:
         """The plan for the rows that match and need the action. `callees` are the ended calls that
         were restarted or stopped.
         """
-        draft = _Draft(request)
+        draft = _PlanBuilder(request)
         with _reading():
             await self._explain_ids(draft, rows)
             unknown = len(draft.refusals)
@@ -261,7 +259,7 @@ class Batches:
         if request.action is BatchAction.CANCEL and any(is_failing):
             draft.notes.append(_CANCELLED_LATE)
         if request.key is not None and subjects and not draft.has_workflows:
-            raise RequestRefused(422, "only workflows take a new key, and none is selected")
+            raise ApiError(422, "only workflows take a new key, and none is selected")
         return BatchPlan(
             self._rng.getrandbits(BATCH_BITS),
             subjects,
@@ -272,7 +270,7 @@ class Batches:
             notes=[*draft.notes, *_later_note(tuple(draft.later_steps))],
         )
 
-    async def _explain_ids(self, draft: _Draft, rows: list[ChainRow]) -> None:
+    async def _explain_ids(self, draft: _PlanBuilder, rows: list[ChainRow]) -> None:
         """Say why named invocations are left alone. An id that does not exist is an error."""
         missing = sorted(set(draft.request.selection.ids) - {row.id for row in rows})
         found = await for_each(
@@ -288,7 +286,7 @@ class Batches:
             draft.notes[LISTED_MAX:] = [f"Skipped {more} more."]
 
     async def _outermost(
-        self, draft: _Draft, rows: list[ChainRow], callees: list[ChainRow]
+        self, draft: _PlanBuilder, rows: list[ChainRow], callees: list[ChainRow]
     ) -> list[ChainRow]:
         action, named = draft.request.action, set(draft.request.selection.ids) or None
         known = await with_callers(self._controls, action, [*rows, *callees])
@@ -318,7 +316,7 @@ class Batches:
         return [row for row in rows if row.id in matching]
 
     async def _held_back(
-        self, draft: _Draft, restarts: RestartGraph, callees: list[ChainRow]
+        self, draft: _PlanBuilder, restarts: RestartGraph, callees: list[ChainRow]
     ) -> set[str]:
         """A caller that has failed because of a cancellation needs no repair. Any other does."""
         callers = await with_journals(self._controls, restarts, restarts.held_back_by, callees)
@@ -331,7 +329,7 @@ class Batches:
             draft.notes.append(f"{_more(count)} left alone: {reason}. An id overrides this.")
         return set(held)
 
-    async def _note_callees(self, draft: _Draft, subjects: list[BatchItem]) -> None:
+    async def _note_callees(self, draft: _PlanBuilder, subjects: list[BatchItem]) -> None:
         """Warn of calls that a restart makes again, but perhaps should not. Reads a sample."""
 
         async def repeated(subject: BatchItem) -> list[tuple[str, str]]:
@@ -352,7 +350,7 @@ class Batches:
 
     # ------------------------------------------------------------ checking
 
-    async def _checked(self, draft: _Draft, row: ChainRow) -> BatchItem | None:
+    async def _checked(self, draft: _PlanBuilder, row: ChainRow) -> BatchItem | None:
         """None if the action would be refused, or is no longer needed."""
         request = draft.request
         try:
@@ -372,7 +370,7 @@ class Batches:
                 and not row.pinned_deployment_id
             ):
                 _require_success(row.id, ControlStatus.PIN_FIXED, control)
-        except RequestRefused as refused:
+        except ApiError as refused:
             draft.refusals.append(ItemRejection(row.id, refused.message))
             return None
         return subject
@@ -388,17 +386,17 @@ class Batches:
         )
         return _later_note(found.later_steps if found else ())
 
-    async def _restart_of(self, draft: _Draft, id: str, found: RestartPreview) -> BatchItem:
+    async def _restart_of(self, draft: _PlanBuilder, id: str, found: RestartPreview) -> BatchItem:
         step, pattern = draft.request.step, draft.request.key
         if found.status is ControlStatus.NO_SUCH_STEP:
-            raise RequestRefused(400, f"the journal of {id} has no step {_shown(step)}")
+            raise ApiError(400, f"the journal of {id} has no step {_shown(step)}")
         _require_success(id, found.status)
         target, key = found.target, None
         assert target is not None, "a possible restart has a target"
         if target.kind.is_workflow_run:
             draft.has_workflows = True
             if pattern is None:
-                raise RequestRefused(422, f"{id} is a workflow, which needs a new 'key'")
+                raise ApiError(422, f"{id} is a workflow, which needs a new 'key'")
             key = pattern.replace("{key}", target.key)
             is_first = _claim(draft, target, key)
             holder = resolve(WorkflowTarget(target.service, key, target.scope))
@@ -419,7 +417,7 @@ class Batches:
         async def act(subject: BatchItem) -> None:
             try:
                 _count(results, control, subject.id, await self._act(part, subject, by))
-            except RequestRefused as refused:
+            except ApiError as refused:
                 results.refusals.append(ItemRejection(subject.id, refused.message))
             except LeaderTimeout as unanswered:
                 error = f"{subject.id} is not confirmed: {unanswered}; try again"
@@ -466,7 +464,7 @@ def _options(subject: BatchItem, deployment: str | None) -> dict[str, str]:
 
 
 def _count(results: PartResults, control: ControlAction, id: str, answer: ControlReply) -> None:
-    """Raises RequestRefused for an answer that is an error."""
+    """Raises ApiError for an answer that is an error."""
     match answer.status:
         case ControlStatus.ALREADY if control is not ControlAction.RESUME:  # That one retries now.
             results.changed += 1
@@ -490,7 +488,7 @@ def _require_success(
         raise refused
 
 
-def _claim(draft: _Draft, target: Target, key: str) -> bool:
+def _claim(draft: _PlanBuilder, target: Target, key: str) -> bool:
     """False if an earlier restart of the batch needs the same key."""
     claim = msgspec.structs.replace(target, handler="", key=key)
     is_first = claim not in draft.claimed
@@ -521,6 +519,4 @@ def _reading() -> Generator[None]:
     try:
         yield
     except LeaderTimeout as unanswered:
-        raise RequestRefused(
-            503, f"cannot check the invocations: {unanswered}; try again"
-        ) from None
+        raise ApiError(503, f"cannot check the invocations: {unanswered}; try again") from None

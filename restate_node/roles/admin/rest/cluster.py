@@ -14,8 +14,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.installation import Extra
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response
-from restate_node.roles.admin.rest.paths import serves
+from restate_node.roles.admin.rest.json_bodies import ApiError, json_response
+from restate_node.roles.admin.rest.routes import serves
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.nodes import MetadataServerState, NodesConfiguration, Role
@@ -27,7 +27,7 @@ FEATURES = ("protocol_v7",)
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class ServerInfo:
     """What this server tells clients about itself.
 
     `version` is the release of Restate that it is compatible with: the `restate` CLI and the web UI
@@ -70,12 +70,12 @@ class ClusterHealth(msgspec.Struct):
     metadata_cluster_health: MetadataHealth
 
 
-class ClusterPages:
+class ClusterRoutes:
     """The handlers."""
 
     def __init__(
         self,
-        about: About,
+        about: ServerInfo,
         nodes: Watch[NodesConfiguration],
         no_room: Callable[[], str | None],
     ) -> None:
@@ -88,7 +88,7 @@ class ClusterPages:
         """Ask whether this node takes new work."""
         # 503 while the node takes no new work. All other pages answer, to make room.
         if (reason := self._no_room()) is not None:
-            raise RequestRefused(503, reason)
+            raise ApiError(503, reason)
         return Response()
 
     @serves("GET /version", {200: Versions}, role=AccessRole.READ)
@@ -121,7 +121,7 @@ class ClusterPages:
             and node.metadata_server_state is MetadataServerState.MEMBER
         ]
         if not voters:
-            raise RequestRefused(503, "the cluster is not provisioned yet")
+            raise ApiError(503, "the cluster is not provisioned yet")
         health = ClusterHealth(nodes.cluster_name, MetadataHealth(sorted(voters)))
         return json_response(200, health)
 
@@ -132,7 +132,7 @@ class ClusterPages:
         return json_response(200, {"clusters": []})
 
     async def no_kafka(self, _: Request) -> Response:
-        raise RequestRefused(
+        raise ApiError(
             501,
             f"a node does not consume Kafka: run {Extra.KAFKA.command}, then "
             "restate-ingest --brokers HOST:PORT --group GROUP TOPIC=Service/handler",

@@ -26,12 +26,12 @@ from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFaile
 from restate_node.roles.admin.registry import (
     DeploymentChange,
     Registration,
-    RegistryRefused,
+    RegistryError,
     SchemaRegistry,
 )
-from restate_node.roles.admin.rest.exchange import RequestRefused, flag, json_response, read
-from restate_node.roles.admin.rest.guard import audit, visit_of
-from restate_node.roles.admin.rest.paths import Parameter, serves
+from restate_node.roles.admin.rest.authorization import audit, visit_of
+from restate_node.roles.admin.rest.json_bodies import ApiError, flag, json_response, read
+from restate_node.roles.admin.rest.routes import Parameter, serves
 from restate_node.roles.admin.rest.view_types import (
     DeploymentView,
     DetailedDeploymentView,
@@ -126,7 +126,7 @@ class DeletedDeployments(msgspec.Struct):
     failed: list[FailedDeletion]
 
 
-class Deployments:
+class DeploymentRoutes:
     """The handlers."""
 
     def __init__(self, registry: SchemaRegistry, defaults: Watch[HandlerDefaults]) -> None:
@@ -171,7 +171,7 @@ class Deployments:
         if not uri.startswith(CONNECTED):
             return None
         if deployment_at(self._registry.schema, uri) is None:
-            raise RequestRefused(400, f"start a worker of {uri[:256]!r}: it registers itself")
+            raise ApiError(400, f"start a worker of {uri[:256]!r}: it registers itself")
         return DeploymentAddress(uri, use_http_11=False, additional_headers={})
 
     @serves("GET /deployments", {200: DeploymentList}, role=AccessRole.READ)
@@ -260,27 +260,25 @@ class Deployments:
 
 
 async def changing(work: Awaitable[Result]) -> Result:
-    """The result of a change to the registry; raises RequestRefused."""
+    """The result of a change to the registry; raises ApiError."""
     try:
         return await work
-    except RegistryRefused as refused:
+    except RegistryError as refused:
         refusal = refused.refusal
-        raise RequestRefused(refusal.kind.value, refusal.message, refusal.code) from None
+        raise ApiError(refusal.kind.value, refusal.message, refusal.code) from None
     except DiscoveryFailed as failed:
-        raise RequestRefused(500, str(failed), failed.code) from None
+        raise ApiError(500, str(failed), failed.code) from None
     except CodecError as error:
-        raise RequestRefused(500, f"what is registered cannot be read here: {error}") from None
+        raise ApiError(500, f"what is registered cannot be read here: {error}") from None
     except MetadataError as error:
-        raise RequestRefused(
-            503, f"the registry cannot be changed now: {error}; try again"
-        ) from None
+        raise ApiError(503, f"the registry cannot be changed now: {error}; try again") from None
 
 
 def checked_address(wanted: RegisterDeployment) -> DeploymentAddress:
-    """Where the code is, and how to ask it. Raises RequestRefused."""
+    """Where the code is, and how to ask it. Raises ApiError."""
     address = _address(wanted)
     if address is None:
-        raise RequestRefused(
+        raise ApiError(
             422, "The request field 'uri', or 'arn', is missing: where is the deployment?"
         )
     old_http = wanted.use_http_11 or is_arn(address)
@@ -288,12 +286,12 @@ def checked_address(wanted: RegisterDeployment) -> DeploymentAddress:
     return DeploymentAddress(address, wanted.use_http_11, headers, _role(wanted, address))
 
 
-def _unknown(deployment: str) -> RequestRefused:
-    return RequestRefused(404, f"The requested deployment '{deployment}' does not exist")
+def _unknown(deployment: str) -> ApiError:
+    return ApiError(404, f"The requested deployment '{deployment}' does not exist")
 
 
-def _not_forced(how: str) -> RequestRefused:
-    return RequestRefused(
+def _not_forced(how: str) -> ApiError:
+    return ApiError(
         501,
         "a deployment cannot be drained: when no invocation uses it any more, remove it "
         f"with {how}",
@@ -301,9 +299,9 @@ def _not_forced(how: str) -> RequestRefused:
 
 
 def _address(wanted: RegisterDeployment | UpdateDeployment) -> str | None:
-    """The normalised address of the deployment. Raises RequestRefused."""
+    """The normalised address of the deployment. Raises ApiError."""
     if wanted.auth is not None:
-        raise RequestRefused(
+        raise ApiError(
             501,
             "The request field 'auth' is not supported: this server cannot get ID tokens from "
             "Google. Leave it out, or send a credential in additional_headers",
@@ -327,12 +325,12 @@ def _role(wanted: RegisterDeployment | UpdateDeployment, address: str) -> str | 
         raise _invalid("assume_role_arn", error) from None
 
 
-def _invalid(field: str, error: ValueError) -> RequestRefused:
-    return RequestRefused(400, f"The request field '{field}' is invalid. Reason: {error}")
+def _invalid(field: str, error: ValueError) -> ApiError:
+    return ApiError(400, f"The request field '{field}' is invalid. Reason: {error}")
 
 
 def normal_uri(uri: str) -> str:
-    """Normalise a URI. Raises RequestRefused unless it is an HTTP address."""
+    """Normalise a URI. Raises ApiError unless it is an HTTP address."""
     try:
         plain = "".join(letter if letter.isascii() else quote(letter) for letter in uri.strip())
         if len(plain) > URI_CHARACTERS_MAX:
@@ -361,20 +359,20 @@ def _checked_id(text: str) -> str:
     try:
         parse_id(IdKind.DEPLOYMENT, text)
     except ValueError as error:
-        raise RequestRefused(400, f"Cannot parse `deployment`: {error}") from None
+        raise ApiError(400, f"Cannot parse `deployment`: {error}") from None
     return text
 
 
 def _checked_headers(headers: dict[str, str], *, old_http: bool) -> dict[str, str]:
     """Names in lower case, values without the spaces around them, as they are sent."""
     if len(headers) > HEADERS_MAX:
-        raise RequestRefused(422, f"more than {HEADERS_MAX} additional_headers")
+        raise ApiError(422, f"more than {HEADERS_MAX} additional_headers")
     checked = {name.lower(): value.strip(" \t") for name, value in headers.items()}
     for name, value in checked.items():
         if not _HEADER_NAME.fullmatch(name) or not _HEADER_VALUE.fullmatch(value):
-            raise RequestRefused(422, f"additional_headers: {name[:64]!r} is no usable HTTP header")
+            raise ApiError(422, f"additional_headers: {name[:64]!r} is no usable HTTP header")
         if name in _OF_CONNECTIONS and not old_http and (name, value) != ("te", "trailers"):
-            raise RequestRefused(
+            raise ApiError(
                 422, f"additional_headers: HTTP/2 does not allow the header {name!r}: leave it out"
             )
     return checked

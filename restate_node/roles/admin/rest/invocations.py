@@ -28,9 +28,9 @@ from starlette.responses import Response
 
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
-from restate_node.roles.admin.rest.guard import audit, operator_of
-from restate_node.roles.admin.rest.paths import AdminPath, Parameter
+from restate_node.roles.admin.rest.authorization import audit, operator_of
+from restate_node.roles.admin.rest.json_bodies import ApiError, json_response, read
+from restate_node.roles.admin.rest.routes import AdminRoute, Parameter
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX
@@ -42,7 +42,7 @@ from restate_node.types.texts.textual_ids import IdKind, parse_id
 _Options: TypeAlias = Mapping[str, str]
 
 
-class Restarted(msgspec.Struct):
+class RestartResponse(msgspec.Struct):
     """Names the invocation that a restart has created."""
 
     new_invocation_id: str
@@ -55,7 +55,7 @@ class _Batch(msgspec.Struct):
     """A restart creates nothing if an earlier one with `once` has."""
 
 
-class Acted(NamedTuple):
+class ActionResult(NamedTuple):
     """The result for one invocation of a batch."""
 
     id: str
@@ -92,7 +92,7 @@ _ACTIONS: Final = {
         ControlAction.RESTART_AS_NEW,
         "restart_as_new_invocation",
         "Run a completed invocation again, with a new id",
-        {200: Restarted},
+        {200: RestartResponse},
         (_FROM, _KEY, _WHERE),
     ),
 }
@@ -142,7 +142,7 @@ _REFUSED: Final = {
 }
 
 
-class Controls(Protocol):
+class InvocationController(Protocol):
     """Acts on invocations; `roles.admin.invocation_control.InvocationControl` is one."""
 
     async def control(self, request: ControlRequest) -> ControlReply: ...
@@ -150,17 +150,17 @@ class Controls(Protocol):
     async def standing_of(self, invocation: RawInvocationId) -> PinnedService | None: ...
 
 
-class Invocations:
+class InvocationRoutes:
     """The handlers."""
 
-    def __init__(self, controls: Controls, schema: Watch[Schema]) -> None:
+    def __init__(self, controls: InvocationController, schema: Watch[Schema]) -> None:
         self._controls = controls
         self._schema = schema
 
-    def paths(self) -> Sequence[AdminPath]:
+    def paths(self) -> Sequence[AdminRoute]:
         one = "/invocations/{invocation}"
         actions = [
-            AdminPath(
+            AdminRoute(
                 "PATCH",
                 f"{one}/{verb}",
                 partial(self._act, action.control),
@@ -174,7 +174,7 @@ class Invocations:
         ]
         many = "/internal/invocations_batch_operations"
         actions += [
-            AdminPath(
+            AdminRoute(
                 "POST",
                 f"{many}/{verb}",
                 partial(self._act_on_many, verb),
@@ -186,14 +186,14 @@ class Invocations:
         mode = Parameter("mode", Literal["cancel", "kill", "purge"], "The default is cancel")
         return [
             *actions,
-            AdminPath(
+            AdminRoute(
                 "PATCH",
                 one + "/{action}",
                 _no_action,
                 "Name the possible actions",
                 role=AccessRole.READ,
             ),
-            AdminPath(
+            AdminRoute(
                 "DELETE",
                 one,
                 self.terminate,
@@ -210,7 +210,7 @@ class Invocations:
         done = await self._perform(control, text, request.query_params, by)
         if control is ControlAction.RESTART_AS_NEW:
             audit(request, new_id=_new_id(done), new_key=request.query_params.get("key"))
-            return json_response(200, Restarted(_new_id(done)))
+            return json_response(200, RestartResponse(_new_id(done)))
         return Response(status_code=202 if done.status is ControlStatus.ACCEPTED else 200)
 
     async def _act_on_many(self, verb: str, request: Request) -> Response:
@@ -218,7 +218,7 @@ class Invocations:
         batch = await read(request, _Batch)
         audit(request, *batch.invocation_ids)
         if len(batch.invocation_ids) > _BATCH_IDS_MAX:
-            raise RequestRefused(400, f"send at most {_BATCH_IDS_MAX} invocations at once")
+            raise ApiError(400, f"send at most {_BATCH_IDS_MAX} invocations at once")
         options = {"deployment": batch.deployment} if batch.deployment else {}
         wanted = [(text, options) for text in batch.invocation_ids]
         succeeded: list[object] = []
@@ -235,19 +235,19 @@ class Invocations:
 
     async def act_on_each(
         self, verb: str, wanted: Sequence[tuple[str, _Options]], by: str, *, once: bool
-    ) -> list[Acted]:
+    ) -> list[ActionResult]:
         """Act on ids with their query parameters. Raises ValueError for an unknown action."""
         if verb not in _ACTIONS:
             raise ValueError(_NO_SUCH_ACTION)
         control, slots = _ACTIONS[verb].control, asyncio.Semaphore(_BATCH_IN_FLIGHT_MAX)
 
-        async def act(text: str, options: _Options) -> Acted:
+        async def act(text: str, options: _Options) -> ActionResult:
             try:
                 async with slots:
                     done = await self._perform(control, text, options, by, once=once)
-            except RequestRefused as refused:
-                return Acted(text, refused.message, refused.status)
-            return Acted(
+            except ApiError as refused:
+                return ActionResult(text, refused.message, refused.status)
+            return ActionResult(
                 text, new_id=_new_id(done) if control is ControlAction.RESTART_AS_NEW else None
             )
 
@@ -256,7 +256,7 @@ class Invocations:
     async def _perform(
         self, control: ControlAction, text: str, options: _Options, by: str, *, once: bool = False
     ) -> ControlReply:
-        """Act on the invocation with this id. Raises RequestRefused."""
+        """Act on the invocation with this id. Raises ApiError."""
         wanted = await self.prepared(control, text, options)
         done = await self._control(replace(wanted, by=by, once=once))
         if (refused := refusal_of(control, text, done.status)) is not None:
@@ -266,7 +266,7 @@ class Invocations:
     async def prepared(
         self, control: ControlAction, text: str, options: _Options
     ) -> ControlRequest:
-        """The request for the leader, with its deployment. Raises RequestRefused."""
+        """The request for the leader, with its deployment. Raises ApiError."""
         invocation = parse_invocation(text)
         match control:
             case ControlAction.RESUME:
@@ -280,7 +280,7 @@ class Invocations:
         mode = request.query_params.get("mode", "cancel")
         control = _MODES.get(mode.lower())
         if control is None:
-            raise RequestRefused(400, f"mode '{mode[:32]}' is none of cancel, kill, purge")
+            raise ApiError(400, f"mode '{mode[:32]}' is none of cancel, kill, purge")
         audit(request, mode=mode.lower())
         invocation = parse_invocation(request.path_params["invocation"])
         await self._control(ControlRequest(control, invocation, by=operator_of(request)))
@@ -290,10 +290,10 @@ class Invocations:
         try:
             return await self._controls.control(wanted)
         except LeaderTimeout as unanswered:
-            raise RequestRefused(503, f"not confirmed: {unanswered}; try again") from None
+            raise ApiError(503, f"not confirmed: {unanswered}; try again") from None
 
     async def _resumed(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
-        """The request to resume. Raises RequestRefused."""
+        """The request to resume. Raises ApiError."""
         where = _where(options, _KEEP)
         if where == _KEEP:
             return ControlRequest(ControlAction.RESUME, invocation)
@@ -305,7 +305,7 @@ class Invocations:
         return ControlRequest(ControlAction.RESUME, invocation, deployment.id)
 
     async def _restarted(self, options: _Options, invocation: RawInvocationId) -> ControlRequest:
-        """The request to restart as new. Raises RequestRefused."""
+        """The request to restart as new. Raises ApiError."""
         length, key, where = last_entry_of(options), _key(options), _where(options, _LATEST)
         standing = await self._standing(invocation)
         again = ControlRequest(
@@ -326,26 +326,24 @@ class Invocations:
         try:
             standing = await self._controls.standing_of(invocation)
         except LeaderTimeout as unanswered:
-            raise RequestRefused(503, f"not confirmed: {unanswered}; try again") from None
+            raise ApiError(503, f"not confirmed: {unanswered}; try again") from None
         if standing is None:
             raise _unknown(invocation)
         return standing
 
     def _find(self, standing: PinnedService, where: str) -> Deployment:
-        """The deployment that is meant, if it has the service; raises RequestRefused."""
+        """The deployment that is meant, if it has the service; raises ApiError."""
         schema, service = self._schema.value, standing.service
         name = standing.deployment if where == _KEEP else where
         found = schema.deployments.get(name or "")
         if where == _LATEST:
             found = schema.latest_deployment(service)
         if found is None or service not in found.services:
-            raise RequestRefused(
-                400, f"The deployment '{name}' does not expose the service '{service}'"
-            )
+            raise ApiError(400, f"The deployment '{name}' does not expose the service '{service}'")
         return found
 
 
-def refusal_of(control: ControlAction, text: str, status: ControlStatus) -> RequestRefused | None:
+def refusal_of(control: ControlAction, text: str, status: ControlStatus) -> ApiError | None:
     """The error for the leader's answer about the invocation with this id; None for a success."""
     if status is ControlStatus.NOT_FOUND:
         return _unknown(parse_invocation(text))
@@ -353,11 +351,11 @@ def refusal_of(control: ControlAction, text: str, status: ControlStatus) -> Requ
         return None
     code, reason = _REFUSED[status]
     verb = control.name.lower().replace("_", " ")
-    return RequestRefused(code, f"cannot {verb} the invocation '{text}': {reason}")
+    return ApiError(code, f"cannot {verb} the invocation '{text}': {reason}")
 
 
 async def _no_action(_: Request) -> Response:
-    raise RequestRefused(404, _NO_SUCH_ACTION)
+    raise ApiError(404, _NO_SUCH_ACTION)
 
 
 def _new_id(restarted: ControlReply) -> str:
@@ -366,60 +364,58 @@ def _new_id(restarted: ControlReply) -> str:
 
 
 def parse_invocation(text: str) -> RawInvocationId:
-    """Raises RequestRefused."""
+    """Raises ApiError."""
     try:
         return parse_id_text(text)
     except ValueError as error:
         text = f"The request field 'invocation_id' is invalid. Reason: {error}"
-        raise RequestRefused(400, text) from None
+        raise ApiError(400, text) from None
 
 
 def _where(options: _Options, default: str) -> str:
-    """`keep`, `latest` or the id of a deployment; raises RequestRefused."""
+    """`keep`, `latest` or the id of a deployment; raises ApiError."""
     text = options.get("deployment", default)
     if text.lower() in (_KEEP, _LATEST):
         return text.lower()
     try:
         parse_id(IdKind.DEPLOYMENT, text)
     except ValueError as error:
-        raise RequestRefused(
+        raise ApiError(
             400, f"The query parameter 'deployment' is invalid. Reason: {error}"
         ) from None
     return text
 
 
 def last_entry_of(options: _Options) -> int:
-    """The last entry of the journal that is kept; raises RequestRefused."""
+    """The last entry of the journal that is kept; raises ApiError."""
     text = options.get("from", "0")
     is_number = text.isascii() and text.isdecimal() and len(text) <= _DIGITS_MAX
     if not is_number or int(text) > _INDEX_MAX:
-        raise RequestRefused(
-            400, "The query parameter 'from' is invalid: write the index of an entry"
-        )
+        raise ApiError(400, "The query parameter 'from' is invalid: write the index of an entry")
     return int(text)
 
 
 def _key(options: _Options) -> str | None:
-    """The new key of a workflow; raises RequestRefused."""
+    """The new key of a workflow; raises ApiError."""
     key = options.get("key")
     if key is not None and not 0 < len(key.encode()) <= _KEY_BYTES_MAX:
-        raise RequestRefused(
+        raise ApiError(
             400, f"The query parameter 'key' is invalid: write 1 to {_KEY_BYTES_MAX} bytes"
         )
     return key
 
 
 def _check_version(standing: PinnedService, deployment: Deployment) -> None:
-    """Raise RequestRefused unless the deployment supports the journal's protocol version."""
+    """Raise ApiError unless the deployment supports the journal's protocol version."""
     version = standing.protocol_version
     lowest, highest = deployment.protocol_version_min, deployment.protocol_version_max
     if version is not None and not lowest <= version <= highest:
-        raise RequestRefused(
+        raise ApiError(
             400,
             f"The deployment '{deployment.id}' does not support the service protocol version "
             f"{version} that the invocation began with",
         )
 
 
-def _unknown(invocation: RawInvocationId) -> RequestRefused:
-    return RequestRefused(404, f"The requested invocation '{id_text(invocation)}' does not exist")
+def _unknown(invocation: RawInvocationId) -> ApiError:
+    return ApiError(404, f"The requested invocation '{id_text(invocation)}' does not exist")

@@ -14,10 +14,10 @@ from restate_node.cluster.metadata_errors import MetadataError, MetadataRejected
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.rule_book import DeleteRule, PutRule, RuleBookFull, RuleConflict
 from restate_node.protocol.rule_validation import allows_nothing, mistake_in
-from restate_node.roles.admin.flow_control import FlowControl, NotUpgraded
-from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
-from restate_node.roles.admin.rest.guard import audit
-from restate_node.roles.admin.rest.paths import serves
+from restate_node.roles.admin.flow_control import FlowControl, UpgradeRequired
+from restate_node.roles.admin.rest.authorization import audit
+from restate_node.roles.admin.rest.json_bodies import ApiError, converted, json_response, read
+from restate_node.roles.admin.rest.routes import serves
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.rules import Rule, parse_queue_id
 from restate_node.wire.storage_codec import CodecError
@@ -35,14 +35,14 @@ class LimitHandlers:
         rules = await read(request, list[dict[str, Any]])
         for at, rule in enumerate(rules):
             if mistake := mistake_in(rule):
-                raise RequestRefused(400, f"rule {at + 1} of the request: {mistake}")
+                raise ApiError(400, f"rule {at + 1} of the request: {mistake}")
             await asyncio.sleep(0)  # a request may have thousands
         try:
             puts = converted(rules, list[PutRule])
-        except RequestRefused as refusal:
+        except ApiError as refusal:
             if not any(map(allows_nothing, rules)):
                 raise
-            raise RequestRefused(422, f"{refusal}; to stop calls, pause their queue") from None
+            raise ApiError(422, f"{refusal}; to stop calls, pause their queue") from None
         audit(request, *(put.pattern for put in puts))
         with self._control() as flow:
             return json_response(200, await flow.put(puts))
@@ -74,7 +74,7 @@ class LimitHandlers:
         try:
             queue = parse_queue_id(request.path_params["id"])
         except ValueError as error:
-            raise RequestRefused(400, str(error)) from None
+            raise ApiError(400, str(error)) from None
         with self._control() as flow:
             await flow.pause(queue, is_paused)
         return Response(status_code=202)
@@ -85,10 +85,10 @@ class LimitHandlers:
         try:
             yield self._flow
         except RuleConflict as error:
-            raise RequestRefused(409, str(error)) from None
+            raise ApiError(409, str(error)) from None
         except (RuleBookFull, MetadataRejected) as error:
-            raise RequestRefused(422, str(error)) from None
-        except (NotUpgraded, MetadataError, LeaderTimeout) as error:
-            raise RequestRefused(503, str(error)) from None
+            raise ApiError(422, str(error)) from None
+        except (UpgradeRequired, MetadataError, LeaderTimeout) as error:
+            raise ApiError(503, str(error)) from None
         except CodecError as error:
-            raise RequestRefused(500, f"the stored rule book is unreadable: {error}") from None
+            raise ApiError(500, f"the stored rule book is unreadable: {error}") from None

@@ -18,8 +18,8 @@ from urllib.parse import quote
 from starlette.requests import Request
 from starlette.responses import Response
 
-from restate_node.roles.admin.rest.exchange import BODY_BYTES_MAX, RequestRefused, read_bytes
-from restate_node.roles.admin.rest.paths import AdminPath
+from restate_node.roles.admin.rest.json_bodies import BODY_BYTES_MAX, ApiError, read_bytes
+from restate_node.roles.admin.rest.routes import AdminRoute
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.services import (
     RequestHead,
@@ -39,17 +39,17 @@ _JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 
 
-class Previews:
+class PreviewRoutes:
     """The handlers of both paths."""
 
     def __init__(self, schema: Watch[Schema], transport: ServiceTransport) -> None:
         self._schema = schema
         self._transport = transport
 
-    def paths(self) -> list[AdminPath]:
+    def paths(self) -> list[AdminRoute]:
         """The rows for the table of paths."""
         return [
-            AdminPath(
+            AdminRoute(
                 "POST",
                 f"/internal/services/{{service}}/serdes/{direction}/{{name:path}}",
                 partial(self._translate, direction),
@@ -64,7 +64,7 @@ class Previews:
         deployment = self._deployment(service, request.query_params.get("deployment"))
         # A reader must not reach another path of the SDK, which looks at the end of a path.
         if name.count("/") > 1 or {".", ".."}.intersection(name.split("/")):
-            raise RequestRefused(400, "a payload is named HANDLER/input or HANDLER/output")
+            raise ApiError(400, "a payload is named HANDLER/input or HANDLER/output")
         is_decoding = direction == "decode"
         headers = (
             ("content-type", _BYTES if is_decoding else _JSON),
@@ -82,9 +82,9 @@ class Previews:
         schema = self._schema.value
         found = schema.latest_deployment(service) if wanted is None else schema.deployment(wanted)
         if found is None and wanted is not None:
-            raise RequestRefused(404, f"The requested deployment '{wanted}' does not exist")
+            raise ApiError(404, f"The requested deployment '{wanted}' does not exist")
         if found is None or service not in found.services:
-            raise RequestRefused(404, f"The requested service '{service}' does not exist")
+            raise ApiError(404, f"The requested service '{service}' does not exist")
         return found
 
     async def _ask(self, deployment: Deployment, head: RequestHead, body: bytes) -> bytes:
@@ -107,4 +107,4 @@ class Previews:
                 return answer.body
             shown = answer.body[:SHOWN_BYTES_MAX].decode(errors="replace")
             reason = f"{uri} answered with status code {answer.head.status}: {shown}"
-        raise RequestRefused(500, f"the service gave no preview: {reason}")
+        raise ApiError(500, f"the service gave no preview: {reason}")

@@ -26,13 +26,13 @@ from restate_node.roles.admin.discovery import (
     address_of_deployment,
 )
 from restate_node.roles.admin.invocation_control import InvocationControl
-from restate_node.roles.admin.replay.checks import CheckRefused, Checks, refusing
-from restate_node.roles.admin.replay.misfits import pause_misfits
-from restate_node.roles.admin.replay.uses import deployment_uses
+from restate_node.roles.admin.replay.checks import ReplayChecker, ReplayCheckError, refusing
+from restate_node.roles.admin.replay.deployment_usage import deployment_uses
+from restate_node.roles.admin.replay.mismatches import pause_misfits
+from restate_node.roles.admin.rest.authorization import audit
 from restate_node.roles.admin.rest.deployments import RegisterDeployment, checked_address
-from restate_node.roles.admin.rest.exchange import RequestRefused, json_response, read
-from restate_node.roles.admin.rest.guard import audit
-from restate_node.roles.admin.rest.paths import serves
+from restate_node.roles.admin.rest.json_bodies import ApiError, json_response, read
+from restate_node.roles.admin.rest.routes import serves
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.replay_models import (
@@ -44,7 +44,7 @@ from restate_node.types.execution.replay_models import (
 from restate_node.types.execution.schema import CONNECTED
 
 
-class PausedMisfits(msgspec.Struct):
+class PausedMismatches(msgspec.Struct):
     """One line for each kind of misfit, with the command that helps."""
 
     lines: list[str]
@@ -53,7 +53,7 @@ class PausedMisfits(msgspec.Struct):
 class ReplayRoutes:
     """The handlers, one method each."""
 
-    def __init__(self, checks: Checks, controls: InvocationControl) -> None:
+    def __init__(self, checks: ReplayChecker, controls: InvocationControl) -> None:
         self._checks = checks
         self._controls = controls
 
@@ -93,7 +93,7 @@ class ReplayRoutes:
 
     @serves(
         "POST /deployments/{deployment}/pause-misfits",
-        {200: PausedMisfits},
+        {200: PausedMismatches},
         role=AccessRole.OPERATE,
     )
     async def pause_misfits(self, request: Request) -> Response:
@@ -101,7 +101,7 @@ class ReplayRoutes:
         deployment = request.path_params["deployment"]
         with _answering():
             lines = await pause_misfits(self._checks, self._controls, deployment)
-        return json_response(200, PausedMisfits(lines))
+        return json_response(200, PausedMismatches(lines))
 
     @serves(
         "GET /invocations/{invocation}/journal",
@@ -116,13 +116,13 @@ class ReplayRoutes:
         return Response(line, media_type="application/json")
 
 
-def address_of_code(checks: Checks, wanted: CheckDeployment) -> DeploymentAddress:
+def address_of_code(checks: ReplayChecker, wanted: CheckDeployment) -> DeploymentAddress:
     """Where the code is. A registered address is called as its deployment is, unless the request
-    says how. Raises CheckRefused.
+    says how. Raises ReplayCheckError.
     """
     if sum(one is not None for one in (wanted.uri, wanted.arn, wanted.deployment)) != 1:
         text = "name the code by one of 'uri', 'arn' and 'deployment'"
-        raise CheckRefused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
+        raise ReplayCheckError(HTTPStatus.UNPROCESSABLE_ENTITY, text)
     if wanted.deployment is not None:
         return address_of_deployment(checks.deployment(wanted.deployment))
     if wanted.uri is not None and wanted.uri.startswith(CONNECTED):
@@ -132,8 +132,8 @@ def address_of_code(checks: Checks, wanted: CheckDeployment) -> DeploymentAddres
         address = checked_address(
             RegisterDeployment(wanted.uri, wanted.arn, role, headers, bool(old_http))
         )
-    except RequestRefused as refused:
-        raise CheckRefused(HTTPStatus(refused.status), refused.message) from None
+    except ApiError as refused:
+        raise ReplayCheckError(HTTPStatus(refused.status), refused.message) from None
     known = deployment_at(checks.schema.value, address.uri)
     if known is not None and known.uri == address.uri and (role, headers, old_http) == (None,) * 3:
         return address_of_deployment(known)
@@ -145,5 +145,5 @@ def _answering() -> Generator[None]:
     try:
         with refusing():
             yield
-    except CheckRefused as refused:
-        raise RequestRefused(refused.status, str(refused)) from None
+    except ReplayCheckError as refused:
+        raise ApiError(refused.status, str(refused)) from None

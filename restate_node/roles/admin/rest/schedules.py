@@ -10,10 +10,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.roles.admin.rest.exchange import RequestRefused, converted, json_response, read
-from restate_node.roles.admin.rest.guard import audit
-from restate_node.roles.admin.rest.paths import Parameter, serves
-from restate_node.roles.admin.schedules import ScheduleControl, ScheduleRefused
+from restate_node.roles.admin.rest.authorization import audit
+from restate_node.roles.admin.rest.json_bodies import ApiError, converted, json_response, read
+from restate_node.roles.admin.rest.routes import Parameter, serves
+from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.execution.schedule_models import (
     NewSchedule,
@@ -65,7 +65,7 @@ class ScheduleRoutes:
         """Replace the definition of a schedule."""
         fields = definition_in(await read(request, dict[str, Any]))
         if fields.setdefault("name", _name(request)) != _name(request):
-            raise RequestRefused(400, "a schedule cannot be renamed: create another one")
+            raise ApiError(400, "a schedule cannot be renamed: create another one")
         return json_response(
             200, await _answer(self._control.update(converted(fields, NewSchedule)))
         )
@@ -103,7 +103,7 @@ def _name(request: Request) -> str:
 async def _answer(asked: Awaitable[Answer]) -> Answer:
     try:
         return await asked
-    except ScheduleRefused as refused:
-        raise RequestRefused(refused.status.value, str(refused)) from None
+    except ScheduleError as refused:
+        raise ApiError(refused.status.value, str(refused)) from None
     except LeaderTimeout as error:
-        raise RequestRefused(503, f"not confirmed: {error}") from None
+        raise ApiError(503, f"not confirmed: {error}") from None

@@ -16,11 +16,11 @@ from starlette.responses import Response
 from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
 from restate_node.protocol.schema_registration import ServiceChange
 from restate_node.roles.admin.registry import SchemaRegistry
+from restate_node.roles.admin.rest.authorization import audit
 from restate_node.roles.admin.rest.deployments import changing
-from restate_node.roles.admin.rest.exchange import RequestRefused, duration_ms, json_response, read
-from restate_node.roles.admin.rest.guard import audit
+from restate_node.roles.admin.rest.json_bodies import ApiError, duration_ms, json_response, read
 from restate_node.roles.admin.rest.openapi import openapi_of
-from restate_node.roles.admin.rest.paths import serves
+from restate_node.roles.admin.rest.routes import serves
 from restate_node.roles.admin.rest.view_types import DurationText, HandlerView, ServiceView
 from restate_node.roles.admin.rest.views import (
     handler_view,
@@ -39,7 +39,7 @@ from restate_node.types.log.offsets import Lsn
 _Byte = Annotated[int, msgspec.Meta(ge=0, le=255)]
 
 
-class Patches(Protocol):
+class StatePatchSender(Protocol):
     """Replaces the state of keys; `roles.admin.state_patch.StatePatcher` is one."""
 
     async def patch(
@@ -87,7 +87,7 @@ class ServiceHandlers:
     def __init__(
         self,
         registry: SchemaRegistry,
-        patcher: Patches,
+        patcher: StatePatchSender,
         defaults: Watch[HandlerDefaults],
         ingress_endpoint: Callable[[], str],
     ) -> None:
@@ -138,7 +138,7 @@ class ServiceHandlers:
         handler = None if service is None else service.handlers.get(name)
         if service is None or deployment is None or handler is None:
             text = f"The requested handler '{name}' on service '{service_name}' does not exist"
-            raise RequestRefused(404, text)
+            raise ApiError(404, text)
         return json_response(200, handler_view(deployment, service, handler))
 
     @serves("GET /services/{service}/openapi", {200: dict[str, Any]}, role=AccessRole.READ)
@@ -157,7 +157,7 @@ class ServiceHandlers:
         try:
             scope = parse_scope(wanted.scope)
         except BadScope as bad:
-            raise RequestRefused(400, str(bad)) from None
+            raise ApiError(400, str(bad)) from None
         name = request.path_params["service"]
         new_state = {key: _value(value) for key, value in wanted.new_state.items()}
         # The state of a service can still be cleared after the service was removed.
@@ -166,17 +166,15 @@ class ServiceHandlers:
         try:
             await self._patcher.patch(name, wanted.object_key, new_state, wanted.version, scope)
         except OutcomeUnknown as error:
-            raise RequestRefused(503, str(error)) from None
+            raise ApiError(503, str(error)) from None
         except LeaderTimeout as error:
-            raise RequestRefused(503, f"nothing was written: {error}; try again later") from None
+            raise ApiError(503, f"nothing was written: {error}; try again later") from None
         return Response(status_code=202)
 
     def _check_keyed(self, request: Request) -> None:
         _, service = self._find(request)
         if not service.type.is_keyed:
-            raise RequestRefused(
-                400, f"'{service.name}' is a service: only keyed services have state"
-            )
+            raise ApiError(400, f"'{service.name}' is a service: only keyed services have state")
 
     def _find(self, request: Request) -> tuple[Deployment, Service]:
         return _known(self._registry.schema, request.path_params["service"])
@@ -188,7 +186,7 @@ class ServiceHandlers:
 def _known(schema: Schema, name: str) -> tuple[Deployment, Service]:
     deployment, service = schema.latest_deployment(name), schema.service(name)
     if deployment is None or service is None:
-        raise RequestRefused(404, f"The requested service '{name}' does not exist")
+        raise ApiError(404, f"The requested service '{name}' does not exist")
     return deployment, service
 
 

@@ -101,14 +101,14 @@ class ServiceRevision(_View):
     revision: int
 
 
-class _Discovered(_View, kw_only=True):
+class _DiscoveryInfo(_View, kw_only=True):
     id: str
     min_protocol_version: int
     max_protocol_version: int
     sdk_version: str | None = None
 
 
-class RegistrationView(_Discovered, kw_only=True):
+class RegistrationView(_DiscoveryInfo, kw_only=True):
     """What a registration found at the address."""
 
     services: list[ServiceView]
@@ -116,7 +116,7 @@ class RegistrationView(_Discovered, kw_only=True):
     differences: list[str] | None = None
 
 
-class _Deployment(_Discovered, kw_only=True):
+class _Deployment(_DiscoveryInfo, kw_only=True):
     additional_headers: dict[str, str] | None = None
     metadata: dict[str, str] | None = None
     created_at: str

@@ -29,10 +29,10 @@ from restate_node.protocol.workers.releases import (
     use,
 )
 from restate_node.roles.admin.registry import SchemaRegistry
+from restate_node.roles.admin.rest.authorization import audit
 from restate_node.roles.admin.rest.deployments import changing
-from restate_node.roles.admin.rest.exchange import json_response, read
-from restate_node.roles.admin.rest.guard import audit
-from restate_node.roles.admin.rest.paths import serves
+from restate_node.roles.admin.rest.json_bodies import json_response, read
+from restate_node.roles.admin.rest.routes import serves
 from restate_node.roles.admin.sql.sources import Restriction, RowSource
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.cluster_tables import WORKERS

@@ -20,7 +20,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.admin.controller.liveness import Liveness
-from restate_node.roles.admin.sql.sources import Missing, Restriction, RowScan, RowsUnavailable
+from restate_node.roles.admin.sql.sources import MissingNode, Restriction, RowScan, RowsUnavailable
 from restate_node.types import cluster_tables as tables
 from restate_node.types.ids import (
     GenerationalNodeId,
@@ -45,7 +45,7 @@ Rows = list[list[Any]]
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterSources:
+class ClusterContext:
     """What this node knows, and how it asks others."""
 
     metadata: MetadataCache
@@ -58,7 +58,7 @@ class ClusterSources:
 class ClusterRows:
     """The RowSource of these tables."""
 
-    def __init__(self, sources: ClusterSources) -> None:
+    def __init__(self, sources: ClusterContext) -> None:
         self._sources = sources
         self._readers: Mapping[str, Callable[[], Awaitable[Rows]]] = {
             tables.NODES.name: self._nodes,
@@ -75,8 +75,8 @@ class ClusterRows:
             alive = {node.id: node for node in sorted(self._sources.liveness.alive.value)}
             nodes = [node.id for node in self._sources.metadata.nodes.value.all_nodes()]
             lives = {entry: alive.get(entry) for entry in nodes}
-            return _OfNodes(self._sources.fabric, table, lives)
-        return _Once(self._readers[table.name])
+            return _FanOutScan(self._sources.fabric, table, lives)
+        return _LazyScan(self._readers[table.name])
 
     # ------------------------------------------------------------ nodes and logs
 
@@ -207,7 +207,7 @@ class ClusterRows:
             raise RowsUnavailable(text) from None
 
 
-class _OfNodes:
+class _FanOutScan:
     """Asks all living nodes at once for their own rows. None marks a dead node."""
 
     is_narrow = False
@@ -219,7 +219,7 @@ class _OfNodes:
         nodes: Mapping[PlainNodeId, GenerationalNodeId | None],
     ) -> None:
         self.missing = [
-            Missing(plain_text(node), "the node is not alive")
+            MissingNode(plain_text(node), "the node is not alive")
             for node, life in nodes.items()
             if life is None
         ]
@@ -240,15 +240,15 @@ class _OfNodes:
         try:
             answer = await self._fabric.call(node, request, NodeRows, timeout_s=NODE_TIMEOUT_S)
         except RpcFailure as failure:
-            self.missing.append(Missing(plain_text(node.id), str(failure)))
+            self.missing.append(MissingNode(plain_text(node.id), str(failure)))
             return []
         return answer.rows
 
 
-class _Once:
+class _LazyScan:
     """A scan whose rows are made when the first is wanted."""
 
-    missing: Sequence[Missing] = ()
+    missing: Sequence[MissingNode] = ()
     is_narrow = False
 
     def __init__(self, read: Callable[[], Awaitable[Rows]]) -> None:

@@ -10,7 +10,8 @@ itself. So the scan filters every batch.
 
 For invocations, a scan need not always read all rows:
 
-    first rows    the plan needs only the newest or oldest (`plan_shape`): they come in that order,
+    first rows    the plan needs only the newest or oldest (`limit_pushdown`): they come in that
+                  order,
                   and the scan ends when there are enough
     counted rows  the query reads no column in which these rows differ: the partition returns one of
                   them with their number, and the scan repeats it
@@ -26,7 +27,7 @@ from typing import Any, Final
 
 from restate_node.roles.admin.sql.arrow import RecordBatch, Schema, ds, pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of, schema_of
-from restate_node.roles.admin.sql.planning.plan_shape import First
+from restate_node.roles.admin.sql.planning.limit_pushdown import TopN
 from restate_node.roles.admin.sql.planning.pushdown import restriction_of
 from restate_node.roles.admin.sql.sources import OnlyByKey, Restriction, unless_it_fails
 from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, STATUSES
@@ -51,7 +52,7 @@ class TableDataset(ds.Dataset):  # pyright: ignore[reportUntypedBaseClass]
         self._table = table
         self._read = read
         self._schema = schema_of(table)
-        self.first: First | None = None
+        self.first: TopN | None = None
         """The first rows that the query needs, if it does not need all. Set before the query runs.
         """
         self.is_grouped_by_key = False
@@ -138,7 +139,7 @@ class TableScanner:
 
     # ------------------------------------------------------------ less than all
 
-    def _first_rows(self, restriction: Restriction, first: First) -> list[RecordBatch]:
+    def _first_rows(self, restriction: Restriction, first: TopN) -> list[RecordBatch]:
         """The first rows that pass, and their ties if needed. Raises OnlyByKey."""
         names = self._names | {first.column}
         reading = _READINGS[first.column, first.newest_first]

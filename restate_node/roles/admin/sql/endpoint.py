@@ -30,7 +30,7 @@ from restate_node.roles.admin.sql.errors import (
     QueryTooLarge,
     TooManyQueries,
 )
-from restate_node.roles.admin.sql.forms import ResultFormat, SqlQuery
+from restate_node.roles.admin.sql.result_types import ResultFormat, SqlQuery
 from restate_node.runtime.asgi import Receive, Scope, Send
 from restate_node.types.texts.decoding import is_json, utf8_json
 
@@ -67,12 +67,12 @@ def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Respons
             if isinstance(first, QueryTooLarge):
                 refusal.headers["x-restate-too-large"] = "true"  # the page then names filters
             return refusal
-        return _Streamed(_all(first, chunks), media_type=form.value)
+        return _StreamingResponse(_all(first, chunks), media_type=form.value)
 
     return answer
 
 
-class _Streamed(StreamingResponse):
+class _StreamingResponse(StreamingResponse):
     """Streams without AnyIO, whose import would hold the event loop at the first query."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

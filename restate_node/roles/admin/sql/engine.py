@@ -20,11 +20,11 @@ from collections.abc import AsyncGenerator, Sequence
 
 from restate_node.installation import Extra
 from restate_node.roles.admin.sql.errors import NoSqlEngine, TooManyQueries
-from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.query_child import Query
 from restate_node.roles.admin.sql.query_process import QueryProcesses
 from restate_node.roles.admin.sql.query_run import QueryLimits, QueryRun
-from restate_node.roles.admin.sql.sources import Missing, RowSource
+from restate_node.roles.admin.sql.result_types import ResultFormat
+from restate_node.roles.admin.sql.sources import MissingNode, RowSource
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.sql_table import SqlTable, by_name
@@ -78,7 +78,7 @@ class QueryEngine:
         self._slots = asyncio.Semaphore(self._limits.queries_max)
 
     async def query(
-        self, sql: str, form: ResultFormat, missing: list[Missing] | None = None
+        self, sql: str, form: ResultFormat, missing: list[MissingNode] | None = None
     ) -> AsyncGenerator[bytes]:
         """Yield the answer in chunks. Close the generator when done. Raises QueryError: before the
         first chunk if the query is wrong, later if rows cannot be read. At the end, `missing`

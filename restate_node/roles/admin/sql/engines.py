@@ -11,7 +11,7 @@ from collections.abc import Callable
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.roles.admin.controller.liveness import Liveness
-from restate_node.roles.admin.sql.cluster_catalog import ClusterRows, ClusterSources
+from restate_node.roles.admin.sql.cluster_catalog import ClusterContext, ClusterRows
 from restate_node.roles.admin.sql.engine import QueryEngine, QueryResources
 from restate_node.roles.admin.sql.partition_rows import PartitionRows
 from restate_node.roles.admin.sql.query_run import QueryLimits
@@ -38,7 +38,7 @@ def user_engine(
 
 
 def cluster_engine(
-    sources: ClusterSources, resources: QueryResources, limits: QueryLimits | None = None
+    sources: ClusterContext, resources: QueryResources, limits: QueryLimits | None = None
 ) -> QueryEngine:
     """Queries about nodes, logs and partitions."""
     return QueryEngine(CLUSTER_TABLES, ClusterRows(sources), resources, limits)

@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from restate_node.roles.admin.sql.arrow import DataType, RecordBatch, pa
-from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.session import QueryResult
 
 _EPOCH: Final = datetime(1970, 1, 1)

@@ -19,7 +19,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.roles.admin.controller.liveness import Liveness
 from restate_node.roles.admin.sql.partition_scans import open_scan
-from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan, RowsUnavailable
+from restate_node.roles.admin.sql.sources import InMemoryScan, Restriction, RowScan, RowsUnavailable
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import GenerationalNodeId, PartitionId
@@ -58,7 +58,7 @@ class PartitionRows:
         if not partitions.partitions:
             raise RowsUnavailable("the cluster is not provisioned yet")
         if table.name in FLOW_TABLES and not self._cluster_format.has(Feature.FLOW_CONTROL):
-            return KnownRows([])
+            return InMemoryScan([])
         memory = self._large_rows.share()
         return open_scan(self.page, table, restriction, partitions, memory, self.bounds)
 

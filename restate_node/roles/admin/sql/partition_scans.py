@@ -26,7 +26,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from restate_node.roles.admin.sql.planning.read_plan import plan_reads
-from restate_node.roles.admin.sql.sources import Missing, OnlyByKey, Restriction, RowScan
+from restate_node.roles.admin.sql.sources import MissingNode, OnlyByKey, Restriction, RowScan
 from restate_node.runtime.memory_budget import Reservation
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import Reading, ReadRows, Rows
@@ -92,7 +92,7 @@ async def _page(read_page: ReadPage, read: ReadRows) -> Rows:
 class PartitionScan:
     """What is left to read: for each unfinished read, its next page. Rows come in any order."""
 
-    missing: Sequence[Missing] = ()
+    missing: Sequence[MissingNode] = ()
     is_narrow = True
 
     def __init__(
@@ -137,7 +137,7 @@ class PartitionScan:
         return [row for page in pages for row in page.rows]
 
 
-class _Part:
+class _PartitionCursor:
     """One partition of a sorted scan."""
 
     def __init__(self, read: ReadRows) -> None:
@@ -152,7 +152,7 @@ class _Part:
 class SortedScan:
     """Rows by the time at which their invocations were created or modified."""
 
-    missing: Sequence[Missing] = ()
+    missing: Sequence[MissingNode] = ()
     is_narrow = True
 
     def __init__(
@@ -179,7 +179,7 @@ class SortedScan:
         """One more row shows the reader whether further rows have the time of its last one."""
         share = FIRST_ROWS + first // len(reads)
         self._unopened = [replace(read, rows_max=share) for read in reads]
-        self._parts: list[_Part] = []
+        self._parts: list[_PartitionCursor] = []
 
     async def next_rows(self) -> list[list[Any]] | None:
         if self._unopened:
@@ -195,7 +195,7 @@ class SortedScan:
 
     async def _open(self) -> None:
         reads, self._unopened = self._unopened, []
-        self._parts = parts = [_Part(read) for read in reads]
+        self._parts = parts = [_PartitionCursor(read) for read in reads]
         bounds = await self._find_bounds(reads)
         for part, read in zip(parts, reads, strict=True):
             if read.partition in bounds:
@@ -251,7 +251,7 @@ class SortedScan:
                 heappop(heads)
         return merged
 
-    def _advance(self, part: _Part) -> None:
+    def _advance(self, part: _PartitionCursor) -> None:
         if part.rows:
             part.sort_key = self._key(part.rows[0])
 

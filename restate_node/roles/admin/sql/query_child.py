@@ -26,7 +26,7 @@ from typing import Any, BinaryIO, Final, TypeAlias
 import msgspec
 
 from restate_node.roles.admin.sql.errors import QueryError, QueryFailed
-from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.sql_table import SqlTable
 

@@ -26,7 +26,7 @@ pages send several queries at once, every few seconds.
 """
 
 
-class _Parts(list[bytes]):
+class _ChunkWriter(list[bytes]):
     """A file for `pickle`, which writes a large value as a part of its own, without a copy."""
 
     def write(self, part: bytes, /) -> None:
@@ -35,7 +35,7 @@ class _Parts(list[bytes]):
 
 async def send_message(process: Coprocess, message: Query | Portion) -> None:
     """Send a message. Raises ProcessEnded."""
-    parts = _Parts()
+    parts = _ChunkWriter()
     pickle.dump(message, parts, pickle.HIGHEST_PROTOCOL)
     for part in parts:
         await process.send(part)

@@ -23,7 +23,7 @@ import msgspec
 from restate_node.roles.admin.sql.errors import QueryError, QueryFailed, QueryTooLarge
 from restate_node.roles.admin.sql.query_child import Portion, Query, QueryDone, RowsWanted
 from restate_node.roles.admin.sql.query_process import QueryProcesses, receive_message, send_message
-from restate_node.roles.admin.sql.sources import Missing, RowScan, RowSource, RowsUnavailable
+from restate_node.roles.admin.sql.sources import MissingNode, RowScan, RowSource, RowsUnavailable
 from restate_node.runtime.processes import Coprocess, ProcessEnded
 from restate_node.runtime.tasks import task_group
 from restate_node.types.sql_table import SqlTable
@@ -64,7 +64,7 @@ class QueryRun:
         """Why rows could not be read. DataFusion's own error hides it."""
         self._error: QueryError | None = QueryFailed("the node has stopped the query: try again")
         """How the query ends. This one stays if the task is cancelled."""
-        self.missing: list[Missing] = []
+        self.missing: list[MissingNode] = []
         """The nodes whose rows are not in the answer. Complete at the end."""
 
     async def next_chunk(self) -> bytes | None:

@@ -17,8 +17,8 @@ from restate_node.roles.admin.sql.errors import (
     QueryRefused,
     TooManyQueries,
 )
-from restate_node.roles.admin.sql.forms import ResultFormat
-from restate_node.roles.admin.sql.sources import Missing
+from restate_node.roles.admin.sql.result_types import ResultFormat
+from restate_node.roles.admin.sql.sources import MissingNode
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb import cluster_ctrl_pb2 as messages
 
@@ -31,7 +31,7 @@ class QueryService:
         self._form = form
 
     async def query(self, request: messages.QueryRequest) -> AsyncGenerator[messages.QueryResponse]:
-        missing: list[Missing] = []
+        missing: list[MissingNode] = []
         try:
             async with aclosing(self._chunks(request.query, missing)) as chunks:
                 last = b""
@@ -45,11 +45,11 @@ class QueryService:
             yield messages.QueryResponse(warnings=_warnings(missing))
         yield messages.QueryResponse(encoded=last)
 
-    def _chunks(self, sql: str, missing: list[Missing]) -> AsyncGenerator[bytes]:
+    def _chunks(self, sql: str, missing: list[MissingNode]) -> AsyncGenerator[bytes]:
         return self._engine.query(sql, self._form, missing)
 
 
-def _warnings(missing: list[Missing]) -> list[messages.QueryWarning]:
+def _warnings(missing: list[MissingNode]) -> list[messages.QueryWarning]:
     return [messages.QueryWarning(node_id=one.node, message=one.reason) for one in missing]
 
 

@@ -5,8 +5,8 @@ allowed; there are no files to read and none to spill to.
 
     plain plan       each scan returns all rows, and DataFusion does the rest
     shortcuts        a scan applies the filter, and reads only rows that may pass   `pushdown`
-                     a scan reads only the first rows, or one for each key          `plan_shape`
-                     leaders count                                                  `counted_plan`
+                     a scan reads only the first rows, or one for each key          `limit_pushdown`
+                     leaders count                                                  `count_pushdown`
 
 Invariant: a shortcut gives the answer of the plain plan. If it fails, the query runs without it.
 """
@@ -26,8 +26,8 @@ from restate_node.roles.admin.sql.datasets import READ_FOR_FIRST_MAX, ReadTable,
 from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused, QueryTooLarge
 from restate_node.roles.admin.sql.json_calls import JsonQuery, json_query
 from restate_node.roles.admin.sql.json_functions import register
-from restate_node.roles.admin.sql.planning.counted_plan import counted_frame
-from restate_node.roles.admin.sql.planning.plan_shape import first_rows, grouped_by_key
+from restate_node.roles.admin.sql.planning.count_pushdown import counted_frame
+from restate_node.roles.admin.sql.planning.limit_pushdown import first_rows, grouped_by_key
 from restate_node.roles.admin.sql.planning.plans import has_misread_filter, is_volatile
 from restate_node.roles.admin.sql.sources import unless_it_fails
 from restate_node.types.sql_table import SqlTable

@@ -83,7 +83,7 @@ def unless_it_fails() -> Generator[None]:
         return
 
 
-class Missing(msgspec.Struct, frozen=True):
+class MissingNode(msgspec.Struct, frozen=True):
     """A node whose rows are not in the answer, and why."""
 
     node: str
@@ -99,7 +99,7 @@ class RowScan(Protocol):
         ...
 
     @property
-    def missing(self) -> Sequence[Missing]:
+    def missing(self) -> Sequence[MissingNode]:
         """The unreachable nodes, if the scan tolerates them. Complete at the end of the scan."""
         ...
 
@@ -125,10 +125,10 @@ class RowSource(Protocol):
         ...
 
 
-class KnownRows:
+class InMemoryScan:
     """A scan of rows that are in memory already."""
 
-    missing: Sequence[Missing] = ()
+    missing: Sequence[MissingNode] = ()
     is_narrow = False
 
     def __init__(self, rows: list[list[Any]]) -> None:

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.admin.sql.sources import (
-    KnownRows,
-    Missing,
+    InMemoryScan,
+    MissingNode,
     Restriction,
     RowScan,
     RowSource,
@@ -33,7 +33,7 @@ ReadRules = Callable[[], Awaitable[RuleBook]]
 class RuleRows:
     """A scan of sys_rules. It asks the metadata store, so a client reads what it has written."""
 
-    missing: Sequence[Missing] = ()
+    missing: Sequence[MissingNode] = ()
     is_narrow = False
 
     def __init__(self, read: ReadRules) -> None:
@@ -70,9 +70,9 @@ class UserRows:
             case Source.PARTITIONS:
                 return self._partitions.open(table, restriction)
             case Source.METADATA:
-                return KnownRows(registered_rows(table, self._registry()))
+                return InMemoryScan(registered_rows(table, self._registry()))
             case Source.RULE_BOOK:
-                return KnownRows([]) if self._rules is None else RuleRows(self._rules)
+                return InMemoryScan([]) if self._rules is None else RuleRows(self._rules)
 
 
 def registered_rows(table: SqlTable, registry: Schema) -> list[list[Any]]:

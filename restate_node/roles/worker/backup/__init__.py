@@ -1,15 +1,21 @@
 """Backup and restore of the whole cluster. `types.archives.backups` explains their words.
 
-archive, catalog                 the files at a destination; they need only an object store
-agent, uploader, ownership       each worker with a destination; the one of them that writes
-increments, versions             what the uploader writes every few seconds
-record_files, sharing            its records; leaders upload them if they are many
-keeper, full_backups, expiry     what it writes and deletes every day
-store_copies                     a leader's part in a full backup and in a drill
-inspector, inventory, proofs     how the uploader finds damage, and where that is kept
-workshop, spool, offline_store   a directory, with records and stores in it
-reconstruction, replaying        from the files back to stores at a consistent cut
-restoration, splitting           from these stores to those of a new cluster
-verification, drill              trials of that
-control_plane                    for operators
+archive, catalog                                       the files at a destination; they need only an
+                                                       object store
+agent, uploader, ownership                             each worker with a destination; the one of
+                                                       them that writes
+increments, versions                                   what the uploader writes every few seconds
+record_files, distributed_upload                       its records; leaders upload them if they are
+                                                       many
+scheduler, full_backups, expiry                        what it writes and deletes every day
+checkpoints                                            a leader's part in a full backup and in a
+                                                       drill
+verification_scheduler, inventory, verification_store  how the uploader finds damage, and where that
+                                                       is kept
+workspace, spool, offline_store                        a directory, with records and stores in it
+reconstruction, replay_job                             from the files back to stores at a consistent
+                                                       cut
+restore, repartitioning                                from these stores to those of a new cluster
+verification, restore_drill                            trials of that
+control_plane                                          for operators
 """

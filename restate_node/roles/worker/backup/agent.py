@@ -23,13 +23,13 @@ from msgspec.structs import replace
 
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.backup.clock_steps import is_in_future
+from restate_node.roles.worker.backup.checkpoints import CheckpointService
 from restate_node.roles.worker.backup.context import BackupContext
-from restate_node.roles.worker.backup.inspector import Inspector
-from restate_node.roles.worker.backup.keeper import Keeper
-from restate_node.roles.worker.backup.sharing import upload_share
-from restate_node.roles.worker.backup.store_copies import StoreCopies
+from restate_node.roles.worker.backup.distributed_upload import upload_share
+from restate_node.roles.worker.backup.scheduler import BackupScheduler
 from restate_node.roles.worker.backup.uploader import Uploader
-from restate_node.roles.worker.backup.versions import Versions
+from restate_node.roles.worker.backup.verification_scheduler import VerificationScheduler
+from restate_node.roles.worker.backup.versions import MetadataHistory
 from restate_node.roles.worker.replica.processor import PartitionProcessor
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.tasks import TaskKind
@@ -64,17 +64,17 @@ class BackupAgent:
     def __init__(self, context: BackupContext) -> None:
         self.context = context
         self.uploader: Uploader | None = None
-        self.keeper: Keeper | None = None
-        self._inspector: Inspector | None = None
+        self.keeper: BackupScheduler | None = None
+        self._inspector: VerificationScheduler | None = None
         """These three exist while this node uploads."""
         self._uploading: list[asyncio.Task[None]] = []
         self._heard = BackupStatus()
         self._started_s = context.worker.clock.monotonic()
         cache, book = context.cache, context.worker.rules.last_read
-        self._schemas = Versions(
+        self._schemas = MetadataHistory(
             "schema", cache.schema, partial(cache.blob, MetadataKind.SCHEMA), context
         )
-        self._rule_books = Versions("rules", book, lambda: encode_shape(book.value), context)
+        self._rule_books = MetadataHistory("rules", book, lambda: encode_shape(book.value), context)
 
     def start(self, processor: Callable[[PartitionId], PartitionProcessor]) -> None:
         """Serve the backup's requests, and start its tasks. `processor` raises RpcFailure if the
@@ -83,7 +83,7 @@ class BackupAgent:
         context, tasks = self.context, self.context.worker.tasks
         context.fabric.router.serve(GetBackupStatus, self._answer)
         context.fabric.router.serve(UploadRecords, partial(upload_share, context))
-        copies = StoreCopies(context, processor)
+        copies = CheckpointService(context, processor)
         context.fabric.router.serve(CopyStore, copies.upload)
         context.fabric.router.serve(HashStore, copies.hash)
         tasks.spawn(TaskKind.BACKGROUND, "backup process", copies.jobs.keep_few())
@@ -204,8 +204,8 @@ class BackupAgent:
 
     def _begin_uploading(self) -> None:
         uploader = self.uploader = Uploader(self.context, self._schemas, self._rule_books)
-        keeper = self.keeper = Keeper(self.context, uploader)
-        inspector = self._inspector = Inspector(self.context, uploader)
+        keeper = self.keeper = BackupScheduler(self.context, uploader)
+        inspector = self._inspector = VerificationScheduler(self.context, uploader)
         spawn = self.context.worker.tasks.spawn
         # A fault of the backup must not stop the node. The next poll begins again.
         self._uploading = [

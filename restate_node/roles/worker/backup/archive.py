@@ -66,7 +66,7 @@ DIGEST_CHARACTERS: Final = 16
 ARCHIVE_FAILURES: Final = (BackupError, ObjectStoreError)
 
 
-class FoundClaim(NamedTuple):
+class ClaimFiles(NamedTuple):
     """What the two files of the claim say."""
 
     claim: OwnershipClaim | None
@@ -89,7 +89,7 @@ class Archive:
         self.url = url
         self._prefix = f"{prefix}/" if prefix else ""
 
-    async def claim(self) -> FoundClaim:
+    async def claim(self) -> ClaimFiles:
         """The claim, or its copy if only that can be read."""
         keys = self._prefix + CLAIM_FILE, self._prefix + CLAIM_COPY
         claims: list[OwnershipClaim] = []
@@ -105,9 +105,9 @@ class Archive:
                 damages.append(error)
         if claims:
             damage = str(damages[0]) if damages else None
-            return FoundClaim(claims[0], condition, damage, is_copied=claims[1:] == claims[:1])
+            return ClaimFiles(claims[0], condition, damage, is_copied=claims[1:] == claims[:1])
         if all(isinstance(error, MissingFile) for error in damages):
-            return FoundClaim(None, condition)
+            return ClaimFiles(None, condition)
         raise CorruptBackup(str(damages[0]))
 
     async def write_claim(self, claim: OwnershipClaim, condition: PutCondition) -> None:
@@ -116,14 +116,14 @@ class Archive:
         await self._objects.put(self._prefix + CLAIM_FILE, content, condition)
         await self._objects.put(self._prefix + CLAIM_COPY, content, Unconditional())
 
-    def history(self, fingerprint: int) -> History:
-        return History(self._objects, self._prefix + history_name(fingerprint), fingerprint)
+    def history(self, fingerprint: int) -> ClusterArchive:
+        return ClusterArchive(self._objects, self._prefix + history_name(fingerprint), fingerprint)
 
     async def aclose(self) -> None:
         await self._objects.close()
 
 
-class History:
+class ClusterArchive:
     """The files of one cluster."""
 
     def __init__(self, objects: ObjectStore, root: str, fingerprint: int) -> None:
@@ -167,7 +167,7 @@ class History:
             await self._objects.upload(self._key(folder, file.name), pieces)
 
     async def read_file(self, folder: Folder, file: SnapshotFile) -> bytes:
-        target = _InMemory()
+        target = _MemoryTarget()
         await self._fetch(self._key(folder), [file], target)
         return bytes(target.content)
 
@@ -207,7 +207,7 @@ class History:
         return "/".join((self._root, folder, *below))
 
 
-class _InMemory:
+class _MemoryTarget:
     """The target for one small file."""
 
     def __init__(self) -> None:

@@ -20,7 +20,7 @@ from restate_node.roles.worker.backup.archive import (
     CLAIM_FILE,
     MANIFEST,
     Archive,
-    History,
+    ClusterArchive,
     number_in,
 )
 from restate_node.runtime.ports import ObjectStoreDenied
@@ -43,14 +43,14 @@ UNREADABLE_MAX: Final = 256
 
 
 @dataclass(slots=True)
-class End:
+class LastIncrement:
     """The newest increment below some number that can be read, and why no newer one can."""
 
     increment: Increment | None = None
     highest_number: int = 0
     damage: str | None = None
 
-    async def read(self, history: History, number: int) -> bool:
+    async def read(self, history: ClusterArchive, number: int) -> bool:
         """Take that increment if it can be read. Raises MissingFile."""
         try:
             self.increment, self.damage = await history.increment(number), None
@@ -122,9 +122,9 @@ def future_warnings(newest_ms: int, now_ms: int) -> list[str]:
     ]
 
 
-async def find_end(history: History, known: int = 0) -> End:
+async def find_end(history: ClusterArchive, known: int = 0) -> LastIncrement:
     """The end of a history. `known` is the number at which it ended a moment ago."""
-    end = End()
+    end = LastIncrement()
     if known:
         with suppress(MissingFile):
             if await end.read(history, known) and await _read_on(history, end):
@@ -135,7 +135,7 @@ async def find_end(history: History, known: int = 0) -> End:
     return end
 
 
-async def _read_on(history: History, end: End) -> bool:
+async def _read_on(history: ClusterArchive, end: LastIncrement) -> bool:
     """Follow the increments after the end. Returns whether it has reached the last one."""
     try:
         for _ in range(QUESTIONS_MAX):
@@ -145,10 +145,10 @@ async def _read_on(history: History, end: End) -> bool:
     return False
 
 
-async def _listed_end(history: History, below: int | None = None) -> End:
+async def _listed_end(history: ClusterArchive, below: int | None = None) -> LastIncrement:
     listed = [number_in("increments", file.key) async for file in history.names("increments")]
     numbers = [number for number in listed if number and (below is None or number < below)]
-    end = End()
+    end = LastIncrement()
     for number in sorted(numbers, reverse=True)[:UNREADABLE_MAX]:
         damage = end.damage
         with suppress(MissingFile):
@@ -157,9 +157,9 @@ async def _listed_end(history: History, below: int | None = None) -> End:
     return end
 
 
-async def _end_before(history: History, series: int) -> End:
+async def _end_before(history: ClusterArchive, series: int) -> LastIncrement:
     """The end of the series before that one."""
-    end = End()
+    end = LastIncrement()
     try:
         if await end.read(history, series - 1):
             return end
@@ -168,7 +168,7 @@ async def _end_before(history: History, series: int) -> End:
     return replace(await _listed_end(history, series - 1), damage=end.damage)
 
 
-async def _with_history(catalog: Catalog, history: History, known: int) -> Catalog:
+async def _with_history(catalog: Catalog, history: ClusterArchive, known: int) -> Catalog:
     """Full backups are read first: the increments that they need were written before them."""
     fulls, damaged = await _read_fulls(history)
     end = head = await find_end(history, known)
@@ -194,7 +194,7 @@ async def _with_history(catalog: Catalog, history: History, known: int) -> Catal
     )
 
 
-async def _read_fulls(history: History) -> tuple[list[FullBackup], list[UnusableBackup]]:
+async def _read_fulls(history: ClusterArchive) -> tuple[list[FullBackup], list[UnusableBackup]]:
     """Those that can be read, oldest first, and what is wrong with the others."""
     fulls: list[FullBackup] = []
     damaged: list[UnusableBackup] = []

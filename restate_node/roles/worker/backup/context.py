@@ -10,12 +10,12 @@ from restate_node.bifrost.log import Bifrost
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.partition_client import PartitionClient
 from restate_node.fabric.fabric import Fabric
-from restate_node.roles.worker.backup.archive import Archive, History
-from restate_node.roles.worker.backup.proofs import Proofs
-from restate_node.roles.worker.backup.workshop import Workshop
+from restate_node.roles.worker.backup.archive import Archive, ClusterArchive
+from restate_node.roles.worker.backup.verification_store import VerificationStore
+from restate_node.roles.worker.backup.workspace import Workspace
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.snapshots.taking import DOWNLOADS
-from restate_node.roles.worker.store_jobs import StoreJobs
+from restate_node.roles.worker.snapshots.snapshotter import DOWNLOADS
+from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.watch import Watch
 from restate_node.types.archives.backups import Progress
 from restate_node.types.ids import GenerationalNodeId, PartitionId, PlainNodeId
@@ -37,7 +37,7 @@ class BackupContext:
     alive: Watch[frozenset[GenerationalNodeId]]
     leaders: Watch[Mapping[PartitionId, Leadership]]
     full_disks: Callable[[], Collection[PlainNodeId]]
-    proofs: Proofs
+    proofs: VerificationStore
     replays_max: int = 1
 
     @property
@@ -45,19 +45,19 @@ class BackupContext:
         return self.live_options.value
 
     @property
-    def history(self) -> History:
+    def history(self) -> ClusterArchive:
         """The files of this cluster."""
         return self.archive.history(self.cache.fingerprint)
 
     def workshop(
         self, progress: Progress, *, is_urgent: bool
-    ) -> AbstractAsyncContextManager[Workshop]:
+    ) -> AbstractAsyncContextManager[Workspace]:
         """The space and processes of a verification or drill: one idle core, unless urgent."""
         worker = self.worker
         path = f"{DOWNLOADS}/verification-{worker.rng.getrandbits(32):08x}"
         count = self.replays_max if is_urgent else 1
-        jobs = StoreJobs(worker.disk, worker.start_job_process, count, is_urgent=is_urgent)
-        return Workshop(worker.disk, path, progress, jobs).cleaned_up()
+        jobs = StoreJobPool(worker.disk, worker.start_job_process, count, is_urgent=is_urgent)
+        return Workspace(worker.disk, path, progress, jobs).cleaned_up()
 
     def now_ms(self) -> int:
         return self.worker.clock.unix_ms()

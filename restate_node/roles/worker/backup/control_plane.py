@@ -18,12 +18,12 @@ from msgspec.structs import replace
 from restate_node.protocol.backup.recovery_windows import listed_full
 from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.backup.catalog import find_catalog, listing_of
-from restate_node.roles.worker.backup.drill import drill
-from restate_node.roles.worker.backup.keeper import Keeper
+from restate_node.roles.worker.backup.restore_drill import drill
+from restate_node.roles.worker.backup.scheduler import BackupScheduler
 from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.roles.worker.backup.verification import verify
-from restate_node.roles.worker.backup.workshop import FAILURES
-from restate_node.roles.worker.reporting import with_progress
+from restate_node.roles.worker.backup.workspace import FAILURES
+from restate_node.roles.worker.progress_reporting import with_progress
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.archives.backups import BackupError, Progress, history_name
 from restate_node.types.messages.backups import (
@@ -136,7 +136,7 @@ class BackupSvc:
                 f"{archive.url} does not protect this cluster: another one has written it"
             )
 
-    def _uploading(self) -> tuple[Uploader, Keeper]:
+    def _uploading(self) -> tuple[Uploader, BackupScheduler]:
         if self._agent.uploader is None or self._agent.keeper is None:
             reason = self._agent.status.problem or "another worker uploads the backup, or will"
             raise GrpcError(StatusCode.ABORTED, reason)

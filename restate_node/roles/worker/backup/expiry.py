@@ -18,8 +18,8 @@ from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.roles.worker.backup.archive import (
     MANIFEST,
     Archive,
+    ClusterArchive,
     Folder,
-    History,
     number_in,
 )
 from restate_node.roles.worker.snapshots.transfer import side_by_side
@@ -30,8 +30,8 @@ from restate_node.types.messages.backups import ExpiryResult
 DELETION_ORDER: Final[tuple[Folder, ...]] = ("full", "stores", "increments", "records", "metadata")
 
 
-class _Needless(NamedTuple):
-    history: History
+class _Expired(NamedTuple):
+    history: ClusterArchive
     folder: Folder
     files: list[ListedObject]
 
@@ -48,7 +48,7 @@ async def expire(
     """Delete what no kept backup needs. Raises BackupError, ObjectStoreError. Cancellation-safe."""
     gone = catalog.expired(now_ms, kept_ms)
     kept = [base.full for base in catalog.bases if base not in gone]
-    needless: list[_Needless] = []
+    needless: list[_Expired] = []
     if kept:
         for fingerprint in catalog.claim.histories:
             own = [full for full in kept if full.fingerprint == fingerprint]
@@ -68,19 +68,19 @@ async def expire(
 
 
 async def _needless_of(
-    history: History, kept: Sequence[FullBackup], unusable: Sequence[str]
-) -> list[_Needless]:
+    history: ClusterArchive, kept: Sequence[FullBackup], unusable: Sequence[str]
+) -> list[_Expired]:
     """The files of a history that can go: all, if it has no full backup to keep."""
     rules = await _rules(history, kept, unusable) if kept else None
-    found: list[_Needless] = []
+    found: list[_Expired] = []
     for folder in DELETION_ORDER:
         files = [f async for f in history.names(folder) if rules is None or rules[folder](f.key)]
-        found.append(_Needless(history, folder, files))
+        found.append(_Expired(history, folder, files))
     return found
 
 
 async def _rules(
-    history: History, kept: Sequence[FullBackup], unusable: Sequence[str]
+    history: ClusterArchive, kept: Sequence[FullBackup], unusable: Sequence[str]
 ) -> dict[Folder, Callable[[str], bool]]:
     """For each folder, whether a name is needless. What is newer than the catalog always stays."""
     names = {*(full.name for full in kept), *unusable}
@@ -111,6 +111,6 @@ async def _rules(
     }
 
 
-async def _delete(group: _Needless, progress: Progress, file: ListedObject) -> None:
+async def _delete(group: _Expired, progress: Progress, file: ListedObject) -> None:
     await group.history.delete(group.folder, file.key)
     progress.done += 1

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.roles.worker.backup.archive import History, number_text
+from restate_node.roles.worker.backup.archive import ClusterArchive, number_text
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import ObjectStoreError
@@ -92,7 +92,9 @@ async def _copy_stores(
     return tuple(sorted(copies, key=lambda copy: copy.partition))
 
 
-async def _check_files(history: History, name: str, stores: tuple[StoreCheckpoint, ...]) -> None:
+async def _check_files(
+    history: ClusterArchive, name: str, stores: tuple[StoreCheckpoint, ...]
+) -> None:
     """Leaders may write to another bucket than this node, or an expiry may have come between."""
     present = {file.key: file.size_bytes async for file in history.names("stores", f"{name}/")}
     for store in stores:
@@ -103,7 +105,7 @@ async def _check_files(history: History, name: str, stores: tuple[StoreCheckpoin
             )
 
 
-async def _delete_files(history: History, name: str) -> None:
+async def _delete_files(history: ClusterArchive, name: str) -> None:
     with suppress(ObjectStoreError):
         files = [file.key async for file in history.names("stores", f"{name}/")]
         await side_by_side(files, lambda file: history.delete("stores", file))

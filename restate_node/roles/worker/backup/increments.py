@@ -28,9 +28,9 @@ from restate_node.protocol.backup.log_continuity import LogDiverged, position_af
 from restate_node.protocol.backup.recovery_windows import Catalog
 from restate_node.protocol.log.read_cursor import RecordRun
 from restate_node.roles.worker.backup.context import BackupContext
+from restate_node.roles.worker.backup.distributed_upload import UploadCoordinator
 from restate_node.roles.worker.backup.record_files import RecordFiles
-from restate_node.roles.worker.backup.sharing import Sharing
-from restate_node.roles.worker.backup.versions import Versions
+from restate_node.roles.worker.backup.versions import MetadataHistory
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.cooperative import run_steps
 from restate_node.types.archives.backups import (
@@ -56,22 +56,22 @@ ANSWER_S_MAX: Final = 3.0
 """For a tail. A round that needs longer is better repeated."""
 
 
-class Written(NamedTuple):
+class WrittenIncrement(NamedTuple):
     """An increment of this uploader, and the monotonic time of its `written_ms`."""
 
     increment: Increment
     at_s: float
 
 
-class Round:
+class IncrementWriter:
     """Writes one increment."""
 
     def __init__(
         self,
         context: BackupContext,
-        sharing: Sharing,
-        schemas: Versions,
-        rule_books: Versions,
+        sharing: UploadCoordinator,
+        schemas: MetadataHistory,
+        rule_books: MetadataHistory,
         catalog: Catalog,
     ) -> None:
         self.shortfall: str | None = None
@@ -92,7 +92,9 @@ class Round:
         self._record_bytes = 0 if catalog.head is None else catalog.head.record_bytes
         self._files: list[SnapshotFile] = []
 
-    async def write(self, last: Written | None, *, renews_metadata: bool) -> Written:
+    async def write(
+        self, last: WrittenIncrement | None, *, renews_metadata: bool
+    ) -> WrittenIncrement:
         """Write the increment. Raises BackupError, ObjectStoreError. If cancelled, the increment
         may exist.
         """
@@ -127,11 +129,11 @@ class Round:
             stream_signing_key=signing_key,
         )
         await self._context.history.write_increment(increment)
-        return Written(increment, now_s)
+        return WrittenIncrement(increment, now_s)
 
     # ------------------------------------------------------------ times
 
-    def _stamp(self, last: Written | None, began_s: float, now_s: float) -> IncrementTimes:
+    def _stamp(self, last: WrittenIncrement | None, began_s: float, now_s: float) -> IncrementTimes:
         """The times of this increment. Reads the wall clock once: it may be set meanwhile."""
         former, now_ms = self._catalog.head, self._context.now_ms()
         began_ms = now_ms - ceil((now_s - began_s) * 1000) if self.shortfall is None else None

@@ -10,8 +10,8 @@ from contextlib import aclosing
 from typing import Final, NamedTuple
 
 from restate_node.protocol.backup.recovery_windows import BaseBackup
-from restate_node.roles.worker.backup.archive import Folder, History, number_in
-from restate_node.roles.worker.snapshots.transfer import Nowhere, side_by_side
+from restate_node.roles.worker.backup.archive import ClusterArchive, Folder, number_in
+from restate_node.roles.worker.snapshots.transfer import NullTarget, side_by_side
 from restate_node.types.archives.backups import Increment
 from restate_node.types.archives.snapshots import SnapshotFile
 
@@ -20,7 +20,7 @@ READS: Final = 3
 """The reads of claim and manifests before each check cost about as much as this many listings."""
 
 
-class _Needs(NamedTuple):
+class _RequiredFiles(NamedTuple):
     records: tuple[SnapshotFile, ...]
     metadata: tuple[SnapshotFile, ...]
 
@@ -28,11 +28,11 @@ class _Needs(NamedTuple):
 class Inventory:
     """Remembers the files of each increment, so it reads each manifest at most once."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: ClusterArchive) -> None:
         self.listings = 0
         """The cost of the last check."""
         self._history = history
-        self._needs: dict[int, _Needs] = {}
+        self._needs: dict[int, _RequiredFiles] = {}
         self._shared: dict[SnapshotFile, SnapshotFile] = {}
         """Most increments name the same versions of the metadata."""
 
@@ -40,7 +40,7 @@ class Inventory:
         """Take an increment that this node has written or read."""
         versions = (one.file for one in (*increment.schemas, *increment.rule_books))
         shared = tuple(self._shared.setdefault(file, file) for file in versions)
-        self._needs[increment.number] = _Needs(increment.files, shared)
+        self._needs[increment.number] = _RequiredFiles(increment.files, shared)
 
     async def check(self, base: BaseBackup) -> None:
         """Check that the files exist. Raises CorruptBackup, BackupError for a newer format, and
@@ -65,7 +65,7 @@ class Inventory:
         for copy in base.full.stores:
             above = f"{copy.directory}/"
             missing = [one for one in copy.files if sizes.get(above + one.name) != one.size_bytes]
-            await self._history.read_store(copy.directory, missing, Nowhere())
+            await self._history.read_store(copy.directory, missing, NullTarget())
 
     async def _read(self, number: int) -> None:
         self.add(await self._history.increment(number))

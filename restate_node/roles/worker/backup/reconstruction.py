@@ -20,15 +20,15 @@ from restate_node.protocol.backup.consistent_cut import MessageHistory, consiste
 from restate_node.protocol.backup.cut_bounds import CutBounds
 from restate_node.protocol.backup.restore_time import work_ms
 from restate_node.protocol.partition.rows.tables import CorruptTable
-from restate_node.roles.worker.backup.archive import History
+from restate_node.roles.worker.backup.archive import ClusterArchive
 from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
-from restate_node.roles.worker.backup.replaying import Replay, Replayed
+from restate_node.roles.worker.backup.replay_job import ReplayJob, ReplayResult
 from restate_node.roles.worker.backup.spool import Spool
-from restate_node.roles.worker.backup.workshop import Workshop
-from restate_node.roles.worker.comparison.hashing import ReadRows, RowsRead
+from restate_node.roles.worker.backup.workspace import Workspace
+from restate_node.roles.worker.comparison.hashing import ScanJob, ScanResult
 from restate_node.roles.worker.snapshots.exports import DiskDirectory
 from restate_node.roles.worker.snapshots.transfer import side_by_side
-from restate_node.roles.worker.store_jobs import Cause, JobFailure
+from restate_node.roles.worker.store_jobs import JobFailure, JobFailureCause
 from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.ports import StoreCorrupted
 from restate_node.types.archives.backups import (
@@ -50,17 +50,17 @@ STORES_AT_ONCE_MIN: Final = 4
 """Some are downloaded while others are replayed."""
 
 
-def stores_at_once(workshop: Workshop) -> int:
+def stores_at_once(workshop: Workspace) -> int:
     """How many stores are on the disk at a time, unless all are kept."""
     return max(STORES_AT_ONCE_MIN, workshop.jobs.processes_max + 1)
 
 
 async def fetch_store(
-    history: History, copy: StoreCheckpoint, workshop: Workshop, path: str
-) -> RowsRead:
+    history: ClusterArchive, copy: StoreCheckpoint, workshop: Workspace, path: str
+) -> ScanResult:
     """Download a store, and read all its rows. Raises FAILURES."""
     await history.read_store(copy.directory, copy.files, DiskDirectory(workshop.disk, path))
-    return _result(copy, await workshop.jobs.run(ReadRows(path, copy.partition), RowsRead))
+    return _result(copy, await workshop.jobs.run(ScanJob(path, copy.partition), ScanResult))
 
 
 class Reconstruction:
@@ -70,9 +70,9 @@ class Reconstruction:
 
     def __init__(
         self,
-        history: History,
+        history: ClusterArchive,
         window: CutBounds,
-        workshop: Workshop,
+        workshop: Workspace,
         marks: Mapping[PartitionId, Lsn] | None = None,
     ) -> None:
         """It hashes the rows of a partition at its mark, if the replay to the floor passes that."""
@@ -153,12 +153,12 @@ class Reconstruction:
 
         async def replay(applied: Lsn, last: Lsn) -> Lsn:
             if applied < last:
-                job = Replay(
+                job = ReplayJob(
                     path, self.table.partitions[number], f"{path}-records", last, keeps_index
                 )
                 await self.spool.copy_to(job.spool_path)
                 outcome = await workshop.jobs.run(
-                    job, Replayed, lambda n: advance(work_ms(records=n))
+                    job, ReplayResult, lambda n: advance(work_ms(records=n))
                 )
                 await workshop.disk.discard(job.spool_path)
                 self._check_reached(number, _result(copy, outcome).applied, last)
@@ -171,7 +171,7 @@ class Reconstruction:
         applied, keeps_index = read.applied, floor - read.applied <= read.rows
         if applied <= (mark := self._marks.get(number, Lsn(-1))) <= max(applied, floor):
             applied = await replay(applied, mark)
-            hashed = await workshop.jobs.run(ReadRows(path, number, with_hashes=True), RowsRead)
+            hashed = await workshop.jobs.run(ScanJob(path, number, with_hashes=True), ScanResult)
             if (hashes := _result(copy, hashed).hashes) is not None:
                 self.hashes[number] = hashes
         await replay(applied, floor)
@@ -219,11 +219,11 @@ def _result(copy: StoreCheckpoint, outcome: Result | JobFailure) -> Result:
     if not isinstance(outcome, JobFailure):
         return outcome
     match outcome.cause:
-        case Cause.DAMAGE:
+        case JobFailureCause.DAMAGE:
             raise _damaged(copy, outcome.reason)
-        case Cause.RECORD:
+        case JobFailureCause.RECORD:
             raise BackupError(outcome.reason)
-        case Cause.MACHINE:
+        case JobFailureCause.MACHINE:
             raise RestoreRefused(outcome.reason)
 
 

@@ -19,7 +19,7 @@ import msgspec
 
 from restate_node.protocol.backup.cut_bounds import CutBounds
 from restate_node.protocol.backup.recovery_windows import advice_to_stop_at
-from restate_node.roles.worker.backup.archive import History
+from restate_node.roles.worker.backup.archive import ClusterArchive
 from restate_node.roles.worker.replica.partition_store import BUSY_PAUSE_S
 from restate_node.roles.worker.snapshots.transfer import side_by_side
 from restate_node.runtime.ports import Disk, StoreBusy, StoreOptions
@@ -83,7 +83,7 @@ class SpooledRecords:
 class Spool(SpooledRecords):
     """Fills the store."""
 
-    def __init__(self, disk: Disk, path: str, history: History) -> None:
+    def __init__(self, disk: Disk, path: str, history: ClusterArchive) -> None:
         super().__init__(disk, path)
         self.damages: list[str] = []
         self.files = 0

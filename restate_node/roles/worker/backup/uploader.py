@@ -4,7 +4,7 @@
 
 All its state comes from the destination. After a failure, after a long pause and every few minutes
 it reads claim and catalog again: another uploader or another cluster may have written meanwhile.
-`keeper` and `inspector` work beside it, and report their problems through it.
+`scheduler` and `verification_scheduler` work beside it, and report their problems through it.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from restate_node.protocol.backup.scheduling import damage_of
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.catalog import read_catalog
 from restate_node.roles.worker.backup.context import BackupContext
-from restate_node.roles.worker.backup.increments import Round, Written
+from restate_node.roles.worker.backup.distributed_upload import UploadCoordinator
+from restate_node.roles.worker.backup.increments import IncrementWriter, WrittenIncrement
 from restate_node.roles.worker.backup.inventory import Inventory
 from restate_node.roles.worker.backup.ownership import ClaimPending, Ownership
-from restate_node.roles.worker.backup.sharing import Sharing
-from restate_node.roles.worker.backup.versions import Versions
+from restate_node.roles.worker.backup.versions import MetadataHistory
 from restate_node.runtime.ports import PreconditionFailed
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
@@ -51,7 +51,9 @@ Step: TypeAlias = Literal["upload", "full backup", "check", "verification", "exp
 class Uploader:
     """Writes the increments of the backup. Its owner runs `keep_uploading` as a task."""
 
-    def __init__(self, context: BackupContext, schemas: Versions, rule_books: Versions) -> None:
+    def __init__(
+        self, context: BackupContext, schemas: MetadataHistory, rule_books: MetadataHistory
+    ) -> None:
         self.catalog: Watch[Catalog | None] = Watch(None)
         self.inventory = Inventory(context.history)
         self.renews_metadata = False
@@ -61,9 +63,9 @@ class Uploader:
         self._context = context
         self._versions = schemas, rule_books
         self._ownership = Ownership(context)
-        self._sharing = Sharing(context)
+        self._sharing = UploadCoordinator(context)
         self._reread_at_s = 0.0
-        self._written: Written | None = None
+        self._written: WrittenIncrement | None = None
         self._lost_races = 0
         self._problems: dict[Step, str] = {}
         self._uploading = asyncio.Lock()
@@ -174,7 +176,7 @@ class Uploader:
         if now_s >= self._reread_at_s or has_paused:
             await self._reread()
         while True:
-            round_ = Round(self._context, self._sharing, *self._versions, self.known)
+            round_ = IncrementWriter(self._context, self._sharing, *self._versions, self.known)
             self._written = await round_.write(self._written, renews_metadata=self.renews_metadata)
             increment, self.renews_metadata = self._written.increment, False
             self.inventory.add(increment)

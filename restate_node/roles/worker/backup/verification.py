@@ -13,15 +13,15 @@ from typing import Final
 
 from restate_node.protocol.backup.cut_bounds import CutBounds, versions_from
 from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog
-from restate_node.roles.worker.backup.archive import Archive, Folder, History
+from restate_node.roles.worker.backup.archive import Archive, ClusterArchive, Folder
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.reconstruction import (
     Reconstruction,
     fetch_store,
     stores_at_once,
 )
-from restate_node.roles.worker.backup.workshop import Workshop
-from restate_node.roles.worker.snapshots.transfer import Nowhere, side_by_side
+from restate_node.roles.worker.backup.workspace import Workspace
+from restate_node.roles.worker.snapshots.transfer import NullTarget, side_by_side
 from restate_node.types.archives.backups import (
     BackupError,
     CorruptBackup,
@@ -35,9 +35,9 @@ PROBLEMS_MAX: Final = 100
 
 
 async def verify(
-    archive: Archive, workshop: Workshop, now_ms: int, *, is_thorough: bool = True
+    archive: Archive, workshop: Workspace, now_ms: int, *, is_thorough: bool = True
 ) -> VerificationReport:
-    """Damage is in the result. Raises `workshop.FAILURES` if it cannot tell."""
+    """Damage is in the result. Raises `workspace.FAILURES` if it cannot tell."""
     catalog = await find_catalog(archive)
     result = await _Verifier(archive, workshop, now_ms).run(catalog, is_thorough)
     if result.problems and _has_expired(catalog, newer := await find_catalog(archive, catalog)):
@@ -51,7 +51,7 @@ def _has_expired(before: Catalog, after: Catalog) -> bool:
 
 
 class _Verifier:
-    def __init__(self, archive: Archive, workshop: Workshop, now_ms: int) -> None:
+    def __init__(self, archive: Archive, workshop: Workspace, now_ms: int) -> None:
         self._archive = archive
         self._workshop = workshop
         self._now_ms = now_ms
@@ -106,9 +106,9 @@ class _Verifier:
             self._note(str(damage))
         self._workshop.progress.done += 1
 
-    async def _read_store(self, history: History, copy: StoreCheckpoint) -> None:
+    async def _read_store(self, history: ClusterArchive, copy: StoreCheckpoint) -> None:
         if copy.rows is not None:  # Its leader has read the rows of the same bytes.
-            await history.read_store(copy.directory, copy.files, Nowhere())
+            await history.read_store(copy.directory, copy.files, NullTarget())
         else:
             path = f"{self._workshop.path}/unread/{history.fingerprint}/{copy.directory}"
             try:
@@ -118,7 +118,7 @@ class _Verifier:
         self._result.files += len(copy.files)
         self._result.size_bytes += copy.size_bytes
 
-    async def _read_increment(self, history: History, number: int) -> None:
+    async def _read_increment(self, history: ClusterArchive, number: int) -> None:
         increment = await history.increment(number)
         self._result.files += 1
         for file in increment.files:
@@ -128,7 +128,7 @@ class _Verifier:
                 self._read_versions.add(name)
                 await self._read_file(history, "metadata", version.file)
 
-    async def _read_file(self, history: History, folder: Folder, file: SnapshotFile) -> None:
+    async def _read_file(self, history: ClusterArchive, folder: Folder, file: SnapshotFile) -> None:
         await history.read_file(folder, file)
         self._result.files += 1
         self._result.size_bytes += file.size_bytes

@@ -24,13 +24,13 @@ BYTES_MAX: Final = 16 * 1024 * 1024
 """Above either limit the oldest versions are dropped, which matters only while uploads fail."""
 
 
-class _Noted(NamedTuple):
+class _VersionEntry(NamedTuple):
     version: Version
     since_ms: int
     blob: bytes
 
 
-class Versions:
+class MetadataHistory:
     """Keeps the versions of one metadata object for the backup. `run` is a task of the worker."""
 
     def __init__(
@@ -44,7 +44,7 @@ class Versions:
         self._watch = watch
         self._encode = encode
         self._context = context
-        self._noted = deque[_Noted](maxlen=VERSIONS_MAX)
+        self._noted = deque[_VersionEntry](maxlen=VERSIONS_MAX)
 
     async def run(self) -> None:
         """Remember each new version, until cancelled."""
@@ -75,6 +75,6 @@ class Versions:
     def _note(self) -> None:
         version = Version(self._watch.value.version)
         if version > (self._noted[-1].version if self._noted else 0):
-            self._noted.append(_Noted(version, self._context.now_ms(), self._encode()))
+            self._noted.append(_VersionEntry(version, self._context.now_ms(), self._encode()))
         while len(self._noted) > 1 and sum(len(one.blob) for one in self._noted) > BYTES_MAX:
             self._noted.popleft()

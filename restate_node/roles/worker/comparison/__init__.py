@@ -1,1 +1,3 @@
-"""Compares the replicas of a partition. `comparer` runs on the leader, `copies` on each replica."""
+"""Compares the replicas of a partition. `consistency_checker` runs on the leader, `checkpoints` on
+each replica.
+"""

@@ -23,7 +23,7 @@ from restate_node.types.messages.comparisons import HashRows, RowHashes
 PAGE_ROWS_MAX: Final = 1024
 
 
-class HashCopy(msgspec.Struct, frozen=True, array_like=True, tag="hash"):
+class HashJob(msgspec.Struct, frozen=True, array_like=True, tag="hash"):
     """Hashes the store in that directory, which must have applied exactly the requested LSN."""
 
     path: str
@@ -36,7 +36,7 @@ class HashCopy(msgspec.Struct, frozen=True, array_like=True, tag="hash"):
             return await run_steps(hash_rows(rows, self.request))
 
 
-class RowsRead(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
+class ScanResult(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
     """What a store has."""
 
     applied: Lsn
@@ -44,19 +44,19 @@ class RowsRead(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
     hashes: RowHashes | None
 
 
-class ReadRows(msgspec.Struct, frozen=True, array_like=True, tag="read"):
+class ScanJob(msgspec.Struct, frozen=True, array_like=True, tag="read"):
     """Reads each row, also those of the index and in blob files, so that any damage shows."""
 
     path: str
     partition: PartitionId
     with_hashes: bool = False
 
-    async def run(self, disk: Disk, report: Report) -> RowsRead:
+    async def run(self, disk: Disk, report: Report) -> ScanResult:
         async with _rows_in(disk, self.path) as rows:
             applied, hashes = tables.read_applied(rows, self.partition), None
             if self.with_hashes:
                 hashes = await run_steps(hash_rows(rows, HashRows(self.partition, applied)))
-            return RowsRead(applied, await run_steps(_count(rows)), hashes)
+            return ScanResult(applied, await run_steps(_count(rows)), hashes)
 
 
 def _count(rows: BufferedRows) -> Steps[int]:

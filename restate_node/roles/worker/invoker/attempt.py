@@ -7,7 +7,7 @@ The attempt reads the end of the journal and begins to listen for stored entries
 the loop. So the SDK gets each entry once: in the replay, or as a notification.
 
 The session sees only references to large values: a `ValueSplitter` takes the values out of what the
-SDK sends, and the `Sender` puts them into what the SDK gets.
+SDK sends, and the `FrameSender` puts them into what the SDK gets.
 
 Drives `protocol.invocation.session`.
 """
@@ -39,9 +39,9 @@ from restate_node.roles.worker.invoker.commands import (
 from restate_node.roles.worker.invoker.context import Run, RunContext
 from restate_node.roles.worker.invoker.deadlines import Deadlines
 from restate_node.roles.worker.invoker.fan_out import FanOut
-from restate_node.roles.worker.invoker.giving_way import GivingWay
-from restate_node.roles.worker.invoker.nudges import LAZY_READS, Nudges
-from restate_node.roles.worker.invoker.sender import Sender
+from restate_node.roles.worker.invoker.preemption import Preemption
+from restate_node.roles.worker.invoker.sender import FrameSender
+from restate_node.roles.worker.invoker.wakeups import LAZY_READS, WakeupSender
 from restate_node.runtime.services import (
     EndpointAddress,
     Exchange,
@@ -98,11 +98,11 @@ _PLAIN: Final = frozenset(
 _PAYLOAD: Final = attrgetter("payload")
 
 
-class Reported(msgspec.Struct, frozen=True):
+class EndReported(msgspec.Struct, frozen=True):
     """The attempt has reported the end of the run to the log; the state machine does the rest."""
 
 
-AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure | ServiceError
+AttemptResult: TypeAlias = EndReported | Interrupted | AttemptFailure | ServiceError
 """An error is one of `_UNDECIDED`: the `Dispatcher` finds out what it means."""
 _UNDECIDED: Final = (
     FailureCause.DECLINED,
@@ -159,14 +159,14 @@ class Attempt:
         self._loop = context.loop
         self._session: Session | None = None
         self._exchange: Exchange | None = None
-        self._sender: Sender | None = None
+        self._sender: FrameSender | None = None
         self._acknowledge: list[int] = []
         self._held: list[ProposedEntry] = []
         """The beginnings of steps that are not reported yet."""
         self._calls = 0
         self._fan_out: FanOut | None = None
-        self._nudges: Nudges | None = None
-        self._giving_way: GivingWay | None = None
+        self._nudges: WakeupSender | None = None
+        self._giving_way: Preemption | None = None
         self._last_activity = 0.0
         self._deadlines = Deadlines(self, run.invocation, destination, context)
         self._is_released = False
@@ -213,13 +213,13 @@ class Attempt:
             destination = self._destination
             if head.dispatch is not None and isinstance(exchange, SlottedExchange):
                 self.worker = exchange.process
-            self._sender = sender = Sender(self._context, exchange)
+            self._sender = sender = FrameSender(self._context, exchange)
             session = await self._open(sender)
             if not destination.is_bidirectional:
                 sender.finish()
             elif isinstance(exchange, SlottedExchange):
                 timeouts = self._context.timeouts
-                self._giving_way = GivingWay(
+                self._giving_way = Preemption(
                     exchange, timeouts, self._has_waited, self.suspend, may_finish=self._has_runner
                 )
             if self._memory.size_bytes:
@@ -294,7 +294,7 @@ class Attempt:
 
     # ------------------------------------------------------------ the conversation
 
-    async def _open(self, sender: Sender) -> Session:
+    async def _open(self, sender: FrameSender) -> Session:
         """Send the journal, and keep no reference to it: it may be large, and a handler may run for
         days.
         """
@@ -343,7 +343,7 @@ class Attempt:
         kind = result.related_command_type if isinstance(result, AttemptFailure) else None
         if self._has_runner and session.open_step_count > (kind == MessageType.RUN_COMMAND):
             return False
-        if not isinstance(result, Reported):
+        if not isinstance(result, EndReported):
             await self._run.all_stored()
         return True
 
@@ -429,7 +429,7 @@ class Attempt:
             self._report(piece, None)
         if last or end is not None:
             self._report(last, end)
-        return Reported() if end is not None else failure
+        return EndReported() if end is not None else failure
 
     def _holds(self, entries: list[ProposedEntry]) -> bool:
         """Hold them back if they only begin steps."""
@@ -464,7 +464,7 @@ class Attempt:
             return ProposedEntry(entry.kind, entry.payload)
         check(entry.kind, self._destination.handler)
         if entry.kind in LAZY_READS and self._needs_nudges():
-            self._nudges = self._nudges or Nudges(self._loop, self._nudge)
+            self._nudges = self._nudges or WakeupSender(self._loop, self._nudge)
             self._nudges.asked()
         if entry.kind not in WITH_TARGET:
             return ProposedEntry(entry.kind, entry.payload)
@@ -522,7 +522,7 @@ class Attempt:
 
     @property
     def running_step(self) -> Step | None:
-        """See `Watched`."""
+        """See `TimeoutTarget`."""
         if self._session is None or not self._has_runner:
             return None
         return None if self.is_idle and not self._is_notified else self._session.newest_open_step
@@ -537,7 +537,7 @@ class Attempt:
         self._deadlines.asked()
 
     def time_out(self) -> None:
-        """See `Watched`."""
+        """See `TimeoutTarget`."""
         if isinstance(self._exchange, SlottedExchange):
             self._exchange.time_out()
         elif self._exchange is not None:

@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from restate_node.cluster.destination import Destination
-from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Attributes, Span, SpanEvent
@@ -37,7 +37,7 @@ _SECRETS: Final = re.compile(r"(?<=://)[^/\s]*@")
 class AttemptSpan:
     """The run of the attempt calls it."""
 
-    def __init__(self, span: Span, services: Services, clock: Clock, rng: Random) -> None:
+    def __init__(self, span: Span, services: InvokerServices, clock: Clock, rng: Random) -> None:
         self._span = span
         self._services = services
         self._clock = clock

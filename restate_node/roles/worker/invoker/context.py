@@ -1,4 +1,6 @@
-"""What runs share: `Services` within a worker, and a `RunContext` within one leadership term."""
+"""What runs share: `InvokerServices` within a worker, and a `RunContext` within one leadership
+term.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +19,11 @@ from restate_node.protocol.invocation.failure_counter import FailureCounter
 from restate_node.protocol.invocation.session import ServiceCodec, SessionOptions
 from restate_node.protocol.partition.apply_context import JournalCodec
 from restate_node.protocol.sticky_keys import Locality
-from restate_node.roles.worker.invoker.incident_log import IncidentLog
+from restate_node.roles.worker.burst_throttle import BurstBudget
+from restate_node.roles.worker.invoker.failure_log import FailureLog
 from restate_node.roles.worker.invoker.leases import TermLeases
-from restate_node.roles.worker.invoker.slots import Slots
+from restate_node.roles.worker.invoker.slots import SlotPool
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.surge_pace import Portions
 from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.ports import Clock
@@ -49,7 +51,7 @@ RunReport: TypeAlias = AttemptProgress | WriteStream | AmendStream | DropDrafts 
 
 
 @dataclass(frozen=True, slots=True)
-class Services:
+class InvokerServices:
     """Given to every partition of a worker."""
 
     transport: ServiceTransport
@@ -60,12 +62,12 @@ class Services:
     journal: JournalCodec
     frames: ServiceCodec
     memory: MemoryBudget
-    slots: Slots = field(kw_only=True)
-    portions: Portions = field(default_factory=Portions, kw_only=True)
+    slots: SlotPool = field(kw_only=True)
+    portions: BurstBudget = field(default_factory=BurstBudget, kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
     failing: FailureCounter = field(default_factory=FailureCounter, kw_only=True)
-    incidents: IncidentLog = field(default_factory=IncidentLog, kw_only=True)
+    incidents: FailureLog = field(default_factory=FailureLog, kw_only=True)
     pool: WorkerPool | None = field(default=None, kw_only=True)
     """The part of `transport` that reaches workers."""
     distance: Callable[[int], Locality] = field(default=lambda _: Locality.REMOTE, kw_only=True)
@@ -82,7 +84,7 @@ class RunContext:
     def __init__(
         self,
         store: PartitionStore,
-        services: Services,
+        services: InvokerServices,
         log: RunLog,
         tasks: TaskCenter,
         clock: Clock,

@@ -28,7 +28,7 @@ STEP_POLL_S_MIN: Final = 0.1
 REMEDY: Final = "set abort_timeout for the handler, or worker.invoker.abort-timeout"
 
 
-class Watched(Protocol):
+class TimeoutTarget(Protocol):
     """What the timeouts need of their attempt."""
 
     @property
@@ -60,12 +60,12 @@ class Deadlines:
 
     def __init__(
         self,
-        attempt: Watched,
+        attempt: TimeoutTarget,
         invocation: RawInvocationId,
         destination: Destination,
         context: RunContext,
     ) -> None:
-        self._attempt: Watched | None = attempt
+        self._attempt: TimeoutTarget | None = attempt
         self._invocation = invocation
         self._destination = destination
         self._timeouts = context.timeouts

@@ -21,7 +21,7 @@ from restate_node.protocol.partition.invocations.journal_events import (
     last_transient_error,
 )
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord
-from restate_node.roles.worker.invoker.context import RunContext, Services
+from restate_node.roles.worker.invoker.context import InvokerServices, RunContext
 from restate_node.roles.worker.invoker.events import (
     TEXT_MAX,
     failure_of_event,
@@ -35,7 +35,7 @@ from restate_node.types.execution.journal import Entry
 from restate_node.types.wal import AttemptProgress, JournalEvent, Suspended
 
 
-class Failures:
+class FailureTracker:
     """A run creates it when it first has a failure to count."""
 
     def __init__(
@@ -117,7 +117,7 @@ class Failures:
 
 
 def step_error_events(
-    errors: Sequence[AttemptFailure], failures: Failures | None
+    errors: Sequence[AttemptFailure], failures: FailureTracker | None
 ) -> tuple[JournalEvent, ...]:
     """The events for the last attempts of steps. No retry follows, so they keep the counts."""
     last = failures and failures.last
@@ -136,7 +136,7 @@ def _gist(failure: AttemptFailure) -> object:
     )
 
 
-def retry_policy(record: InvocationRecord, services: Services) -> RetryPolicy:
+def retry_policy(record: InvocationRecord, services: InvokerServices) -> RetryPolicy:
     """That of the invocation's handler."""
     target, pinned = record.target, record.pinned
     where = None if pinned is None else pinned.deployment

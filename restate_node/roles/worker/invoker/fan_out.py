@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from restate_node.protocol.invocation.session import EntriesProposed
 from restate_node.protocol.sticky_keys import FanOutKeys
+from restate_node.roles.worker.burst_throttle import CALL_UNITS, BurstThrottle
 from restate_node.roles.worker.invoker.commands import WITH_TARGET
 from restate_node.roles.worker.invoker.context import RunContext
-from restate_node.roles.worker.surge_pace import CALL_UNITS, Pace
 
 
 class FanOut:
@@ -25,7 +25,7 @@ class FanOut:
 
     def __init__(self, context: RunContext) -> None:
         self.keys = FanOutKeys(context.services.distance, context.rng)
-        self._pace = Pace(context.services.portions)
+        self._pace = BurstThrottle(context.services.portions)
         self._partition = context.store.partition
 
     def all_stored(self) -> None:

@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 
 from restate_node.protocol.invocation.hooks import InvalidHookError, find_hook, hook_name
 from restate_node.protocol.sticky_keys import available_key
-from restate_node.roles.worker.invoker.context import RunContext, Services
+from restate_node.roles.worker.invoker.context import InvokerServices, RunContext
 from restate_node.types.execution.invocations import Success, raw_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import Output
@@ -30,7 +30,7 @@ def with_hook(report: AttemptProgress, target: Target, context: RunContext) -> A
     return report if hook is None else AttemptProgressWithHook(**asdict(report), hook=hook)
 
 
-def hook_of(target: Target, services: Services, rng: Random) -> Hook | None:
+def hook_of(target: Target, services: InvokerServices, rng: Random) -> Hook | None:
     """The call that would announce an incident of this handler."""
     schema, defaults = services.schema.value, services.defaults.value
     if not (name := hook_name(schema, defaults, target)):

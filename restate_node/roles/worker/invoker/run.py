@@ -41,16 +41,20 @@ from restate_node.protocol.invocation.retry import (
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
-from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
+from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, EndReported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.roles.worker.invoker.dispatcher import Dispatcher
 from restate_node.roles.worker.invoker.events import paused
-from restate_node.roles.worker.invoker.failures import Failures, retry_policy, step_error_events
+from restate_node.roles.worker.invoker.failures import (
+    FailureTracker,
+    retry_policy,
+    step_error_events,
+)
 from restate_node.roles.worker.invoker.hooks import hook_of, with_hook
 from restate_node.roles.worker.invoker.leases import TermLeases
-from restate_node.roles.worker.invoker.run_journal import RunIsOver, RunJournal
+from restate_node.roles.worker.invoker.run_journal import RunJournal, StaleRunError
 from restate_node.roles.worker.invoker.spans import (
     InvocationSpans,
 )
@@ -105,7 +109,7 @@ SLOT_KEPT_MS_MAX: Final = 1500
 SECRET_BYTES: Final = 16
 _MAY_FAIL: Final = (Completed, Failed, Paused)
 
-_Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
+_Outcome: TypeAlias = EndReported | Interrupted | AttemptFailure | Crash | None
 """None: a worker has handed the attempt back."""
 
 
@@ -147,7 +151,7 @@ class InvocationRun:
         self._go_on: asyncio.Event | None = None
         """Only a run that waits needs these two."""
         self.attempt: Attempt | None = None
-        self._failures: Failures | None = None
+        self._failures: FailureTracker | None = None
         self._interruptions: InterruptionCounter | None = None
         self.last_failure: AttemptFailure | None = None
         self.last_start_ms: int | None = None
@@ -203,7 +207,7 @@ class InvocationRun:
                     await self._wait_after_failure(failure, is_interruption=not result.uses_retry)
                 if self._end is not None:
                     return
-        except RunIsOver:
+        except StaleRunError:
             return
         finally:
             if self.retry_count and type(self._end) is not BackingOff:
@@ -340,7 +344,7 @@ class InvocationRun:
         record = self._journal.begin_attempt()
         self._target = record.target
         if record.events and self._failures is None:
-            self._failures = Failures(self.invocation, record, self._context)
+            self._failures = FailureTracker(self.invocation, record, self._context)
         if self._stream is not None or type(record) is ExtendedRecord:
             self._drop_drafts()
         destination = self._context.destinations.find(record.target, record.pinned)
@@ -407,7 +411,7 @@ class InvocationRun:
         attempt = self.attempt = Attempt(self, destination, self._context)
         try:
             result = await attempt.drive(head)
-        except (RunIsOver, StoreCorrupted):
+        except (StaleRunError, StoreCorrupted):
             raise  # Damage ends the term, and the next leader continues the run.
         except Exception as error:
             result = self._unexpected(error)
@@ -481,7 +485,7 @@ class InvocationRun:
         return self._beginning_of_retry(destination, self._failures)
 
     async def _beginning_of_retry(
-        self, destination: Destination, failures: Failures
+        self, destination: Destination, failures: FailureTracker
     ) -> SessionStart:
         beginning = await self._journal.beginning(destination, failures.counts.since_entry)
         failures.begin_attempt(beginning.journal, is_session=destination.handler.is_session)
@@ -524,7 +528,7 @@ class InvocationRun:
     ) -> None:
         """Note the failure. Then report the end of the run, or wait for the next attempt."""
         record = self._journal.read_record()
-        self._failures = self._failures or Failures(self.invocation, record, self._context)
+        self._failures = self._failures or FailureTracker(self.invocation, record, self._context)
         limited, events = self._failures.add(failure, is_interruption=is_interruption)
         self.last_failure = failure
         counts, jitter = self._failures.counts, self._context.rng.random()

@@ -37,11 +37,11 @@ ENTRIES_PER_TURN_MAX: Final = 512
 """A longer journal is read over several turns of the loop."""
 
 
-class RunIsOver(Exception):
+class StaleRunError(Exception):
     """The tables say that this run is no longer wanted."""
 
 
-class _Ahead:
+class _PrefetchedEntries:
     """The first entries of a journal, and their size."""
 
     def __init__(self) -> None:
@@ -50,11 +50,11 @@ class _Ahead:
         self.has_large = False
 
 
-_NOTHING: Final = _Ahead()
+_NOTHING: Final = _PrefetchedEntries()
 
 
 class RunJournal:
-    """The rows of one run. Its methods raise RunIsOver."""
+    """The rows of one run. Its methods raise StaleRunError."""
 
     def __init__(
         self, invocation: RawInvocationId, run: int, context: RunContext, memory: Reservation
@@ -74,7 +74,7 @@ class RunJournal:
         """The record as it is stored now."""
         record = read_invocation(self._context.store, self._invocation)
         if record is None or record.stage is not Stage.INVOKED or record.run != self._run:
-            raise RunIsOver
+            raise StaleRunError
         return record
 
     def begin_attempt(self) -> InvocationRecord:
@@ -128,9 +128,9 @@ class RunJournal:
         )
         return () if may_be_lazy and await is_large(self._context, owner) else None
 
-    async def _read_ahead(self, left: int) -> _Ahead:
+    async def _read_ahead(self, left: int) -> _PrefetchedEntries:
         """Read all but at most `left` entries, and hold memory for them. They never change."""
-        ahead = _Ahead()
+        ahead = _PrefetchedEntries()
         while True:
             entries, start = self._record().entries, len(ahead.entries)
             if entries - start <= left:
@@ -150,7 +150,11 @@ class RunJournal:
                 await self._memory.hold(size_bytes)
 
     async def _with_memory(
-        self, destination: Destination, failures: int, ahead: _Ahead, state: EagerState | None
+        self,
+        destination: Destination,
+        failures: int,
+        ahead: _PrefetchedEntries,
+        state: EagerState | None,
     ) -> SessionStart:
         """Read the rest, again if need be, until memory is held for exactly what was read."""
         while True:
@@ -189,7 +193,7 @@ class RunJournal:
         return self._known_record or self.read_record()
 
 
-def _payload_bytes(beginning: SessionStart, ahead: _Ahead) -> int:
+def _payload_bytes(beginning: SessionStart, ahead: _PrefetchedEntries) -> int:
     """The size of journal and state together. Large values are sent piece by piece."""
     size_bytes = ahead.size_bytes + len(beginning.state)
     has_large = ahead.has_large or MARK in beginning.state

@@ -28,7 +28,7 @@ SENT_BYTES_PER_TURN_MAX: Final = 32 * 1024
 """After a larger chunk of a journal, the loop gets a turn."""
 
 
-class Sender:
+class FrameSender:
     """The request of one exchange. Call `open` first, and `close` at the end."""
 
     def __init__(self, context: RunContext, exchange: Exchange) -> None:

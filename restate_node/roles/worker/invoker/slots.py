@@ -30,7 +30,7 @@ OnFree: TypeAlias = Callable[[str], None]
 """Starts a waiting run of that service, if there still is one."""
 
 
-class Slots:
+class SlotPool:
     """The slots for running handlers on this node. Invokers keep the count of queued runs."""
 
     def __init__(

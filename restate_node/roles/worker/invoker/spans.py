@@ -19,7 +19,7 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.journal_table import peek_entry
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
-from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.services import Headers
 from restate_node.runtime.tracing import Span, SpanType, enter_trace
@@ -40,7 +40,9 @@ _TRACE_PARENT: Final = TRACE_HEADERS[0].encode()
 class InvocationSpans:
     """Creates the spans of one term. Only a leader with a tracer has it."""
 
-    def __init__(self, store: TableReader, services: Services, clock: Clock, rng: Random) -> None:
+    def __init__(
+        self, store: TableReader, services: InvokerServices, clock: Clock, rng: Random
+    ) -> None:
         assert services.tracer is not None
         self._tracer = services.tracer
         self._store = store

@@ -1,3 +1,3 @@
-"""What only the leader of a partition does. `election` makes a replica the leader, and `work`
+"""What only the leader of a partition does. `election` makes a replica the leader, and `services`
 starts the rest: timers, the outbox, schedules, ingestion and trimming.
 """

@@ -31,10 +31,10 @@ from restate_node.protocol.partition.effects import (
 )
 from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.leader.services import LeaderServices
 from restate_node.roles.worker.leader.term import Term
-from restate_node.roles.worker.leader.work import LeaderWork
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.replica.replay import Replay
+from restate_node.roles.worker.replica.replay import LogApplier
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types import wal
 from restate_node.types.backoff import jittered
@@ -51,7 +51,7 @@ logger = structlog.get_logger(__name__)
 CLAIM_PAUSE_S: Final = 0.2
 
 
-class LeaderDuty:
+class LeaderElector:
     """Campaigns and leads during one life of a processor."""
 
     def __init__(
@@ -67,14 +67,14 @@ class LeaderDuty:
         self._asked = asked
         self._store = store
         self._term: Term | None = None
-        self._work: LeaderWork | None = None
+        self._work: LeaderServices | None = None
         record = tables.read_leader(store, partition.id)
         observed = None if record is None else PartitionLeader(record.node, record.epoch)
         self.leadership = Leadership(context.me, observed)
 
     # ------------------------------------------------------------ elections
 
-    async def run(self, replay: Replay) -> None:
+    async def run(self, replay: LogApplier) -> None:
         """Campaign whenever asked; until cancelled, which ends the term."""
         while True:
             await self._asked.wait()
@@ -104,7 +104,7 @@ class LeaderDuty:
                 )
 
     @property
-    def work(self) -> LeaderWork:
+    def work(self) -> LeaderServices:
         """The leader's work. Raises RpcFailure while this node does not lead."""
         if self._work is None or not self.leadership.is_leader:
             raise RpcFailure(RpcCode.NOT_READY, self._who_leads())
@@ -124,7 +124,7 @@ class LeaderDuty:
         """Step down, at the end of this life."""
         self._end_term()
 
-    async def _campaign(self, replay: Replay) -> None:
+    async def _campaign(self, replay: LogApplier) -> None:
         try:
             await self._context.log.ensure_log(self._partition.log_id)
             await replay.target_found()
@@ -197,7 +197,7 @@ class LeaderDuty:
         listeners.on_leader(self._partition.log_id, self._partition.id)
         self.leadership.started()
         assert self._term is not None, "the announcement belongs to a term"
-        self._work = LeaderWork(self._partition, self._store, self._term, self._context)
+        self._work = LeaderServices(self._partition, self._store, self._term, self._context)
         self._work.start()
         listeners.announce(self._partition.id, leader.epoch)
         logger.debug("leadership won", partition=self._partition.id, epoch=leader.epoch)

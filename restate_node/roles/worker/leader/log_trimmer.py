@@ -34,7 +34,7 @@ from restate_node.protocol.log.durability import (
     is_worth_proposing,
     mode_of,
 )
-from restate_node.roles.worker.context import BackupGuard, Neighbours, WorkerContext
+from restate_node.roles.worker.context import BackupGuard, PeerClient, WorkerContext
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.log.offsets import Lsn
@@ -51,7 +51,7 @@ ROUNDS_PER_TRIM: Final = 6
 FEWER_COPIES: Final = "partitions have fewer copies than logs: raise the partition replication"
 
 
-class LedPartition(msgspec.Struct, frozen=True):
+class LeaderPartition(msgspec.Struct, frozen=True):
     """A partition that this node leads, as it is now."""
 
     partition: Partition
@@ -62,7 +62,7 @@ class LedPartition(msgspec.Struct, frozen=True):
     propose: Callable[[UpdateDurability], object]
 
 
-Led = list[tuple[LedPartition, EpochMetadata]]
+Led = list[tuple[LeaderPartition, EpochMetadata]]
 Statuses = Mapping[PartitionId, ProcessorStatus]
 
 
@@ -72,7 +72,7 @@ class LogTrimmer:
     def __init__(
         self,
         context: WorkerContext,
-        neighbours: Neighbours,
+        neighbours: PeerClient,
         led: Callable[[], Led],
         backup: BackupGuard | None = None,
     ) -> None:
@@ -135,7 +135,7 @@ class LogTrimmer:
         sets = [one for one in (epoch.current, epoch.next) if one is not None]
         return not all(one.replication.survives_as_much_as(of_log) for one in sets)
 
-    def _may_have_point(self, led: LedPartition, epoch: EpochMetadata) -> bool:
+    def _may_have_point(self, led: LeaderPartition, epoch: EpochMetadata) -> bool:
         mode = self._mode(epoch)
         if mode is DurabilityMode.NONE:
             return False
@@ -189,7 +189,7 @@ class LogTrimmer:
             return {}
         return {status.partition: status for status in state.processors}
 
-    def _due_point(self, led: LedPartition, at_most: Lsn) -> Lsn | None:
+    def _due_point(self, led: LeaderPartition, at_most: Lsn) -> Lsn | None:
         now_ms, delay_ms = (
             self._context.clock.unix_ms(),
             self._context.options.trim_delay_interval_ms,
@@ -201,7 +201,7 @@ class LogTrimmer:
         )
         return led.trims.due(now_ms, delay_ms + self._backup.trim_wait_ms(), at_most) or uploaded
 
-    async def _trim(self, led: LedPartition, at_most: Lsn) -> None:
+    async def _trim(self, led: LeaderPartition, at_most: Lsn) -> None:
         if (point := self._due_point(led, at_most)) is None:
             return
         log = led.partition.log_id

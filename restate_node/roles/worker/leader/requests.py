@@ -45,8 +45,8 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.hooks import hook_of
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.leader.ingestion import Backlogs
-from restate_node.roles.worker.leader.journal_parts import read_part
-from restate_node.roles.worker.leader.schedules import Schedules
+from restate_node.roles.worker.leader.journal_pages import read_part
+from restate_node.roles.worker.leader.schedules import ScheduleRunner
 from restate_node.roles.worker.leader.step_results import completion_for
 from restate_node.roles.worker.leader.stream_readers import StreamReaders
 from restate_node.roles.worker.leader.submissions import Submissions
@@ -131,7 +131,7 @@ class LeaderRequests:
         context: WorkerContext,
         invoker: Invoker,
         backlogs: Backlogs,
-        schedules: Schedules,
+        schedules: ScheduleRunner,
     ) -> None:
         self._partition = partition
         self._store = store

@@ -3,7 +3,7 @@
     timer of a schedule ─▶ `protocol.schedules.recurrence` ─▶ AdvanceSchedule ─┬─▶ log
     SubmitScheduleChange ───────────────────────────────────▶ ChangeSchedule ─┘
 
-There is no task here. `Timers` asks for a step when one is due.
+There is no task here. `TimerService` asks for a step when one is due.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from restate_node.protocol.log.record_limit import RecordTooLarge
 from restate_node.protocol.partition.rows.schedule_table import schedule_at, schedules_from
 from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
-from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types.execution.invocations import Retention
@@ -42,10 +42,10 @@ CHANGES_MAX: Final = 1024
 """Changes that wait for the log."""
 
 
-class Schedules:
+class ScheduleRunner:
     """Handles the schedules of a partition during one term."""
 
-    def __init__(self, store: PartitionStore, term: Term, services: Services) -> None:
+    def __init__(self, store: PartitionStore, term: Term, services: InvokerServices) -> None:
         self._store = store
         self._term = term
         self._services = services

@@ -9,7 +9,7 @@ from restate_node.protocol.partition.rows.invocation_table import read_invocatio
 from restate_node.protocol.partition.rows.journal_table import read_entry
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.protocol.schema_registration import deployment_at
-from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.types.execution.invocations import Failure, Success
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK
@@ -21,7 +21,7 @@ ENTRIES_SEARCHED_MAX: Final = 2048
 
 
 def completion_for(
-    request: StoreStepResult, store: TableReader, services: Services
+    request: StoreStepResult, store: TableReader, services: InvokerServices
 ) -> Entry | None:
     """The entry with the result. None unless the journal has this step."""
     invocation, step = request.invocation, request.step

@@ -45,7 +45,7 @@ class _Submission(msgspec.Struct, frozen=True):
     joins: bool
 
 
-class _Waiting(msgspec.Struct, frozen=True):
+class _ResultWaiter(msgspec.Struct, frozen=True):
     """A caller that waits for the end of an invocation. `is_new` is None if it attached to it."""
 
     reply: Reply
@@ -66,7 +66,7 @@ class Submissions:
 
     def __init__(self) -> None:
         self._submitted: dict[tuple[RawInvocationId, int], list[_Submission]] = {}
-        self._waiting: dict[RawInvocationId, list[_Waiting]] = {}
+        self._waiting: dict[RawInvocationId, list[_ResultWaiter]] = {}
         self._operations: dict[bytes, Reply] = {}
 
     @property
@@ -95,7 +95,7 @@ class Submissions:
         self, invocation: RawInvocationId, reply: Reply, is_new: bool | None, now: float
     ) -> None:
         """Answer when the invocation has ended."""
-        waiting = _Waiting(reply, is_new, now + ROUND_S)
+        waiting = _ResultWaiter(reply, is_new, now + ROUND_S)
         self._waiting.setdefault(invocation, []).append(waiting)
 
     def operate(self, ticket: bytes, reply: Reply) -> None:

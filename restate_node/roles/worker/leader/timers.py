@@ -6,7 +6,7 @@
 All timers are in the table. In memory are only the timers that were proposed and are not applied
 yet, so that none is proposed twice. A timer never fires early by the clock of the cluster.
 
-If all of the first rows are due, they are a surge, and fire in the portions of a `Pace`.
+If all of the first rows are due, they are a surge, and fire in the portions of a `BurstThrottle`.
 
 While the cluster is on hold, no timer fires. So schedules and rate limits continue afterwards as
 they do after an outage.
@@ -21,10 +21,10 @@ import asyncio
 from typing import Final
 
 from restate_node.protocol.partition.rows.timer_table import Timer, first_timers, read_timer
-from restate_node.roles.worker.leader.schedules import Schedules
+from restate_node.roles.worker.burst_throttle import CALL_UNITS, BurstThrottle
+from restate_node.roles.worker.leader.schedules import ScheduleRunner
 from restate_node.roles.worker.leader.term import Term
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.surge_pace import CALL_UNITS, Pace
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.invocations import partition_key_of_id
@@ -45,7 +45,7 @@ _UNITS: Final = {TimerKind.FORGET: 1, TimerKind.FORGET_JOURNAL: 1}
 """Each other kind counts as a call."""
 
 
-class Timers:
+class TimerService:
     """Fires the timers during one term."""
 
     def __init__(
@@ -53,9 +53,9 @@ class Timers:
         store: PartitionStore,
         term: Term,
         clock: Clock,
-        schedules: Schedules,
+        schedules: ScheduleRunner,
         is_held: Watch[bool],
-        pace: Pace,
+        pace: BurstThrottle,
     ) -> None:
         self._pace = pace
         self._is_held = is_held

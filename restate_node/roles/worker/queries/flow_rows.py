@@ -46,8 +46,8 @@ from restate_node.protocol.partition.rows.tables import (
 )
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.queries.invocation_rows import (
+    PartitionView,
     Values,
-    View,
     Wanted,
     canonical_id,
     status_of_run,
@@ -77,7 +77,7 @@ _IN_THE_INVOKER: Final = {
 # ---------------------------------------------------------------- invocations
 
 
-def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
+def entry_values(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
     """A row of sys_vqueues or sys_vqueue_entry_status; None for a hidden invocation."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
@@ -109,7 +109,9 @@ def entry_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values |
     return {name: values.get(name) for name in wanted}
 
 
-def _waits_for(view: View, invocation: RawInvocationId, record: InvocationRecord) -> str | None:
+def _waits_for(
+    view: PartitionView, invocation: RawInvocationId, record: InvocationRecord
+) -> str | None:
     if record.stage is Stage.INVOKED and (run := view.invoker.find(invocation)) is not None:
         if view.services.slots.is_held.value:
             return "`restatectl release`: the cluster is on hold"
@@ -119,7 +121,9 @@ def _waits_for(view: View, invocation: RawInvocationId, record: InvocationRecord
     return waits_for(view.store, invocation, record)
 
 
-def _awaited_worker(view: View, record: InvocationRecord, run: InvocationRun) -> str | None:
+def _awaited_worker(
+    view: PartitionView, record: InvocationRecord, run: InvocationRun
+) -> str | None:
     """Without a worker, that is also the cause for a run that waits for its turn."""
     pool, schema, service = view.services.pool, view.services.schema.value, record.target.service
     pinned, handler = record.pinned, record.target.handler
@@ -131,7 +135,9 @@ def _awaited_worker(view: View, record: InvocationRecord, run: InvocationRun) ->
     return f"a worker of `{home.uri}`: none has room" if run.waits_for_worker else None
 
 
-def _entry_status(view: View, invocation: RawInvocationId, record: InvocationRecord) -> str:
+def _entry_status(
+    view: PartitionView, invocation: RawInvocationId, record: InvocationRecord
+) -> str:
     match record.stage:
         case Stage.SCHEDULED:
             return "scheduled"
@@ -169,7 +175,7 @@ def _ticket_values(ticket: QueueEntry) -> dict[str, Any]:
     return values
 
 
-def lock_values(view: View, key: bytes, raw: bytes, _: Wanted) -> Values | None:
+def lock_values(view: PartitionView, key: bytes, raw: bytes, _: Wanted) -> Values | None:
     """A row of sys_locks; None while the holder still waits for its first slot."""
     owner, holder = owner_in(key)[0], RawInvocationId(raw)
     record = read_invocation(view.store, holder)
@@ -187,7 +193,7 @@ def lock_values(view: View, key: bytes, raw: bytes, _: Wanted) -> Values | None:
 # ---------------------------------------------------------------- queues
 
 
-def queue_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values:
+def queue_values(view: PartitionView, key: bytes, _raw: bytes, _: Wanted) -> Values:
     """A row of sys_vqueue_meta."""
     queue = QueueTree(view.store).get(Queue, key)
     tallies = defaultdict(PhaseStatistics, queue.tallies)
@@ -222,7 +228,7 @@ def queue_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values:
     }
 
 
-def scheduler_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values | None:
+def scheduler_values(view: PartitionView, key: bytes, _raw: bytes, _: Wanted) -> Values | None:
     """A row of sys_scheduler; None for a queue that has nothing to start."""
     queue = QueueTree(view.store).get(Queue, key)
     if queue.is_paused or not _inbox_size(queue):
@@ -238,7 +244,7 @@ def scheduler_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values |
     }
 
 
-def _head(view: View, queue: Queue) -> tuple[RawInvocationId | None, Values]:
+def _head(view: PartitionView, queue: Queue) -> tuple[RawInvocationId | None, Values]:
     """The invocation that starts next, and what holds it back."""
     if queue.first is not None:
         bottleneck = bottleneck_of(view.store, queue)
@@ -252,7 +258,7 @@ def _head(view: View, queue: Queue) -> tuple[RawInvocationId | None, Values]:
     return head, {"status": "scheduled", "scheduled_at": ticket and ticket.due_ms}
 
 
-def _waits_ms(view: View, head: RawInvocationId | None) -> Values:
+def _waits_ms(view: PartitionView, head: RawInvocationId | None) -> Values:
     """How long the head of a queue has waited for limits and for its object, up to now."""
     ticket = None if head is None else read_ticket(view.store, head)
     if ticket is None or ticket.phase is None:
@@ -281,7 +287,7 @@ def _blocked(resource: str, **details: str | None) -> Values:
     return {"status": "blocked", "blocked_on": resource, "blocked_on_json": described}
 
 
-def _first_locked_out(view: View, queue: Queue, object_key: str) -> RawInvocationId | None:
+def _first_locked_out(view: PartitionView, queue: Queue, object_key: str) -> RawInvocationId | None:
     owner = StateOwner(partition_key_of_id(queue.id), queue.service, object_key, queue.path[0])
     prefix = owner_prefix(INBOX, owner)
     inbox_rows = rows_between(view.store, prefix, successor(prefix), INBOX_SEARCHED_MAX)
@@ -307,7 +313,7 @@ def _lock_name(queue: Queue) -> str | None:
 # ---------------------------------------------------------------- counters
 
 
-def counter_values(view: View, key: bytes, _raw: bytes, _: Wanted) -> Values | None:
+def counter_values(view: PartitionView, key: bytes, _raw: bytes, _: Wanted) -> Values | None:
     """A row of sys_user_limits; None for a counter that only has queues that wait elsewhere."""
     counter = QueueTree(view.store).get(Counter, key)
     pattern, limits = find_rule(view.store, counter.path)

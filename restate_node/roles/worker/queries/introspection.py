@@ -50,8 +50,8 @@ from restate_node.protocol.partition.rows.value_table import large_value_in, rea
 from restate_node.roles.worker.queries import flow_rows
 from restate_node.roles.worker.queries.invocation_lists import read_listed
 from restate_node.roles.worker.queries.invocation_rows import (
+    PartitionView,
     Values,
-    View,
     Wanted,
     invocation_values,
     state_values,
@@ -91,20 +91,22 @@ _SIZED: Final = (str, bytes, LargeText, LargeCell)
 SCAN_BYTES_MAX: Final = 256 * 1024
 
 
-class _Kind(msgspec.Struct, frozen=True):
+class _TableLayout(msgspec.Struct, frozen=True):
     """How the rows of one SQL table are stored: under an invocation id or under an owner."""
 
     table: SqlTable
     prefix: bytes
     by_invocation: bool
-    values: Callable[[View, bytes, bytes, Wanted], Values | None]
+    values: Callable[[PartitionView, bytes, bytes, Wanted], Values | None]
     in_key: Wanted = frozenset()
     """If values may be large: the columns for which the key of a row is sufficient."""
     contents: Wanted = frozenset()
     """The columns that need the pieces of a large value."""
 
 
-def read_rows(view: View, request: ReadRows, is_late: Callable[[], bool] = lambda: False) -> Rows:
+def read_rows(
+    view: PartitionView, request: ReadRows, is_late: Callable[[], bool] = lambda: False
+) -> Rows:
     """A page, perhaps an empty one; raises RpcFailure for a table that no partition has. It ends
     soon after `is_late`.
     """
@@ -115,7 +117,9 @@ def read_rows(view: View, request: ReadRows, is_late: Callable[[], bool] = lambd
     return page if request.columns is None else replace(page, is_narrow=True)
 
 
-def _read_page(view: View, kind: _Kind, request: ReadRows, is_late: Callable[[], bool]) -> Rows:
+def _read_page(
+    view: PartitionView, kind: _TableLayout, request: ReadRows, is_late: Callable[[], bool]
+) -> Rows:
     wanted = _columns(kind.table, request)
     if request.reading is not Reading.BY_KEY and request.table in sql.LISTED_TABLES:
         listed = read_listed(view, kind.table, request, wanted, is_late)
@@ -142,7 +146,7 @@ def _read_page(view: View, kind: _Kind, request: ReadRows, is_late: Callable[[],
     return Rows(rows, None)
 
 
-def _row_bytes(view: View, kind: _Kind, row: bytes, wanted: Wanted) -> int:
+def _row_bytes(view: PartitionView, kind: _TableLayout, row: bytes, wanted: Wanted) -> int:
     """How much has to be read for a row."""
     large = None if wanted.isdisjoint(kind.contents) else large_value_in(view.store, row)
     return len(row) + (0 if large is None else large.size_bytes)
@@ -156,7 +160,9 @@ async def write_large_texts(page: Rows) -> None:
                 row[column] = await run_steps(value.steps())
 
 
-def _values(view: View, kind: _Kind, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
+def _values(
+    view: PartitionView, kind: _TableLayout, key: bytes, raw: bytes, wanted: Wanted
+) -> Values | None:
     """The values of a stored row, or of the invocation to which it refers."""
     if not key.startswith(SCOPED_KEY):
         return kind.values(view, key, raw, wanted)
@@ -167,7 +173,7 @@ def _values(view: View, kind: _Kind, key: bytes, raw: bytes, wanted: Wanted) -> 
 
 
 def _candidates(
-    view: View, kind: _Kind, request: ReadRows, wanted: Wanted
+    view: PartitionView, kind: _TableLayout, request: ReadRows, wanted: Wanted
 ) -> Iterator[list[tuple[bytes, bytes]]]:
     """The stored rows that may match the request, after those of earlier pages."""
     keys_only = bool(kind.in_key) and wanted <= kind.in_key
@@ -178,7 +184,7 @@ def _candidates(
 
 
 def _scanned(
-    view: View, start: bytes, end: bytes, *, keys_only: bool
+    view: PartitionView, start: bytes, end: bytes, *, keys_only: bool
 ) -> Iterator[list[tuple[bytes, bytes]]]:
     """Rows in portions, small ones first: a store reads large values even to return their keys."""
     rows_max = FIRST_SCAN_ROWS
@@ -205,7 +211,7 @@ def _columns(table: SqlTable, request: ReadRows) -> Wanted:
     )
 
 
-def _prefixes(kind: _Kind, request: ReadRows) -> list[bytes]:
+def _prefixes(kind: _TableLayout, request: ReadRows) -> list[bytes]:
     """The key prefixes of the requested rows, in order."""
     service, key, scope = request.service, request.key, request.scope
     if kind.by_invocation and request.invocation is not None:
@@ -246,7 +252,7 @@ _UNDESCRIBED: Final = _SMALL_IN_ENTRY | {"raw"}
 """Columns for which the content of an entry need not be decoded."""
 
 
-def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
+def _journal(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     invocation, index = split_entry_key(key)
     values: dict[str, Any] = {
         "partition_key": partition_key_of_id(invocation),
@@ -290,7 +296,7 @@ def _journal(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     return values
 
 
-def _start_of(view: View, value: bytes) -> Values:
+def _start_of(view: PartitionView, value: bytes) -> Values:
     """Of a large value, this reads one piece."""
     large = large_value_in(view.store, value)
     start = value if large is None else read_piece(view.store, large.reference, 0)
@@ -300,7 +306,7 @@ def _start_of(view: View, value: bytes) -> Values:
     }
 
 
-def _called(view: View, invocation: RawInvocationId, entry: Entry) -> CalleeInfo:
+def _called(view: PartitionView, invocation: RawInvocationId, entry: Entry) -> CalleeInfo:
     """Find the callee. Its id is in the notification after the call. The journal lacks the kind of
     its handler, so that comes from the current schema.
     """
@@ -319,7 +325,7 @@ def _called(view: View, invocation: RawInvocationId, entry: Entry) -> CalleeInfo
     )
 
 
-def _event(_view: View, key: bytes, raw: bytes, _: Wanted) -> Values:
+def _event(_view: PartitionView, key: bytes, raw: bytes, _: Wanted) -> Values:
     invocation = RawInvocationId(key[KIND_BYTES : KIND_BYTES + RAW_ID_BYTES])
     event = decode_event(invocation, raw)
     return {
@@ -345,7 +351,7 @@ _IN_KEY_OF_STATE: Final = frozenset(
 )
 
 
-def _state(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
+def _state(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     owner, position = owner_in(key)
     name = key[position:].decode()
     return {
@@ -358,7 +364,7 @@ def _state(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     }
 
 
-def _inbox(view: View, key: bytes, raw: bytes, _: Wanted) -> Values:
+def _inbox(view: PartitionView, key: bytes, raw: bytes, _: Wanted) -> Values:
     waiting = decode_waiting(key, raw)
     owner, number, invocation = waiting.owner, waiting.number, waiting.invocation
     if invocation is None:
@@ -376,12 +382,12 @@ def _inbox(view: View, key: bytes, raw: bytes, _: Wanted) -> Values:
     }
 
 
-def _lock(_view: View, key: bytes, raw: bytes, _: Wanted) -> Values:
+def _lock(_view: PartitionView, key: bytes, raw: bytes, _: Wanted) -> Values:
     owner, _end = owner_in(key)
     return {**_owned(owner), "invocation_id": id_text(RawInvocationId(raw))}
 
 
-def _promise(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values:
+def _promise(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values:
     owner, position = owner_in(key)
     promise = decode_promise(raw)
     values: dict[str, Any] = {
@@ -414,21 +420,21 @@ def _owned(owner: StateOwner) -> Values:
 _KINDS: Final = {
     kind.table.name: kind
     for kind in (
-        _Kind(sql.SYS_INVOCATION, INVOCATION, True, invocation_values),
-        _Kind(sql.SYS_INVOCATION_STATUS, INVOCATION, True, status_values),
-        _Kind(sql.SYS_INVOCATION_STATE, RUNNING, True, state_values),
-        _Kind(sql.SYS_JOURNAL, ENTRY, True, _journal, _IN_KEY_OF_ENTRY, _CONTENTS_OF_ENTRY),
-        _Kind(sql.SYS_JOURNAL_EVENTS, EVENT, True, _event),
-        _Kind(sql.STATE, STATE, False, _state, _IN_KEY_OF_STATE, _CONTENTS_OF_STATE),
-        _Kind(sql.SYS_INBOX, INBOX, False, _inbox),
-        _Kind(sql.SYS_KEYED_SERVICE_STATUS, LOCK, False, _lock),
-        _Kind(sql.SYS_PROMISE, PROMISE, False, _promise, contents=_CONTENTS_OF_PROMISE),
-        _Kind(sql.SYS_VQUEUES, INVOCATION, True, flow_rows.entry_values),
-        _Kind(sql.SYS_VQUEUE_ENTRY_STATUS, INVOCATION, True, flow_rows.entry_values),
-        _Kind(sql.SYS_VQUEUE_META, QUEUE, True, flow_rows.queue_values),
-        _Kind(sql.SYS_SCHEDULER, QUEUE, True, flow_rows.scheduler_values),
-        _Kind(sql.SYS_USER_LIMITS, COUNTER, True, flow_rows.counter_values),
-        _Kind(sql.SYS_LOCKS, LOCK, False, flow_rows.lock_values),
+        _TableLayout(sql.SYS_INVOCATION, INVOCATION, True, invocation_values),
+        _TableLayout(sql.SYS_INVOCATION_STATUS, INVOCATION, True, status_values),
+        _TableLayout(sql.SYS_INVOCATION_STATE, RUNNING, True, state_values),
+        _TableLayout(sql.SYS_JOURNAL, ENTRY, True, _journal, _IN_KEY_OF_ENTRY, _CONTENTS_OF_ENTRY),
+        _TableLayout(sql.SYS_JOURNAL_EVENTS, EVENT, True, _event),
+        _TableLayout(sql.STATE, STATE, False, _state, _IN_KEY_OF_STATE, _CONTENTS_OF_STATE),
+        _TableLayout(sql.SYS_INBOX, INBOX, False, _inbox),
+        _TableLayout(sql.SYS_KEYED_SERVICE_STATUS, LOCK, False, _lock),
+        _TableLayout(sql.SYS_PROMISE, PROMISE, False, _promise, contents=_CONTENTS_OF_PROMISE),
+        _TableLayout(sql.SYS_VQUEUES, INVOCATION, True, flow_rows.entry_values),
+        _TableLayout(sql.SYS_VQUEUE_ENTRY_STATUS, INVOCATION, True, flow_rows.entry_values),
+        _TableLayout(sql.SYS_VQUEUE_META, QUEUE, True, flow_rows.queue_values),
+        _TableLayout(sql.SYS_SCHEDULER, QUEUE, True, flow_rows.scheduler_values),
+        _TableLayout(sql.SYS_USER_LIMITS, COUNTER, True, flow_rows.counter_values),
+        _TableLayout(sql.SYS_LOCKS, LOCK, False, flow_rows.lock_values),
     )
 }
 assert _KINDS.keys() == sql.PARTITION_TABLES.keys(), "a table without rows"

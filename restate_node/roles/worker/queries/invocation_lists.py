@@ -29,7 +29,7 @@ from restate_node.protocol.partition.invocation_index import InvocationIndex
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION
 from restate_node.roles.worker.queries.invocation_rows import (
-    View,
+    PartitionView,
     Wanted,
     invocation_values,
     status_of_run,
@@ -69,7 +69,11 @@ _OLDEST: Final = frozenset(["created_at", "id"])
 
 
 def read_listed(
-    view: View, table: SqlTable, request: ReadRows, wanted: Wanted, is_late: Callable[[], bool]
+    view: PartitionView,
+    table: SqlTable,
+    request: ReadRows,
+    wanted: Wanted,
+    is_late: Callable[[], bool],
 ) -> Rows | None:
     """Read a page in the requested way; None if it can only be read by key."""
     if not view.index.is_complete or request.invocation is not None or request.key is not None:
@@ -162,7 +166,7 @@ def _created(group: InvocationGroup, request: ReadRows) -> Period:
 
 
 def _by_time(
-    view: View,
+    view: PartitionView,
     table: SqlTable,
     groups: list[InvocationGroup],
     request: ReadRows,
@@ -208,7 +212,7 @@ def _indexed(after: bytes) -> IndexedInvocation | None:
 
 
 def _one_of_each_key(
-    view: View,
+    view: PartitionView,
     table: SqlTable,
     groups: dict[GroupKey, InvocationGroup],
     request: ReadRows,
@@ -247,7 +251,7 @@ Counted = list[tuple[dict[str, Any], int]]
 
 
 def _counted(
-    view: View, table: SqlTable, groups: dict[GroupKey, InvocationGroup], wanted: Wanted
+    view: PartitionView, table: SqlTable, groups: dict[GroupKey, InvocationGroup], wanted: Wanted
 ) -> Counted | None:
     if not wanted <= COUNTED_COLUMNS | _OLDEST:
         return None
@@ -270,7 +274,7 @@ def _counted(
 
 
 def _counted_runs(
-    view: View,
+    view: PartitionView,
     traits: GroupKey,
     group: InvocationGroup,
     runs: dict[str, list[IndexedInvocation]],
@@ -287,7 +291,7 @@ def _counted_runs(
 
 
 def _counted_but_invoked(
-    view: View, table: SqlTable, groups: dict[GroupKey, InvocationGroup], wanted: Wanted
+    view: PartitionView, table: SqlTable, groups: dict[GroupKey, InvocationGroup], wanted: Wanted
 ) -> Counted | None:
     invoked = [(t, g) for t, g in groups.items() if t.stage is Stage.INVOKED]
     too_many = sum(group.size for _, group in invoked) > INVOKED_MAX
@@ -310,7 +314,7 @@ _COUNTING: Final = {
 
 
 def _runs(
-    view: View, groups: dict[GroupKey, InvocationGroup]
+    view: PartitionView, groups: dict[GroupKey, InvocationGroup]
 ) -> dict[GroupKey, dict[str, list[IndexedInvocation]]]:
     """The runs that the invoker has begun, by group and status."""
     found: dict[GroupKey, dict[str, list[IndexedInvocation]]] = {}
@@ -325,7 +329,7 @@ def _runs(
 
 
 def _creation_times(
-    view: View, groups: dict[GroupKey, InvocationGroup], left: set[RawInvocationId]
+    view: PartitionView, groups: dict[GroupKey, InvocationGroup], left: set[RawInvocationId]
 ) -> Iterator[tuple[RawInvocationId, GroupKey, int]]:
     """Those of `left` that are in an invoked group, with the group and their time of creation."""
     with_rows: set[GroupKey] = set()

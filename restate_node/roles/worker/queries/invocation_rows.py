@@ -40,7 +40,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
     decode_invocation,
 )
 from restate_node.protocol.partition.rows.tables import KIND_BYTES
-from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.invoker.run import InvocationRun
 from restate_node.roles.worker.queries.failure_columns import columns_of, columns_of_description
@@ -66,7 +66,7 @@ _OF_HANDLERS: Final = (Origin.SERVICE, Origin.HOOK)
 """The caller of an event is the invocation that has failed."""
 
 
-class Tables(IndexReader, Protocol):
+class QueryTables(IndexReader, Protocol):
     """Tables for queries, which read a limited number of bytes at once, or only keys."""
 
     def scan_some(
@@ -78,17 +78,17 @@ class Tables(IndexReader, Protocol):
         ...
 
 
-class View(msgspec.Struct, frozen=True):
+class PartitionView(msgspec.Struct, frozen=True):
     """Where rows come from: the tables, and what the leader's invoker is doing."""
 
-    store: Tables
+    store: QueryTables
     index: InvocationIndex
     invoker: Invoker
-    services: Services
+    services: InvokerServices
     now_ms: int = 0
 
 
-def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
+def invocation_values(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
     """A row of sys_invocation; None for a hidden one."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
@@ -110,7 +110,7 @@ def invocation_values(view: View, key: bytes, raw: bytes, wanted: Wanted) -> Val
     return values
 
 
-def status_values(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
+def status_values(_: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:
     """A row of sys_invocation_status; None for a hidden one."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     record = decode_invocation(invocation, raw)
@@ -119,7 +119,7 @@ def status_values(_: View, key: bytes, raw: bytes, wanted: Wanted) -> Values | N
     return _stored(invocation, record, wanted)
 
 
-def state_values(view: View, key: bytes, _: bytes, wanted: Wanted) -> Values | None:
+def state_values(view: PartitionView, key: bytes, _: bytes, wanted: Wanted) -> Values | None:
     """A row of sys_invocation_state; None for one that the invoker does not know."""
     invocation = RawInvocationId(key[KIND_BYTES:])
     run = view.invoker.find(invocation)
@@ -312,7 +312,9 @@ def status_of_run(run: InvocationRun) -> str:
     return "ready" if run.last_start_ms is None or run.waits_for_worker else "running"
 
 
-def _backoff(view: View, invocation: RawInvocationId, record: InvocationRecord) -> dict[str, Any]:
+def _backoff(
+    view: PartitionView, invocation: RawInvocationId, record: InvocationRecord
+) -> dict[str, Any]:
     """Columns of an invocation that freed its slots after a failure, and so left the invoker."""
     ticket = read_ticket(view.store, invocation)
     if ticket is None or ticket.backoff is None:
@@ -328,7 +330,7 @@ def _stored_failure(failure: Values | None, counts: FailureCounts | None) -> Val
     return {**columns_of_description(failure), "last_failure_count": counts and counts.in_step}
 
 
-def _attempts(view: View, run: InvocationRun) -> dict[str, Any]:
+def _attempts(view: PartitionView, run: InvocationRun) -> dict[str, Any]:
     values: dict[str, Any] = {
         "retry_count": run.retry_count + run.is_in_flight,
         "last_start_at": run.last_start_ms,

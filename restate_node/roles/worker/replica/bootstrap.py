@@ -35,23 +35,23 @@ from restate_node.bifrost.errors import LogError
 from restate_node.protocol.store_sources import WORTH_A_TRANSFER
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.errors import (
-    CannotProceed,
-    DamagedStore,
+    CorruptPartitionStore,
+    NoRecoverySource,
     NoRepository,
     NoSnapshotAvailable,
-    NoSource,
-    RebuildOrder,
+    ProcessorBlocked,
+    RebuildRequested,
     SnapshotBeforeTarget,
     StoreAheadOfLog,
     TrimGapEncountered,
     UnusableSnapshot,
 )
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
+from restate_node.roles.worker.snapshots.checkpoint_client import CheckpointClient
 from restate_node.roles.worker.snapshots.errors import NoSnapshot, SnapshotError, SnapshotTooOld
 from restate_node.roles.worker.snapshots.exports import DiskDirectory
-from restate_node.roles.worker.snapshots.peers import PeerStores
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
-from restate_node.roles.worker.snapshots.taking import DOWNLOADS
+from restate_node.roles.worker.snapshots.snapshotter import DOWNLOADS
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import PlainNodeId, plain_text
@@ -66,14 +66,14 @@ REPLACED: Final = "db-replaced"
 
 Source: TypeAlias = Callable[[], Awaitable[bool]]
 """Replaces the store, or returns False."""
-Defect: TypeAlias = DamagedStore | StoreAheadOfLog | RebuildOrder
+Defect: TypeAlias = CorruptPartitionStore | StoreAheadOfLog | RebuildRequested
 
 
 class Bootstrap:
     """Prepares the store of one processor, across all its restarts."""
 
     def __init__(
-        self, partition: Partition, context: WorkerContext, peers: PeerStores | None = None
+        self, partition: Partition, context: WorkerContext, peers: CheckpointClient | None = None
     ) -> None:
         self._partition = partition
         self._context = context
@@ -95,7 +95,7 @@ class Bootstrap:
         """The next `run` replaces the store, if it finds a source."""
         self._defect = defect
 
-    async def has_source(self, order: RebuildOrder) -> bool:
+    async def has_source(self, order: RebuildRequested) -> bool:
         """Whether the order can be carried out, as far as that shows without a download."""
         if (
             self._peers
@@ -115,10 +115,10 @@ class Bootstrap:
         return False
 
     async def run(self) -> None:
-        """Leave either a usable store or none. Raises CannotProceed, StoreError. After
+        """Leave either a usable store or none. Raises ProcessorBlocked, StoreError. After
         cancellation, the store is the old one, the new one, or gone.
         """
-        if isinstance(self._defect, RebuildOrder):
+        if isinstance(self._defect, RebuildRequested):
             await self._obey(self._defect)
         elif self._defect is not None and self._has_store():
             await self._rebuild(self._defect)
@@ -161,14 +161,14 @@ class Bootstrap:
     async def _bridge(self, target: Lsn) -> None:
         try:
             await self._from_snapshot_beyond(target)
-        except CannotProceed:
+        except ProcessorBlocked:
             if not await self._from_peer(target):
                 raise
 
-    async def _rebuild(self, defect: DamagedStore | StoreAheadOfLog) -> None:
-        """Replace the store. Raises CannotProceed if there is no source."""
+    async def _rebuild(self, defect: CorruptPartitionStore | StoreAheadOfLog) -> None:
+        """Replace the store. Raises ProcessorBlocked if there is no source."""
         sources: list[Source] = [lambda: self._from_peer(INVALID_LSN)]
-        if isinstance(defect, DamagedStore):
+        if isinstance(defect, CorruptPartitionStore):
             # A snapshot may have been taken of damaged files, so peers come first every other time.
             sources.insert(self.rebuilds % 2, self._from_snapshot)
             sources.append(self._from_log)
@@ -177,9 +177,9 @@ class Bootstrap:
             return
         if isinstance(defect, StoreAheadOfLog):
             self._defect = None  # The next life looks again: the log may have its records back.
-        raise NoSource(str(defect))
+        raise NoRecoverySource(str(defect))
 
-    async def _obey(self, order: RebuildOrder) -> None:
+    async def _obey(self, order: RebuildRequested) -> None:
         """An order gets one attempt."""
         sources: list[Source] = [lambda: self._from_peer(INVALID_LSN, order.source)]
         if order.source is None:
@@ -203,7 +203,9 @@ class Bootstrap:
         return True
 
     async def _from_snapshot_beyond(self, target: Lsn) -> None:
-        """Load a snapshot beyond the gap. Raises CannotProceed, worded as in Restate's manual."""
+        """Load a snapshot beyond the gap. Raises ProcessorBlocked, worded as in Restate's
+        manual.
+        """
         if self._context.snapshots is None:
             raise NoRepository
         try:
@@ -213,7 +215,7 @@ class Bootstrap:
         except SnapshotTooOld:
             raise SnapshotBeforeTarget from None
         except (SnapshotError, ObjectStoreError) as error:
-            raise CannotProceed(f"no snapshot beyond LSN {target}: {error}") from None
+            raise ProcessorBlocked(f"no snapshot beyond LSN {target}: {error}") from None
 
     async def _from_repository(self, repository: SnapshotRepository, target: Lsn | None) -> None:
         """Download, check, swap. Raises SnapshotError, ObjectStoreError, UnusableSnapshot."""
@@ -292,7 +294,7 @@ class Bootstrap:
         if isinstance(self._defect, StoreAheadOfLog):
             aside = f"{AHEAD}/{number}-{self._context.clock.unix_ms()}"
             logger.warning("store ahead of its log kept", partition=number, directory=aside)
-        elif isinstance(self._defect, RebuildOrder) and self._defect.is_disputed:
+        elif isinstance(self._defect, RebuildRequested) and self._defect.is_disputed:
             aside = self._defect.kept_in = f"{REPLACED}/{number}-{self._context.clock.unix_ms()}"
         elif self._defect is not None and not disk.exists(f"{DAMAGED}/{number}"):
             aside = f"{DAMAGED}/{number}"
@@ -303,7 +305,7 @@ class Bootstrap:
 
 async def _from_first(sources: list[Source]) -> bool:
     for source in sources:
-        with suppress(CannotProceed, LogError):
+        with suppress(ProcessorBlocked, LogError):
             if await source():
                 return True
     return False

@@ -10,7 +10,7 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.storage_marker import RESTORE_ADVICE
 
 
-class CannotProceed(Exception):
+class ProcessorBlocked(Exception):
     """An immediate retry would fail, too: an operator or another node must act first."""
 
 
@@ -22,7 +22,7 @@ class TrimGapEncountered(Exception):
         self.last = last
 
 
-class GapNotBridged(CannotProceed):
+class UnrecoverableTrimGap(ProcessorBlocked):
     """No source has the trimmed records. The texts are those of Restate, and are logged as such."""
 
     advice = (
@@ -31,7 +31,7 @@ class GapNotBridged(CannotProceed):
     )
 
 
-class NoRepository(GapNotBridged):
+class NoRepository(UnrecoverableTrimGap):
     """The records were trimmed, and no snapshot repository is configured."""
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class NoRepository(GapNotBridged):
         )
 
 
-class NoSnapshotAvailable(GapNotBridged):
+class NoSnapshotAvailable(UnrecoverableTrimGap):
     """The records were trimmed, and the repository has no snapshot of the partition."""
 
     def __init__(self) -> None:
@@ -49,18 +49,18 @@ class NoSnapshotAvailable(GapNotBridged):
         )
 
 
-class SnapshotBeforeTarget(GapNotBridged):
+class SnapshotBeforeTarget(UnrecoverableTrimGap):
     """The records were trimmed, and all snapshots end before the trim point."""
 
     def __init__(self) -> None:
         super().__init__("The latest available snapshot is from an LSN before the target LSN!")
 
 
-class UnusableSnapshot(CannotProceed):
+class UnusableSnapshot(ProcessorBlocked):
     """The snapshot holds another range of keys than this partition."""
 
 
-class StoreAheadOfLog(CannotProceed):
+class StoreAheadOfLog(ProcessorBlocked):
     """The store has applied records that the log does not have. The log has lost data, or the store
     belongs to another log."""
 
@@ -72,7 +72,7 @@ class StoreAheadOfLog(CannotProceed):
         )
 
 
-class DamagedStore(CannotProceed):
+class CorruptPartitionStore(ProcessorBlocked):
     """The files of the store are damaged. They stay until there is a source for a new store."""
 
     def __init__(self, damage: Exception) -> None:
@@ -83,11 +83,11 @@ class DamagedStore(CannotProceed):
         )
 
 
-class NoSource(CannotProceed):
+class NoRecoverySource(ProcessorBlocked):
     """A store must be replaced, and nothing can give a new one."""
 
 
-class RebuildOrder(Exception):
+class RebuildRequested(Exception):
     """An operator wants the store replaced. It ends the life of the processor, and then tells the
     operator's call how the rebuild went.
     """
@@ -136,7 +136,7 @@ def _invocation_of(command: wal.Command) -> str | None:
     return None if named is None else id_text(named)
 
 
-class UnreadableRecord(CannotProceed):
+class UnreadableRecord(ProcessorBlocked):
     """A record cannot be decoded; to skip it would make this replica differ from others."""
 
     def __init__(self, lsn: Lsn, reason: str) -> None:
@@ -145,8 +145,8 @@ class UnreadableRecord(CannotProceed):
 
 def obstacle_of(cause: BaseException) -> Obstacle:
     """The kind of a failure, for a diagnosis."""
-    if isinstance(cause, GapNotBridged):
+    if isinstance(cause, UnrecoverableTrimGap):
         return Obstacle.TRIM_GAP
     if isinstance(cause, RecordNotApplied | UnreadableRecord):
         return Obstacle.RECORD
-    return Obstacle.DAMAGE if isinstance(cause, NoSource) else Obstacle.OTHER
+    return Obstacle.DAMAGE if isinstance(cause, NoRecoverySource) else Obstacle.OTHER

@@ -16,7 +16,7 @@ from restate_node.types.log.offsets import LogTail, Lsn
 from restate_node.types.log.records import RecordBatch
 
 
-class FoundTail(Protocol):
+class FindTailResult(Protocol):
     """Where a log ends."""
 
     @property
@@ -75,7 +75,7 @@ class Log(Protocol):
 
     def reader(self, log: LogId, from_lsn: Lsn) -> LogReader: ...
 
-    async def find_tail(self, log: LogId) -> FoundTail:
+    async def find_tail(self, log: LogId) -> FindTailResult:
         """Find the end of the log. Raises UnknownLog, LogUnavailable."""
         ...
 

@@ -35,7 +35,7 @@ from restate_node.protocol.partition.rows.queue_table import INBOX
 from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.worker.replica.buffered_rows import FAMILY, BufferedRows
-from restate_node.roles.worker.replica.small_ranges import SmallRange, SmallRanges
+from restate_node.roles.worker.replica.prefix_cache import CachedPrefix, PrefixCache
 from restate_node.runtime.ports import Clock, Disk, KeyValueStore, StoreBusy, StoreOptions
 from restate_node.runtime.scrubbing import scrub
 from restate_node.types.data_format import Feature, UnsupportedFormat, objection
@@ -60,7 +60,7 @@ def store_path(partition: PartitionId) -> str:
     return f"{DIRECTORY}/{partition}"
 
 
-class Summaries:
+class SummaryReader:
     """An IndexReader of the same rows, in which large results of invocations are empty."""
 
     def __init__(self, rows: BufferedRows) -> None:
@@ -101,12 +101,12 @@ class PartitionStore:
         self._store = store
         self._partition = partition
         self._rows = BufferedRows(store)
-        self._states = SmallRanges(self._rows, STATE_BYTES_MAX, cache_bytes * 3 // 4)
-        self._inboxes = SmallRanges(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
+        self._states = PrefixCache(self._rows, STATE_BYTES_MAX, cache_bytes * 3 // 4)
+        self._inboxes = PrefixCache(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
         """One range with all inboxes, so that it also knows of objects that were never used."""
         self.damage = self._rows.damage
         """Set when a read meets damage. The processor then replaces the store."""
-        self.summaries = Summaries(self._rows)
+        self.summaries = SummaryReader(self._rows)
         """For lists."""
         self.commit_listeners: list[Callable[[Transaction], None]] = []
         """Called after each commit, for readers that copy rows over several turns of the loop."""
@@ -177,7 +177,7 @@ class PartitionStore:
         rows = self._rows.scan(start, end, rows_max=rows_max)
         return [(key, self._whole(key, row) if is_split(key, row) else row) for key, row in rows]
 
-    def small_state(self, prefix: bytes) -> SmallRange | None:
+    def small_state(self, prefix: bytes) -> CachedPrefix | None:
         """The state of the object with this prefix, until the next commit. None if it is large."""
         return self._states.find(prefix)
 

@@ -27,28 +27,28 @@ from restate_node.protocol.log.durability import TrimQueue
 from restate_node.protocol.partition.effects import OF_EACH_CALL, DurabilityAdvanced, Effect
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.store_sources import is_sound
-from restate_node.roles.worker.comparison.comparer import Comparer
-from restate_node.roles.worker.comparison.copies import RowCopies
+from restate_node.roles.worker.comparison.checkpoints import RowCheckpoints
+from restate_node.roles.worker.comparison.consistency_checker import ConsistencyChecker
 from restate_node.roles.worker.context import WorkerContext
-from restate_node.roles.worker.leader.election import LeaderDuty
-from restate_node.roles.worker.leader.log_trimmer import LedPartition
-from restate_node.roles.worker.leader.work import LeaderWork
+from restate_node.roles.worker.leader.election import LeaderElector
+from restate_node.roles.worker.leader.log_trimmer import LeaderPartition
+from restate_node.roles.worker.leader.services import LeaderServices
 from restate_node.roles.worker.replica.bootstrap import Bootstrap
 from restate_node.roles.worker.replica.errors import (
-    CannotProceed,
-    DamagedStore,
-    GapNotBridged,
-    RebuildOrder,
+    CorruptPartitionStore,
+    ProcessorBlocked,
+    RebuildRequested,
     RecordNotApplied,
     StoreAheadOfLog,
     TrimGapEncountered,
+    UnrecoverableTrimGap,
     obstacle_of,
 )
-from restate_node.roles.worker.replica.index_building import complete_index
+from restate_node.roles.worker.replica.index_backfill import complete_index
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.replica.replay import Replay
-from restate_node.roles.worker.snapshots.peers import PeerStores
-from restate_node.roles.worker.snapshots.taking import SNAPSHOT_FAILURES, PartitionSnapshots
+from restate_node.roles.worker.replica.replay import LogApplier
+from restate_node.roles.worker.snapshots.checkpoint_client import CheckpointClient
+from restate_node.roles.worker.snapshots.snapshotter import SNAPSHOT_FAILURES, Snapshotter
 from restate_node.runtime.ports import StoreCorrupted, StoreError, StoreFull
 from restate_node.runtime.tasks import task_group
 from restate_node.runtime.waiters import wait_at_most
@@ -90,7 +90,7 @@ DETAILED_MODES: Final = {
 }
 
 
-class ProcessorLife:
+class ProcessorIncarnation:
     """One opened store and the tasks that use it."""
 
     def __init__(
@@ -103,10 +103,10 @@ class ProcessorLife:
     ) -> None:
         self.store = store
         self._context = context
-        self.duty = LeaderDuty(partition, store, context, asked_to_lead)
-        self.copies = RowCopies(store, context)
-        self.comparer = Comparer(store, context, self.duty, self.copies, replicas)
-        self.replay = Replay(
+        self.duty = LeaderElector(partition, store, context, asked_to_lead)
+        self.copies = RowCheckpoints(store, context)
+        self.comparer = ConsistencyChecker(store, context, self.duty, self.copies, replicas)
+        self.replay = LogApplier(
             partition, store, context, self._applied, self._is_leader, self.copies.make
         )
         self.trims = TrimQueue()
@@ -114,9 +114,9 @@ class ProcessorLife:
         if recorded is not None:
             self.trims.note(recorded.lsn, recorded.unix_ms)
         repository = context.snapshots
-        self.snapshots: PartitionSnapshots | None = None
+        self.snapshots: Snapshotter | None = None
         if repository is not None:
-            self.snapshots = PartitionSnapshots(partition, store, context, repository, replicas)
+            self.snapshots = Snapshotter(partition, store, context, repository, replicas)
 
     @property
     def differs_at_lsn(self) -> Lsn | None:
@@ -125,7 +125,7 @@ class ProcessorLife:
         return None if last is None or last.is_equal else last.lsn
 
     async def run(
-        self, caught_up: Callable[[], Awaitable[None]], orders: Watch[RebuildOrder | None]
+        self, caught_up: Callable[[], Awaitable[None]], orders: Watch[RebuildRequested | None]
     ) -> None:
         """Run until cancelled or a task fails. Raises the failures in an ExceptionGroup."""
         try:
@@ -178,7 +178,7 @@ class ProcessorLife:
         return is_active and self._is_leader() and self.differs_at_lsn is None
 
 
-async def _end_for_rebuild(orders: Watch[RebuildOrder | None]) -> None:
+async def _end_for_rebuild(orders: Watch[RebuildRequested | None]) -> None:
     order = await orders.until(lambda order: order is not None)
     assert order is not None
     raise order
@@ -194,23 +194,23 @@ class PartitionProcessor:
         self._context = context
         self._asked_to_lead = asyncio.Event()
         self._planned_mode = RunMode.FOLLOWER
-        self._life: ProcessorLife | None = None
+        self._life: ProcessorIncarnation | None = None
         self._failures = 0
-        self._order: Watch[RebuildOrder | None] = Watch(None)
+        self._order: Watch[RebuildRequested | None] = Watch(None)
         """From when an operator gives it until it was carried out."""
         self._problem: str | None = None
         """Why the last life ended, unless an immediate retry may help."""
         self.obstacle = Obstacle.OTHER
         """The kind of that problem."""
-        self._peers: PeerStores | None = None
+        self._peers: CheckpointClient | None = None
         if context.fabric is not None:
-            self._peers = PeerStores(
+            self._peers = CheckpointClient(
                 partition.id, context.fabric, context.disk, lambda: self.replicas - {context.me.id}
             )
         self._bootstrap = Bootstrap(partition, context, self._peers)
 
     @property
-    def life(self) -> ProcessorLife | None:
+    def life(self) -> ProcessorIncarnation | None:
         """For reading; None between two lives."""
         return self._life
 
@@ -227,7 +227,7 @@ class PartitionProcessor:
         return self._life.store
 
     @property
-    def copies(self) -> RowCopies:
+    def copies(self) -> RowCheckpoints:
         """The copies of rows for the leader's comparison. Raises RpcFailure."""
         return self._caught_up_life().copies
 
@@ -235,12 +235,12 @@ class PartitionProcessor:
         """Compare the replicas on request. Raises RpcFailure."""
         return await self._caught_up_life().comparer.compare()
 
-    async def rebuild(self, source: PlainNodeId | None) -> RebuildOrder:
+    async def rebuild(self, source: PlainNodeId | None) -> RebuildRequested:
         """Begin to replace the store, or return the same order if it is still running. Raises
         RpcFailure, and then changes nothing.
         """
         is_disputed = self._life is not None and self._life.differs_at_lsn is not None
-        order = RebuildOrder(source, is_disputed=is_disputed)
+        order = RebuildRequested(source, is_disputed=is_disputed)
         if self._order.value is None and not await self._bootstrap.has_source(order):
             raise RpcFailure(RpcCode.FORBIDDEN, order.without_source)
         order = self._order.value or order
@@ -249,7 +249,7 @@ class PartitionProcessor:
         self._order.set(order)
         return order
 
-    def _caught_up_life(self) -> ProcessorLife:
+    def _caught_up_life(self) -> ProcessorIncarnation:
         if self._life is None or not self._life.replay.has_caught_up.is_set():
             raise RpcFailure(RpcCode.NOT_READY, "its replica has not caught up")
         return self._life
@@ -265,20 +265,20 @@ class PartitionProcessor:
             self._asked_to_lead.set()
 
     @property
-    def work(self) -> LeaderWork:
+    def work(self) -> LeaderServices:
         """The leader's work. Raises RpcFailure while this processor does not lead."""
         if self._life is None:
             text = f"partition {self._partition.id} does not run here now"
             raise RpcFailure(RpcCode.NOT_READY, text)
         return self._life.duty.work
 
-    def led(self) -> LedPartition | None:
+    def led(self) -> LeaderPartition | None:
         """What the trimmer of logs needs, if this node leads the partition and may trim it."""
         life = self._life
         if life is None or not life.duty.leadership.is_leader or life.differs_at_lsn is not None:
             return None
         recorded = tables.read_durable_point(life.store, self._partition.id)
-        return LedPartition(
+        return LeaderPartition(
             self._partition,
             None if life.snapshots is None else life.snapshots.archived,
             life.store.durable,
@@ -321,13 +321,13 @@ class PartitionProcessor:
                 if isinstance(cause, UnsupportedFormat):
                     self._context.tasks.request_shutdown(str(cause), cause)
                     return
-                if not isinstance(cause, RebuildOrder):
+                if not isinstance(cause, RebuildRequested):
                     await wait_at_most(self._pause_after(cause), self._order.until(bool))
 
     async def _live(self) -> None:
         store = await self._open()
         try:
-            self._life = ProcessorLife(
+            self._life = ProcessorIncarnation(
                 self._partition, store, self._context, self._asked_to_lead, lambda: self.replicas
             )
             await self._life.run(self._bootstrap.caught_up, self._order)
@@ -386,12 +386,12 @@ class PartitionProcessor:
     def _pause_after(self, cause: BaseException) -> float:
         """Remember and log why a life has ended. Returns the pause before the next one."""
         if isinstance(cause, StoreCorrupted):
-            return self._pause_before_rebuild(DamagedStore(cause), str(cause))
+            return self._pause_before_rebuild(CorruptPartitionStore(cause), str(cause))
         if isinstance(cause, StoreAheadOfLog):
             return self._pause_before_rebuild(cause, "it is ahead of its log")
         if isinstance(cause, TrimGapEncountered):
             cause = self._bootstrap.explain(cause)
-        parked, is_full = isinstance(cause, CannotProceed), isinstance(cause, StoreFull)
+        parked, is_full = isinstance(cause, ProcessorBlocked), isinstance(cause, StoreFull)
         first = PARKED_PAUSE_S if parked else RESTART_PAUSE_S
         pause = self._pause(first, FULL_PAUSE_MAX_S if is_full else PAUSE_MAX_S, self._failures)
         self._failures += 1
@@ -402,7 +402,7 @@ class PartitionProcessor:
         log = logger.bind(partition=self._partition.id, retry_in_s=pause)
         if is_full and self._failures > 1:
             log.debug("processor paused", reason=str(cause))
-        elif isinstance(cause, GapNotBridged):
+        elif isinstance(cause, UnrecoverableTrimGap):
             log.warning(str(cause), advice=cause.advice)
             self._problem = f"{cause} To go on, {cause.advice}"
         elif isinstance(cause, TrimGapEncountered) and self._bootstrap.is_empty:
@@ -416,7 +416,9 @@ class PartitionProcessor:
             log.error("processor failed", exc_info=cause)
         return pause
 
-    def _pause_before_rebuild(self, defect: DamagedStore | StoreAheadOfLog, reason: str) -> float:
+    def _pause_before_rebuild(
+        self, defect: CorruptPartitionStore | StoreAheadOfLog, reason: str
+    ) -> float:
         """The pauses grow with each rebuild, because all sources may have the same damage."""
         self._bootstrap.condemn(defect)
         self._problem, self.obstacle = f"its store is being rebuilt: {reason}", Obstacle.DAMAGE

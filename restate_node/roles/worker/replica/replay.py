@@ -61,7 +61,7 @@ GOLDEN_RATIO: Final = 1.618034
 FIND_TAIL_PAUSE_S: Final = 0.5
 
 
-class Replay:
+class LogApplier:
     """Reads the log during one life of a processor."""
 
     def __init__(
@@ -85,7 +85,9 @@ class Replay:
         self._now_s = context.clock.monotonic
         self._summaries = context.services.meters.summaries
         self._format: int = Format.FIRST
-        """The highest of the records so far. A transaction is dropped only with its `Replay`."""
+        """The highest of the records so far. A transaction is dropped only with its
+        `LogApplier`.
+        """
         self._began_at = store.applied
         self._reader = context.log.reader(partition.log_id, Lsn(store.applied + 1))
         self._flush_early = asyncio.Event()
@@ -117,7 +119,9 @@ class Replay:
     # ------------------------------------------------------------ applying
 
     async def run(self) -> None:
-        """Apply records until cancelled between transactions. Raises CannotProceed, StoreError."""
+        """Apply records until cancelled between transactions. Raises ProcessorBlocked,
+        StoreError.
+        """
         while True:
             for delivery in await self._reader.next(READ_BYTES_MAX):
                 if not isinstance(delivery, RecordRun):

@@ -20,10 +20,10 @@ import structlog
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.protocol.store_cleanup import has_moved_away, is_redundant
-from restate_node.roles.worker.context import Neighbours, WorkerContext
+from restate_node.roles.worker.context import PeerClient, WorkerContext
 from restate_node.roles.worker.replica.bootstrap import DAMAGED
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
-from restate_node.roles.worker.snapshots.taking import DOWNLOADS
+from restate_node.roles.worker.snapshots.snapshotter import DOWNLOADS
 from restate_node.runtime.ports import StoreCorrupted, StoreError
 from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.ids import PartitionId, PlainNodeId
@@ -52,7 +52,7 @@ class StoreCleanup:
         """Call it when a processor starts: it revokes a deletion that is being decided."""
         self._applied.pop(partition, None)
 
-    async def run(self, neighbours: Neighbours) -> None:
+    async def run(self, neighbours: PeerClient) -> None:
         """Delete stores until cancelled."""
         context = self._context
         while True:
@@ -63,7 +63,7 @@ class StoreCleanup:
                 except (MetadataError, CodecError, RpcFailure, StoreError) as error:
                     logger.debug("unused store kept", partition=partition, reason=str(error))
 
-    async def _check(self, partition: PartitionId, neighbours: Neighbours) -> None:
+    async def _check(self, partition: PartitionId, neighbours: PeerClient) -> None:
         context = self._context
         if partition in self._running or not context.disk.exists(store_path(partition)):
             return
@@ -113,7 +113,7 @@ class StoreCleanup:
 
 
 async def _status(
-    neighbours: Neighbours, node: PlainNodeId, partition: PartitionId
+    neighbours: PeerClient, node: PlainNodeId, partition: PartitionId
 ) -> ProcessorStatus | None:
     state = await neighbours.ask(node)
     return next((status for status in state.processors if status.partition == partition), None)

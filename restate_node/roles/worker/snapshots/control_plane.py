@@ -19,11 +19,11 @@ from collections.abc import AsyncIterator, Generator
 from contextlib import contextmanager
 from typing import Final
 
-from restate_node.roles.worker.reporting import with_progress
+from restate_node.roles.worker.progress_reporting import with_progress
 from restate_node.roles.worker.snapshots.errors import SnapshotError
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.roles.worker.snapshots.results import ListedSnapshot
-from restate_node.roles.worker.snapshots.transfer import Nowhere
+from restate_node.roles.worker.snapshots.transfer import NullTarget
 from restate_node.runtime.ports import ObjectStoreError
 from restate_node.runtime.tasks import TaskCenter
 from restate_node.types.archives.snapshots import SnapshotId
@@ -56,7 +56,7 @@ class SnapshotsSvc:
         repository, partition = self._present(), PartitionId(request.partition_id)
         with as_status(StatusCode.INVALID_ARGUMENT, ValueError):
             snapshot = SnapshotId.parse(request.snapshot_id)
-        target = Nowhere()
+        target = NullTarget()
 
         async def verify() -> messages.VerifySnapshotResponse:
             with _repository_errors():

@@ -53,7 +53,7 @@ from restate_node.roles.worker.snapshots.results import (
     PublishedSnapshot,
 )
 from restate_node.roles.worker.snapshots.transfer import (
-    Nowhere,
+    NullTarget,
     SnapshotSource,
     SnapshotTarget,
     fetch_files,
@@ -133,7 +133,7 @@ class _StoredLatest:
 
 
 @dataclass(slots=True)
-class _Uploaded:
+class _UploadedSnapshot:
     """A complete snapshot that waits for its place in `latest.json`."""
 
     owner: SnapshotOwner
@@ -163,7 +163,7 @@ class SnapshotRepository:
         self._clock = clock
         self._rng = rng
         self._tasks = tasks
-        self._in_doubt: dict[PartitionId, _Uploaded] = {}
+        self._in_doubt: dict[PartitionId, _UploadedSnapshot] = {}
         self._incomplete: dict[PartitionId, RetainedSnapshot] = {}
         """See `check_newest`."""
         self._undeleted: dict[tuple[PartitionId, str], str] = {}
@@ -233,7 +233,7 @@ class SnapshotRepository:
             log_id=log_id,
         )
         uploaded = await self._upload(owner, snapshot, key_range, written, source)
-        return await self._announce(_Uploaded(owner, snapshot, uploaded))
+        return await self._announce(_UploadedSnapshot(owner, snapshot, uploaded))
 
     async def download(
         self, partition: PartitionId, target: SnapshotTarget, *, at_least: Lsn | None = None
@@ -264,7 +264,7 @@ class SnapshotRepository:
         return tuple([await self._listed(partition, known) for known in retained])
 
     async def verify(
-        self, partition: PartitionId, snapshot: SnapshotId, target: Nowhere
+        self, partition: PartitionId, snapshot: SnapshotId, target: NullTarget
     ) -> ListedSnapshot | None:
         """Read every byte of a snapshot; `problem` is None if it is good. Returns None if the
         snapshot is not retained (any more): its files may be being deleted.
@@ -318,7 +318,7 @@ class SnapshotRepository:
             await self._announce(uploaded)
         self._in_doubt.pop(partition, None)
 
-    async def _announce(self, uploaded: _Uploaded) -> PublishedSnapshot:
+    async def _announce(self, uploaded: _UploadedSnapshot) -> PublishedSnapshot:
         """Add the snapshot to `latest.json`. After a failure, delete it if that is safe."""
         partition = uploaded.owner.partition_id
         try:
@@ -330,7 +330,7 @@ class SnapshotRepository:
                 self._prune_later(partition, (uploaded.snapshot,))
             raise
 
-    async def _race(self, uploaded: _Uploaded) -> PublishedSnapshot:
+    async def _race(self, uploaded: _UploadedSnapshot) -> PublishedSnapshot:
         """Replace `latest.json` until it names the snapshot, or one that is as new."""
         owner, snapshot, partition = uploaded.owner, uploaded.snapshot, uploaded.owner.partition_id
         failures: list[ObjectStoreError] = []

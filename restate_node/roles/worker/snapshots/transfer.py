@@ -93,7 +93,7 @@ class ContentDigest:
         return self._sha256.hexdigest()
 
 
-class _TooLong(Exception):
+class _SizeExceeded(Exception):
     """The file is longer than its size in the manifest."""
 
 
@@ -143,7 +143,7 @@ async def fetch_files(
     return tuple(sorted(problems))
 
 
-class _Count:
+class _ByteCounter:
     """Counts the bytes of one file, on the thread that transfers its pieces."""
 
     __slots__ = ("size_bytes",)
@@ -155,11 +155,11 @@ class _Count:
         self.size_bytes += len(piece)
 
 
-class Nowhere:
+class NullTarget:
     """The target of a verification: reads everything, keeps nothing but the count."""
 
     def __init__(self) -> None:
-        self._files: list[_Count] = []
+        self._files: list[_ByteCounter] = []
 
     @property
     def read_bytes(self) -> int:
@@ -168,7 +168,7 @@ class Nowhere:
 
     async def write(self, name: str, fill: Fill) -> None:
         # One counter for each file: threads that share a counter would lose updates.
-        file = _Count()
+        file = _ByteCounter()
         self._files.append(file)
         await fill(file.add)
 
@@ -222,12 +222,12 @@ async def _receive(
         def take(piece: Piece) -> None:
             digest.add(piece)
             if digest.size_bytes > file.size_bytes:
-                raise _TooLong  # do not fill the disk with it
+                raise _SizeExceeded  # do not fill the disk with it
             write(piece)
 
         await objects.download(key, take)
 
-    with suppress(_TooLong):
+    with suppress(_SizeExceeded):
         await target.write(file.name, fill)
 
 

@@ -15,8 +15,11 @@ from restate_node.protocol.controller.cluster_view import (
     ProcessorReport,
 )
 from restate_node.protocol.log.reasons import log_alternatives, log_inputs
-from restate_node.roles.admin.controller.why import partition_alternatives, partition_inputs
-from restate_node.roles.admin.grpc.operator_service import OperatorHandlers, OperatorSources
+from restate_node.roles.admin.controller.decision_log import (
+    partition_alternatives,
+    partition_inputs,
+)
+from restate_node.roles.admin.grpc.operator_service import OperatorContext, OperatorHandlers
 from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.cluster.metadata_kv import VersionedValue
@@ -84,7 +87,7 @@ class Bench:
         self.cache.install(MetadataKind.NODES_CONFIGURATION, THREE)
         self.cache.install(MetadataKind.LOGS, logs)
         self.cache.install(MetadataKind.PARTITION_TABLE, table)
-        sources = OperatorSources(
+        sources = OperatorContext(
             alive=lambda: ALIVE,
             log_events=lambda log: [EVENT] if log == 0 else [],
             partition_events=lambda partition: [EVENT] if partition == 0 else [],

@@ -17,9 +17,9 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.roles.admin.flow_control import FlowControl
 from restate_node.roles.admin.invocation_control import ControlRequest, PinnedService
 from restate_node.roles.admin.registry import SchemaRegistry
-from restate_node.roles.admin.rest.application import AdminApplication, AdminSources
-from restate_node.roles.admin.rest.cluster import About
-from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.rest.application import AdminApplication, AdminContext
+from restate_node.roles.admin.rest.cluster import ServerInfo
+from restate_node.roles.admin.rest.csrf import OriginPolicy
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.services import (
     EndpointAddress,
@@ -216,8 +216,8 @@ class Bench:
         )
         no_partitions = cast(PartitionClient, None)
         self.application = AdminApplication(
-            AdminSources(
-                about=About("1.7.12", "1.2.3", lambda: "http://ingress:8080/"),
+            AdminContext(
+                about=ServerInfo("1.7.12", "1.2.3", lambda: "http://ingress:8080/"),
                 defaults=Watch(HandlerDefaults()),
                 gate=Authenticator("admin", StoppedClock(), Meters(), is_for_page=True),
                 nodes=self.cache.nodes,
@@ -226,7 +226,7 @@ class Bench:
                 patcher=self.patches,
                 controls=self.controls,
                 no_room=lambda: self.no_room,
-                page_rule=PageRule(()),
+                page_rule=OriginPolicy(()),
                 flow=FlowControl(RuleStore(self.store), self.cache, no_partitions, StoppedClock()),
                 query=no_rows,
             )

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
-from restate_node.roles.admin.rest.exchange import BODY_BYTES_MAX
+from restate_node.roles.admin.rest.json_bodies import BODY_BYTES_MAX
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.nodes import MetadataServerState
 from tests.roles.admin.admin_world import member, members

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.roles.admin.rest.web_pages import PageRule
+from restate_node.roles.admin.rest.csrf import OriginPolicy
 
-RULE = PageRule(["Admin.Example.com", "restate.example.org"])
+RULE = OriginPolicy(["Admin.Example.com", "restate.example.org"])
 
 
 @pytest.mark.parametrize(

@@ -11,16 +11,16 @@ from typing import Any
 
 from restate_node.protocol.memory_quotas import QUERY_BYTES_USUAL
 from restate_node.roles.admin.sql.engine import QueryEngine, QueryResources
-from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.query_process import (
     QUERY_PROGRAM,
     QUERY_VARIABLES,
     QueryProcesses,
 )
 from restate_node.roles.admin.sql.query_run import QueryLimits
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import (
-    KnownRows,
-    Missing,
+    InMemoryScan,
+    MissingNode,
     OnlyByKey,
     Restriction,
     RowScan,
@@ -75,13 +75,13 @@ class CapturedRows:
         if restriction.reading is not Reading.BY_KEY:
             raise OnlyByKey
         self.asked.append((table.name, restriction))
-        return KnownRows(captured_rows(table))
+        return InMemoryScan(captured_rows(table))
 
 
 class Portions:
     """A source, and its only scan, that returns these portions of rows, then optionally fails."""
 
-    missing: Sequence[Missing] = ()
+    missing: Sequence[MissingNode] = ()
     is_narrow = False
 
     def __init__(self, *portions: list[list[Any]], failure: str | None = None) -> None:

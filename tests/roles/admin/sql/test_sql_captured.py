@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from restate_node.roles.admin.sql.arrow import pa
-from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from tests.roles.admin.sql.sql_world import (
     CAPTURED_QUERIES,
     CAPTURED_ROWS,

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
-from restate_node.roles.admin.sql.cluster_catalog import ClusterRows, ClusterSources
+from restate_node.roles.admin.sql.cluster_catalog import ClusterContext, ClusterRows
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.query_service import QueryService
-from restate_node.roles.admin.sql.sources import UNRESTRICTED, Missing, RowScan, RowsUnavailable
+from restate_node.roles.admin.sql.sources import UNRESTRICTED, MissingNode, RowScan, RowsUnavailable
 from restate_node.roles.admin.sql.user_catalog import UserRows
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.types import cluster_tables as tables
@@ -196,7 +196,7 @@ class Operated:
         clock = self.world.clock
         collector = ClusterStateCollector(host.cache, self.liveness, host.fabric, clock, 1500)
         collector.start(host.tasks)
-        sources = ClusterSources(host.cache, self.liveness, collector, self.store, host.fabric)
+        sources = ClusterContext(host.cache, self.liveness, collector, self.store, host.fabric)
         self.rows = ClusterRows(sources)
 
     def report(self, node: int) -> Callable[[Peer, GetNodeState], Awaitable[NodeState]]:
@@ -347,7 +347,7 @@ async def test_missing_nodes_are_named_before_the_end() -> None:
     row = tables.NODES.row({"name": "node-1"})
     for portions, limit in (([[row]], ""), ([], ""), ([[row]] * 9, " limit 1")):
         source = Portions(*portions)
-        source.missing = [Missing("N2", "no answer")]
+        source.missing = [MissingNode("N2", "no answer")]
         service = QueryService(operators_engine(source))
         request = messages.QueryRequest(query=f"select name from nodes{limit}")
         *pieces, warning, last = [response async for response in service.query(request)]

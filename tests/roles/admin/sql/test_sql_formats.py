@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.roles.admin.sql.forms import ResultFormat
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.types.introspection import STATE
 from tests.roles.admin.sql.sql_world import CapturedRows, Portions, engine_of, whole
 

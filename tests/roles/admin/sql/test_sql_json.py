@@ -9,8 +9,8 @@ import pyarrow as pa
 import pytest
 
 from restate_node.roles.admin.sql.errors import QueryRefused
-from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.json_calls import json_query
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.types.introspection import STATE
 from tests.roles.admin.sql.sql_world import Portions, engine_of, rows_of, whole
 

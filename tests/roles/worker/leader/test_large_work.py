@@ -12,15 +12,15 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from restate_node.roles.worker import surge_pace
+from restate_node.roles.worker import burst_throttle
+from restate_node.roles.worker.burst_throttle import CALL_UNITS, SMALL_UNITS, BurstBudget
 from restate_node.roles.worker.invoker.attempt import NEAR_CALLS_MAX, REPORT_ENTRIES_MAX
-from restate_node.roles.worker.invoker.context import Services
+from restate_node.roles.worker.invoker.context import InvokerServices
 from restate_node.roles.worker.invoker.run import UNSTORED_ENTRIES_MAX, UNSTORED_REPORTS_MAX
-from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, Slots
-from restate_node.roles.worker.leader.timers import ROWS_MAX, Timers
-from restate_node.roles.worker.leader.work import UNAPPLIED_RECORDS_MAX
+from restate_node.roles.worker.invoker.slots import PACED_ABOVE_RUNS, STARTS_PER_TURN_MAX, SlotPool
+from restate_node.roles.worker.leader.services import UNAPPLIED_RECORDS_MAX
+from restate_node.roles.worker.leader.timers import ROWS_MAX, TimerService
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.roles.worker.surge_pace import CALL_UNITS, SMALL_UNITS, Portions
 from restate_node.runtime.ports import StoreBusy
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.runtime.watch import Watch
@@ -110,10 +110,10 @@ async def answer(_: Conversation) -> bytes:
 
 def keep_the_loop_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     """So a portion has the smallest size, and ends only when it is applied."""
-    monkeypatch.setattr(surge_pace, "LARGE_UNITS", SMALL_UNITS)
-    monkeypatch.setattr(surge_pace, "BUSY_S_MIN", 0.0)
-    monkeypatch.setattr(surge_pace, "PORTION_S_MAX", 3600.0)
-    monkeypatch.setattr(surge_pace, "OVER_AFTER_S", 5.0)
+    monkeypatch.setattr(burst_throttle, "LARGE_UNITS", SMALL_UNITS)
+    monkeypatch.setattr(burst_throttle, "BUSY_S_MIN", 0.0)
+    monkeypatch.setattr(burst_throttle, "PORTION_S_MAX", 3600.0)
+    monkeypatch.setattr(burst_throttle, "OVER_AFTER_S", 5.0)
 
 
 def commands(world: World) -> list[object]:
@@ -210,7 +210,7 @@ def test_a_handler_that_waits_for_each_call_never_waits_for_a_portion(
         assert now_ms(world) - began_ms < 60_000
 
     keep_the_loop_busy(monkeypatch)
-    monkeypatch.setattr(surge_pace, "POLL_S", 60.0)
+    monkeypatch.setattr(burst_throttle, "POLL_S", 60.0)
     run(main)
 
 
@@ -218,7 +218,7 @@ def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch)
     """Goal: portions stay small beside clients, and timers fire as fast as they are set. How:
     one delayed call, while a surge waits.
     """
-    portions, added = Portions(), list[int]()
+    portions, added = BurstBudget(), list[int]()
 
     async def main(world: World) -> None:
         play = Playground(world, {"A/answer": answer})
@@ -231,7 +231,9 @@ def test_requests_and_new_timers_reach_the_pace(monkeypatch: pytest.MonkeyPatch)
         assert added == [CALL_UNITS]
 
     monkeypatch.setattr(portions.of_timers, "add", added.append)
-    monkeypatch.setattr(worker_world, "Services", partial(Services, portions=portions))
+    monkeypatch.setattr(
+        worker_world, "InvokerServices", partial(InvokerServices, portions=portions)
+    )
     run(main)
 
 
@@ -243,8 +245,8 @@ def test_a_new_timer_makes_room_for_its_kind(kind: TimerKind, units: int) -> Non
     """Goal: schedules with the same moment stay in small portions, though each step sets a timer.
     How: a table.
     """
-    pace = Portions().of_timers
-    Timers(Mock(), Mock(), Mock(), Mock(), Watch(False), pace).set(0, kind)
+    pace = BurstBudget().of_timers
+    TimerService(Mock(), Mock(), Mock(), Mock(), Watch(False), pace).set(0, kind)
     assert pace.units == units
 
 
@@ -252,7 +254,7 @@ async def test_a_backlog_begins_over_many_turns() -> None:
     """Goal: a turn of the loop stays short, and another service does not wait for the backlog.
     How: count the runs that have begun after each turn.
     """
-    slots, begun = Slots(24_000, 24_000, Watch(Schema(Version(0)))), Counter[str]()
+    slots, begun = SlotPool(24_000, 24_000, Watch(Schema(Version(0)))), Counter[str]()
 
     def backlog_of(size: int) -> Callable[[str], None]:
         def start(service: str) -> None:

@@ -13,11 +13,10 @@ from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
 from restate_node.protocol.partition.rows.tables import Mutation
 from restate_node.roles.admin.sql.partition_scans import open_scan
-from restate_node.roles.admin.sql.sources import KnownRows, Restriction, RowScan
+from restate_node.roles.admin.sql.sources import InMemoryScan, Restriction, RowScan
 from restate_node.roles.worker.queries.introspection import read_rows
 from restate_node.roles.worker.queries.invocation_lists import read_bound
-from restate_node.roles.worker.queries.invocation_rows import Tables as Store
-from restate_node.roles.worker.queries.invocation_rows import View
+from restate_node.roles.worker.queries.invocation_rows import PartitionView, QueryTables
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.types.execution.invocations import (
     Failure,
@@ -86,11 +85,13 @@ def some_record(rng: Random) -> InvocationRecord:
     return record.with_(completed_at_ms=times[0] + rng.randrange(-1, 8))  # a clock was set back
 
 
-def view_of(store: Store, index: InvocationIndex, rng: Random, uuid: int = 1) -> View:
+def view_of(
+    store: QueryTables, index: InvocationIndex, rng: Random, uuid: int = 1
+) -> PartitionView:
     """A view with runs of random invocations, some of which are no longer invoked."""
     ids = [raw_id(n, uuid) for n in range(30) if rng.random() < 0.3]
     runs = Runs([Run(invocation, rng) for invocation in ids])
-    return View(store, index, cast("Any", runs), cast("Any", None))
+    return PartitionView(store, index, cast("Any", runs), cast("Any", None))
 
 
 class Tables(Rows):
@@ -127,7 +128,7 @@ class Leaders:
 
     def open(self, table: SqlTable, restriction: Restriction) -> RowScan:
         if table.source is not Source.PARTITIONS:
-            return KnownRows([])
+            return InMemoryScan([])
         partitions, memory = PartitionTable.equal_ranges(3), MemoryBudget(0).share()
         return open_scan(self.page, table, restriction, partitions, memory, self.bounds)
 

@@ -19,7 +19,7 @@ from restate_node.protocol.partition.rows.invocation_table import (
 )
 from restate_node.protocol.partition.rows.tables import Mutation, write_applied
 from restate_node.roles.worker.queries.introspection import read_rows
-from restate_node.roles.worker.queries.invocation_rows import View
+from restate_node.roles.worker.queries.invocation_rows import PartitionView
 from restate_node.roles.worker.replica.partition_store import FAMILY, PartitionStore, store_path
 from restate_node.runtime.ports import Disk, StoreOptions
 from restate_node.runtime.simulated.disk import SimDisk
@@ -55,7 +55,7 @@ def rows_of(invocation: RawInvocationId, record: InvocationRecord | None) -> lis
     return [write_invocation(invocation, record), write_running(invocation, is_invoked)]
 
 
-def read(view: View, request: ReadRows) -> list[list[Any]]:
+def read(view: PartitionView, request: ReadRows) -> list[list[Any]]:
     """Read the rows of all pages."""
     rows: list[list[Any]] = []
     after: bytes | None = b""
@@ -66,7 +66,7 @@ def read(view: View, request: ReadRows) -> list[list[Any]]:
     return rows
 
 
-def check(view: View, rng: Random) -> None:
+def check(view: PartitionView, rng: Random) -> None:
     """Assert that the index agrees with the rows."""
     for name, table in LISTED_TABLES.items():
         at = {column: table.names.index(column) for column in ("id", "status")}
@@ -89,7 +89,7 @@ def check(view: View, rng: Random) -> None:
         check_counts(view, name, stored, rng)
 
 
-def check_counts(view: View, name: str, stored: list[list[Any]], rng: Random) -> None:
+def check_counts(view: PartitionView, name: str, stored: list[list[Any]], rng: Random) -> None:
     names = LISTED_TABLES[name].names
     columns = tuple(sorted(c for c in COUNTED_COLUMNS if rng.random() < 0.6))
     by_columns = [names.index(column) for column in columns]

@@ -13,8 +13,8 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.roles.admin.sql.arrow import pa
 from restate_node.roles.admin.sql.arrow_tables import batch_of
 from restate_node.roles.admin.sql.engine import QueryEngine
-from restate_node.roles.admin.sql.forms import ResultFormat
 from restate_node.roles.admin.sql.planning.plans import VOLATILE_FUNCTIONS
+from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import UNRESTRICTED
 from restate_node.types.execution.invocations import Retention, raw_id
 from restate_node.types.introspection import LISTED_TABLES, SYS_INVOCATION_STATE

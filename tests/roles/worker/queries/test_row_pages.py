@@ -12,7 +12,7 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.journal_table import write_entry
 from restate_node.protocol.partition.rows.tables import StateOwner, write_state
 from restate_node.roles.worker.queries.introspection import EXAMINED_MAX, FIRST_SCAN_ROWS, read_rows
-from restate_node.roles.worker.queries.invocation_rows import View
+from restate_node.roles.worker.queries.invocation_rows import PartitionView
 from restate_node.types.execution.invocations import Caller, Failure, Origin, Retention, raw_id
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
 from restate_node.types.execution.targets import Target, TargetKind
@@ -35,8 +35,10 @@ class Idle:
         return None
 
 
-def view(tables: Tables) -> View:
-    return View(cast("Any", tables), cast("Any", None), cast("Any", Idle()), cast("Any", None))
+def view(tables: Tables) -> PartitionView:
+    return PartitionView(
+        cast("Any", tables), cast("Any", None), cast("Any", Idle()), cast("Any", None)
+    )
 
 
 def record(stage: Stage, target: Target = GREETER, **fields: Any) -> InvocationRecord:

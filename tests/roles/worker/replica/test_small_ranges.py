@@ -13,7 +13,7 @@ from restate_node.protocol.partition.rows.tables import (
     owner_prefix_in,
     successor,
 )
-from restate_node.roles.worker.replica.small_ranges import REFUSALS, SmallRanges
+from restate_node.roles.worker.replica.prefix_cache import REFUSALS, PrefixCache
 
 
 class Rows:
@@ -35,7 +35,7 @@ class Rows:
 def test_it_equals_the_store(seed: int) -> None:
     """Goal: never a stale row, never too much memory. How: a dictionary as the model."""
     rng, stored = Random(seed), Rows()
-    cache, found = SmallRanges(stored, 2000, 5000), 0
+    cache, found = PrefixCache(stored, 2000, 5000), 0
     for _ in range(2000):
         prefix = bytes([rng.randrange(8)])
         key = prefix + bytes([rng.randrange(12)])
@@ -54,7 +54,7 @@ def test_it_equals_the_store(seed: int) -> None:
 def test_only_a_first_use_scans() -> None:
     """Goal: known ranges cost no scan, and a large one is tried again. How: count the scans."""
     stored = Rows()
-    cache = SmallRanges(stored, 1000, 10_000)
+    cache = PrefixCache(stored, 1000, 10_000)
     assert cache.find(b"a") is cache.find(b"a") is not None and stored.scans == 1
     cache.changed(b"a", b"a1", bytes(1000))
     assert [cache.find(b"a") for _ in range(REFUSALS - 1)] == [None] * (REFUSALS - 1)

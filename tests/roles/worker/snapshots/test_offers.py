@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.roles.worker.snapshots.offers import Offer
+from restate_node.roles.worker.snapshots.checkpoint_server import ServedCheckpoint
 from restate_node.runtime.ports import FILE_PIECE_BYTES_MAX, StoreError
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.types.messages.checkpoints import CheckpointPiece
@@ -23,7 +23,7 @@ async def test_reading_ahead_changes_no_answer(tmp_path: Path, reads_ahead: int)
     (tmp_path / "offer").mkdir()
     (tmp_path / "offer/long").write_bytes(content)
     (tmp_path / "offer/empty").touch()
-    offer = Offer(RealDisk(tmp_path), "offer")
+    offer = ServedCheckpoint(RealDisk(tmp_path), "offer")
     offer.unread.extend(["long", "empty", "gone"])
     expected = [
         CheckpointPiece(content[:-1]),

@@ -14,7 +14,7 @@ from restate_node.roles.worker.snapshots.errors import (
     SnapshotTooOld,
 )
 from restate_node.roles.worker.snapshots.repository import PublishedSnapshot, RepositoryIdentity
-from restate_node.roles.worker.snapshots.transfer import Fill, Nowhere
+from restate_node.roles.worker.snapshots.transfer import Fill, NullTarget
 from restate_node.runtime.ports import (
     ObjectStoreDenied,
     ObjectStoreUnavailable,
@@ -61,7 +61,7 @@ def test_what_is_published_can_be_downloaded() -> None:
         downloaded = await nodes.node(2).download(P0, target, at_least=Lsn(7))
         assert target.contents == state(7).contents
         assert downloaded.metadata.key_range == KEYS and downloaded.passed_over == ()
-        snapshot, target = published.snapshot.snapshot_id, Nowhere()
+        snapshot, target = published.snapshot.snapshot_id, NullTarget()
         checked = await nodes.node(2).verify(P0, snapshot, target)
         assert checked is not None and checked.problem is None
         assert target.read_bytes == published.uploaded_bytes
@@ -221,7 +221,7 @@ def test_a_bad_newest_snapshot_is_passed_over(kind: str) -> None:
         assert [bad.snapshot for bad in downloaded.passed_over] == [newer]
         assert target.contents == state(10).contents
         for snapshot, good in ((newer, False), (older, True)):
-            checked = await repository.verify(P0, snapshot.snapshot_id, Nowhere())
+            checked = await repository.verify(P0, snapshot.snapshot_id, NullTarget())
             assert checked is not None and (checked.problem is None) is good
         with pytest.raises(SnapshotCorrupt):
             await repository.download(P0, target, at_least=Lsn(11))

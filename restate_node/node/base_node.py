@@ -1,0 +1,190 @@
+"""What a node has before it joins a cluster: its ports, the fabric, and the way to the metadata.
+
+`node.start` builds everything else on it, and `node.node` runs it.
+"""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+
+from restate_node.cluster.formation import ClusterFormation, StartingNode
+from restate_node.cluster.metadata_cache import MetadataCache
+from restate_node.cluster.metadata_client import MetadataClient, MetadataRejected
+from restate_node.cluster.metadata_sync import MetadataSync
+from restate_node.cluster.store_generations import StoreGenerations
+from restate_node.fabric.fabric import Fabric
+from restate_node.node import boot
+from restate_node.node.advertised_addresses import AdvertisedAddresses
+from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
+from restate_node.node.disk_space_monitor import DiskSpaceMonitor
+from restate_node.node.marker import read_marker
+from restate_node.node.ports import Ports
+from restate_node.node.reachability import ReachabilityChecker
+from restate_node.node.reloading.live_settings import LiveSettings
+from restate_node.protocol.cluster_format import CachedClusterFormat
+from restate_node.protocol.log.record_limit import RecordLimit
+from restate_node.protocol.memory_quotas import MemoryQuotas
+from restate_node.roles.admin.sql.engine import QueryResources
+from restate_node.roles.admin.sql.query_process import QueryProcesses
+from restate_node.roles.metadata_server.service import MetadataServer
+from restate_node.runtime.memory_budget import MemoryBudget
+from restate_node.runtime.tasks import TaskCenter
+from restate_node.runtime.watch import Watch
+from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
+from restate_node.types.cluster.cluster_secret import secret_of
+from restate_node.types.messages.metadata import MetadataServerPhase
+from restate_node.types.nodes import Role
+from restate_node.types.options.node import NodeOptions
+from restate_node.workers.pool import WorkerPool
+
+
+class BaseNode:
+    """The parts that exist from the first moment of a process to its last."""
+
+    def __init__(
+        self,
+        options: NodeOptions,
+        ports: Ports,
+        directory: str,
+        inferred: InferredOptions = NOTHING_INFERRED,
+    ) -> None:
+        """Lock the data directory, and check that it belongs to this node. Raises StoreError,
+        MarkerError. `directory` is its name in error messages.
+        """
+        self.options = options
+        """Those of the start. `live` has the options that may change."""
+        self.live = LiveSettings(options, ports.clock, ports.meters)
+        self.inferred = inferred
+        self.address = AdvertisedAddresses(options, inferred.automatic_addresses)
+        self.ports = ports
+        self.tasks = TaskCenter()
+        self.ready = Watch(False)
+        self.started_at = ports.clock.monotonic()
+        ports.disk.lock()
+        name = str(options.node_name)
+        marker = read_marker(ports.disk, options.cluster_name, name, directory)
+        self.generations = StoreGenerations(ports.disk)
+        self.disk_watch = DiskSpaceMonitor(ports.disk, ports.clock)
+        self.cache = MetadataCache(options.cluster_name)
+        if marker is not None and marker.cluster_fingerprint:
+            self.cache.bind_fingerprint(marker.cluster_fingerprint)
+        self._was_provisioned = marker is not None and marker.is_provisioned
+        self.shares = MemoryQuotas.of(ports.memory_bytes)
+        self.memory = MemoryBudget(self.shares.payloads)
+        pool = QueryProcesses(ports.start_query_process) if ports.start_query_process else None
+        self.queries = QueryResources(self.tasks, pool, self.shares.query, self.shares.queries_max)
+        self.cluster_format = CachedClusterFormat(lambda: self.cache.nodes.value)
+        self.record_limit = RecordLimit(
+            options.bifrost.record_size_limit_bytes, self.cluster_format
+        )
+        self.fabric = self._build_fabric()
+        self.client = MetadataClient(
+            self.fabric,
+            self.cache,
+            options.metadata_client.addresses,
+            options.metadata_client,
+            ports.clock,
+            ports.stream(),
+            ports.rng.getrandbits(63),
+        )
+        self.sync = MetadataSync(
+            self.cache,
+            self.fabric,
+            self._read_blob,
+            options.metadata_update_interval_ms / 1000,
+            options.metadata_fetch_from_peer_timeout_ms / 1000,
+            self.client.get_version,
+        )
+        self.workers = WorkerPool(ports.services, self.cache.schema, self.tasks, self._may_overflow)
+        """How this node reaches all services: those of connected workers, and those of the port."""
+        self.metadata_server = self._build_metadata_server()
+        self.forming = self._build_forming()
+        self.reachability = ReachabilityChecker(
+            options, self.address, self.fabric, self.cache, self.client, self.forming
+        )
+        self.leaving = AsyncExitStack()
+        """Tells other nodes to take over. Runs before the tasks stop, the newest part first."""
+        self.closing = AsyncExitStack()
+        """Closes stores and ports. Runs after the tasks have stopped, the newest part first."""
+        self._plan_stop()
+
+    def _may_overflow(self) -> bool:
+        return self.live.options.workers.overflow
+
+    def has_role(self, role: Role) -> bool:
+        return role in self.options.roles
+
+    @property
+    def uptime_s(self) -> int:
+        return int(self.ports.clock.monotonic() - self.started_at)
+
+    async def provision(self, wanted: ClusterConfiguration) -> bool:
+        """Create the cluster for an operator. Returns False if it exists already. Raises
+        MetadataError.
+        """
+        if self.metadata_server is None:
+            text = (
+                "this node has no metadata-server role: run `restatectl provision` at one that has"
+            )
+            raise MetadataRejected(text)
+        return await self.forming.found(wanted)
+
+    def belongs_to_cluster(self) -> bool | None:
+        """Whether this node or its data belongs to a cluster. None until the data is read."""
+        if self._was_provisioned or self.cache.me is not None:
+            return True
+        if self.metadata_server is None:
+            return False
+        phase = self.metadata_server.phase
+        if phase is MetadataServerPhase.STARTING_UP:
+            return None
+        return phase is not MetadataServerPhase.AWAITING_PROVISIONING
+
+    def _build_fabric(self) -> Fabric:
+        ports = self.ports
+        networking = self.options.networking
+        secret = secret_of(self.options)
+        opening_s = max(networking.connect_timeout_ms, networking.handshake_timeout_ms) / 1000
+        fabric = Fabric(ports.transport, self.cache, self.tasks, ports.stream(), secret, opening_s)
+        self.cache.address_listeners.append(fabric.readdress)
+        return fabric
+
+    def _build_metadata_server(self) -> MetadataServer | None:
+        if not self.has_role(Role.METADATA_SERVER):
+            return None
+        return MetadataServer(
+            str(self.options.node_name),
+            self.address.fabric,
+            self.ports.disk,
+            self.fabric,
+            self.cache,
+            self.options.metadata_server,
+            self.ports.clock,
+            self.ports.stream(),
+            self.tasks,
+            knows_cluster=self._was_provisioned,
+            generations=self.generations,
+            meters=self.ports.meters,
+        )
+
+    def _build_forming(self) -> ClusterFormation:
+        name = self.options.node_name
+        configured = self.options.metadata_client.addresses
+        goal = boot.goal(self.options)
+        starter = StartingNode(name, self.address.fabric, configured, goal, self.belongs_to_cluster)
+        return ClusterFormation(
+            starter, self.fabric, self.cache, self.ports.clock, self.ports.stream()
+        )
+
+    def _plan_stop(self) -> None:
+        for port in (self.ports.tracer, self.ports.objects, self.workers):
+            if port is not None:
+                self.closing.push_async_callback(port.close)
+        self.closing.callback(self.fabric.close, "the node stops")
+        if self.metadata_server is not None:
+            self.leaving.push_async_callback(self.metadata_server.hand_over)
+            self.closing.push_async_callback(self.metadata_server.close)
+
+    async def _read_blob(self, key: str) -> bytes | None:
+        value = await self.client.get(key)
+        return value.data if value is not None else None

@@ -1,0 +1,159 @@
+"""Runs a further member: a node whose clients and settings come from the first member of its host.
+
+It reads no configuration file, does not talk to the service manager, and ends with the first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from contextlib import ExitStack
+
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from restate_node.node.config.resolution import InferredOptions
+from restate_node.node.log_setup import configure_log
+from restate_node.node.members.setup import MemberSettings
+from restate_node.node.node import Node
+from restate_node.node.process import (
+    CANNOT_BUILD,
+    EXIT_FAILED,
+    StartError,
+    build_node,
+    exit_code,
+    import_late_parts,
+    keep_diagnosing,
+    serve_fabric_port,
+    unix_sockets,
+)
+from restate_node.node.process_setup import open_data_plane, prepare_process, watch_process
+from restate_node.node.reloading.config_diff import with_reloaded
+from restate_node.node.reloading.live_settings import Settings
+from restate_node.node.serving.ingress_api import ingress_server
+from restate_node.node.serving.port_security import PortSecurity
+from restate_node.runtime.cooperative import run_steps
+from restate_node.runtime.real.control_plane.handlers import PageHandler
+from restate_node.runtime.real.http.server import HttpServer, PortSharing
+from restate_node.runtime.real.loop import run
+from restate_node.runtime.real.processes import InheritedState
+from restate_node.runtime.real.sockets.listen_address import ListenAddress
+from restate_node.runtime.tasks import TaskKind
+from restate_node.runtime.terminal import print_any_text
+from restate_node.types.cluster.metadata import MetadataKind
+from restate_node.types.messages.fabric import Peer
+from restate_node.types.messages.processes import (
+    CheckMember,
+    DrainRequests,
+    MemberChecked,
+    MemberMetrics,
+    ReadMemberMetrics,
+    RequestsDrained,
+)
+from restate_node.types.nodes import Role
+from restate_node.version import __version__
+
+logger = structlog.get_logger(__name__)
+
+
+def main() -> int:
+    """Serve until the first member says to stop. Returns the exit code."""
+    inherited = InheritedState.receive()
+    settings: MemberSettings = inherited.settings
+    structlog.contextvars.clear_contextvars()
+    structlog.contextvars.bind_contextvars(member=inherited.number + 1)
+    print_any_text()
+    configure_log(settings.options)
+    if settings.release != __version__:
+        logger.error("another release was installed: restart the node", installed=__version__)
+        return EXIT_FAILED
+    try:
+        return run(_serve(inherited, settings))
+    except (StartError, *CANNOT_BUILD) as error:
+        logger.error("member cannot start", reason=str(error))
+        return EXIT_FAILED
+
+
+async def _serve(inherited: InheritedState, settings: MemberSettings) -> int:
+    options, memory_bytes = settings.options, settings.memory_bytes
+    prepare_process(memory_bytes)
+    security = PortSecurity(options)
+    data_plane = open_data_plane(options, security)
+    node = build_node(
+        options, data_plane, memory_bytes, InferredOptions(settings.automatic_addresses)
+    )
+    member, tasks, meters = _ChildMember(node), node.tasks, node.ports.meters
+    watchdog = watch_process(tasks, meters, node.live, security, memory_bytes, member.serving)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.request_shutdown, "SIGTERM")
+    addresses = {"fabric": ListenAddress(options.bind_ip, options.bind_port)}
+    with ExitStack() as resources:
+        sockets = unix_sockets(options, resources)
+        pages = await serve_fabric_port(node, data_plane, addresses, sockets, security, watchdog)
+        member.answer_first(pages["/metrics"])
+        channel = inherited.serve(data_plane, lambda client, head: member.server.take(client, head))
+        tasks.spawn(TaskKind.CONTROL_PLANE, "first member", channel)
+        keep_diagnosing(node, security, addresses, watchdog)
+        tasks.spawn(TaskKind.BOOT, "clients", member.serve_clients(inherited, security))
+        cause = await node.run()
+    watchdog.stop()
+    return exit_code(cause, options.log_format)
+
+
+class _ChildMember:
+    """Answers the first member, and serves the clients that it passes on."""
+
+    def __init__(self, node: Node) -> None:
+        self.serving = asyncio.Event()
+        self._node = node
+        self._server: HttpServer | None = None
+        self._ingress: asyncio.Task[None] | None = None
+
+    def answer_first(self, metrics: PageHandler) -> None:
+        async def read_metrics(_: Peer, __: ReadMemberMetrics) -> MemberMetrics:
+            return MemberMetrics((await metrics()).body)
+
+        router = self._node.fabric.router
+        router.serve(CheckMember, self._check)
+        router.serve(ReadMemberMetrics, read_metrics)
+        router.serve(DrainRequests, self._end_requests)
+
+    async def serve_clients(self, inherited: InheritedState, security: PortSecurity) -> None:
+        node = self._node
+        await node.ready.until(bool)
+        structlog.contextvars.bind_contextvars(node=str(node.cache.me))
+        if node.has_role(Role.HTTP_INGRESS):
+            tls, sharing = security.clients_port("ingress"), PortSharing(inherited.requests)
+            self._server = ingress_server(node, None, tls=tls, sharing=sharing)
+            self._ingress = node.tasks.spawn(TaskKind.INGRESS, "ingress", self._server.run())
+            await self._server.started.wait()
+        self.serving.set()
+        logger.info("member serves", pid=os.getpid(), fabric=node.address.fabric())
+        await import_late_parts(node)
+
+    @property
+    def server(self) -> HttpServer:
+        assert self._server is not None, "the first member passes clients only after a check"
+        return self._server
+
+    async def _check(self, _: Peer, check: CheckMember) -> MemberChecked:
+        node, live = self._node, self._node.live
+        if check.settings:
+            settings = msgspec.msgpack.decode(check.settings, type=Settings)
+            live.apply(replace(settings, options=with_reloaded(live.options, settings.options)))
+        if check.schema:
+            await run_steps(node.cache.install_in_steps(MetadataKind.SCHEMA, check.schema))
+        lacks_key, live.lacks_key = live.lacks_key, False
+        return MemberChecked(
+            is_serving=self.serving.is_set() and not node.tasks.is_stopping,
+            schema=node.cache.schema.value.version,
+            connections=0 if self._server is None else self._server.connection_count,
+            lacks_key=lacks_key,
+        )
+
+    async def _end_requests(self, _: Peer, __: DrainRequests) -> RequestsDrained:
+        if self._ingress is not None:
+            self._ingress.cancel()
+            await asyncio.wait([self._ingress])
+        return RequestsDrained()

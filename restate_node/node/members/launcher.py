@@ -1,0 +1,75 @@
+"""Prepares the real process of a first member: it measures the host, and starts the others."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+from restate_node.node.base_node import BaseNode
+from restate_node.node.members.setup import (
+    MemberSettings,
+    as_member,
+    existing_members,
+    on_port,
+    port_of,
+)
+from restate_node.node.members.supervisor import MemberSupervisor
+from restate_node.protocol.member_plan import MemberPlan, plan_members
+from restate_node.runtime.processes import ChildProcess
+from restate_node.runtime.real.host.cpu_limit import usable_cores
+from restate_node.runtime.real.host.memory_limit import free_memory_bytes
+from restate_node.runtime.real.processes import RealProcesses
+from restate_node.runtime.real.sockets.data_plane import DataPlane
+from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
+from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.ports import PORT_MAX
+
+
+def plan_host(options: NodeOptions) -> MemberPlan:
+    """The members that the options ask for, and those that are left of an earlier start."""
+    existing = existing_members(Path(options.base_dir) / options.node_name)
+    cores = usable_cores() if options.members is None and sys.platform == "linux" else 1
+    return plan_members(options.members, existing, cores, free_memory_bytes())
+
+
+def why_not_started(options: NodeOptions, plan: MemberPlan) -> str | None:
+    """Why the further members could not run, and what to change."""
+    if plan.further and sys.platform != "linux":
+        return "several members need Linux: set members = 1"
+    if options.use_random_ports:
+        return None
+    own_ports = {options.admin.bind_port, options.ingress.bind_port, options.workers.bind_port}
+    for number in plan.further:
+        port = port_of(options, number)
+        if port > PORT_MAX or port in own_ports:
+            return f"member {number} cannot have the port {port}: change bind-port"
+        try:
+            ListenAddress(options.bind_ip, port).check_free()
+        except BindError as error:
+            return f"member {number}: {error}; stop what uses it, or change bind-port"
+    return None
+
+
+def member_processes(
+    options: NodeOptions, data_plane: DataPlane, plan: MemberPlan
+) -> RealProcesses | None:
+    """What starts the further members; None if the host has one member."""
+    if not plan.further:
+        return None
+    count, stop_s = plan.further[-1] - 1, options.shutdown_timeout_ms / 1000
+    return RealProcesses("restate_node.node.members", None, count, data_plane, stop_s)
+
+
+def supervise(first: BaseNode, processes: RealProcesses, plan: MemberPlan) -> MemberSupervisor:
+    """The supervisor, which starts each member with the options that are in force then."""
+
+    def start_member(number: int) -> ChildProcess:
+        options = first.live.options
+        port = free_port() if options.use_random_ports else port_of(options, number)
+        own = on_port(as_member(options, number), port)
+        processes.settings = MemberSettings(
+            own, plan.further_bytes, automatic_addresses=first.address.automatic
+        )
+        return processes.start(number - 1)
+
+    return MemberSupervisor(first, plan, start_member)

@@ -1,0 +1,42 @@
+"""What needs each deployment, and which can be removed."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from restate_node.roles.admin.replay.checks import ReplayChecker
+from restate_node.runtime.service_addresses import without_credentials
+from restate_node.types.execution.replay_models import DeploymentUsage, DeploymentUsageList
+from restate_node.types.execution.schema import Deployment
+
+
+async def deployment_uses(checks: ReplayChecker) -> DeploymentUsageList:
+    """What uses each deployment. Raises LeaderTimeout."""
+    schema = checks.schema.value
+    pinned, waiting, scheduled = Counter[str](), Counter[str](), Counter[str]()
+    for (service, handler, deployment), count in (await checks.stored.count_open()).items():
+        if deployment is not None:
+            pinned[deployment] += count
+        elif home := schema.home_of(service, handler):
+            waiting[home.id] += count
+    async for view in checks.schedules.all():
+        service, *_, handler = view.target.split("/")
+        if view.status != "ended" and (home := schema.home_of(service, handler)):
+            scheduled[home.id] += 1
+
+    def use_of(known: Deployment) -> DeploymentUsage:
+        latest = [
+            name for name in sorted(known.services) if schema.latest_deployment(name) is known
+        ]
+        return DeploymentUsage(
+            known.id,
+            without_credentials(known.uri),
+            latest,
+            pinned[known.id],
+            waiting[known.id],
+            scheduled[known.id],
+            removable=not (latest or pinned[known.id] or waiting[known.id] or scheduled[known.id]),
+        )
+
+    by_age = sorted(schema.deployments.values(), key=lambda one: (one.created_at_ms, one.id))
+    return DeploymentUsageList([use_of(known) for known in by_age])

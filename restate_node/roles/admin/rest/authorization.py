@@ -1,0 +1,123 @@
+"""Runs before each handler of the admin port: checks the role of its path, and audits a change.
+
+A request is a change if its method is not GET, and its path needs more than the role read.
+A request that came through the port for nodes has a `ProxiedCaller` caller in place of a token.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from restate_node.access.audit import AuditRecord, address_of, audited
+from restate_node.access.auth_middleware import AccessDenied, AuthContext, Authenticator
+from restate_node.protocol.access.principals import Denial, Principal
+from restate_node.roles.admin.rest.json_bodies import (
+    ErrorResponse,
+    Handler,
+    answering,
+    json_response,
+)
+from restate_node.roles.admin.rest.routes import AdminRoute
+from restate_node.runtime.asgi import Scope
+from restate_node.types.cluster.access import AccessRole
+
+_VISIT: Final = "restate.visit"
+_CHANGE: Final = "restate.change"
+RELAYED: Final = "restate.relayed"
+
+
+@dataclass(frozen=True, slots=True)
+class ProxiedCaller:
+    """A caller that the port for nodes has admitted. The scope has it under `RELAYED`."""
+
+    principal: Principal
+    operator: str
+    """Its name in the invocations that it changes."""
+    claims: dict[str, str]
+    """What it says about itself, for the audit trail."""
+
+
+def guarded(path: AdminRoute, gate: Authenticator) -> Handler:
+    """The handler of the path, for callers with its role."""
+    handler = answering(path.handler)
+    is_change = path.method != "GET" and path.role not in (None, AccessRole.READ)
+
+    async def answer(request: Request) -> Response:
+        visit = request.scope[_VISIT] = _visit(gate, request.scope)
+        if path.role is not None and (refusal := _refusal(visit, path.role)) is not None:
+            return refusal
+        if not (is_change or path.is_audited):
+            return await handler(request)
+        with audited(_change(path, request, visit)) as change:
+            request.scope[_CHANGE] = change
+            response = await handler(request)
+            change.result = "ok" if response.status_code < 400 else "failed"
+            change.details["status"] = response.status_code
+            return response
+
+    return answer
+
+
+def closed(gate: Authenticator, scope: Scope) -> Response | None:
+    """The refusal of a request that no path serves. Only readers may learn that there is none."""
+    return _refusal(_visit(gate, scope), AccessRole.READ)
+
+
+def forbidden(gate: Authenticator, scope: Scope, objection: str) -> Response:
+    """Refuse a request that a web page may not send, whatever its role is."""
+    gate.visit(scope).report(Denial(403, objection))
+    return json_response(403, ErrorResponse(objection))
+
+
+def visit_of(request: Request) -> AuthContext:
+    """The caller of a request that has passed its guard."""
+    return request.scope[_VISIT]
+
+
+def operator_of(request: Request) -> str:
+    """The name that an invocation keeps of a caller. Without a name, its address must do."""
+    if (relayed := _relayed(request.scope)) is not None:
+        return relayed.operator
+    visit = visit_of(request)
+    return visit.name or f"{visit.who}@{address_of(request.scope)}"
+
+
+def audit(request: Request, *targets: str, **details: object) -> None:
+    """Add to the event of a change what the path does not say. Never pass payloads or secrets."""
+    change: AuditRecord = request.scope[_CHANGE]
+    change.targets += targets
+    change.details |= {name: value for name, value in details.items() if value}
+
+
+def _relayed(scope: Scope) -> ProxiedCaller | None:
+    return scope.get(RELAYED)
+
+
+def _visit(gate: Authenticator, scope: Scope) -> AuthContext:
+    relayed = _relayed(scope)
+    return gate.visit(scope) if relayed is None else AuthContext(gate, scope, relayed.principal, [])
+
+
+def _change(path: AdminRoute, request: Request, visit: AuthContext) -> AuditRecord:
+    via = "page" if "origin" in request.headers else "admin-api"
+    what = path.name or f"{path.method} {path.path}"
+    change = AuditRecord(
+        visit.who, address_of(request.scope), via, what, [*request.path_params.values()]
+    )
+    if (relayed := _relayed(request.scope)) is not None:
+        change.via = "restatectl"
+        change.details |= relayed.claims
+    return change
+
+
+def _refusal(visit: AuthContext, role: AccessRole) -> Response | None:
+    try:
+        visit.require(role)
+    except AccessDenied as denied:
+        headers = dict([denied.header])
+        return json_response(denied.status, ErrorResponse(str(denied)), headers)
+    return None

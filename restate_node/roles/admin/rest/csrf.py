@@ -1,0 +1,89 @@
+"""Which web pages may change something through the admin API.
+
+A browser sends requests for any page that its user visits, also to a node on the same machine or
+behind the firewall. It adds `Origin` to each request that may change something, and no other client
+does. So the rule is about requests with this header and a method other than GET, HEAD and OPTIONS:
+
+    Origin names another host than `Host`   a foreign page                                   ─▶ 403
+    `Host` is a name that anybody may own   a page whose name was pointed at this node (DNS
+                                            rebinding) looks like a page of this node        ─▶ 403
+    any other, or no Origin                                                            ─▶ answered
+
+The owner of a foreign page cannot point these hosts at a node: addresses, `localhost`, names
+without a dot, names below the domains that are reserved for private networks (Kubernetes uses
+`cluster.local`), and the names in the node's options. `admin.allowed-hosts` adds others, such as
+the public name of a proxy.
+
+Pure. The application of the admin API applies the rule before anything else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from ipaddress import ip_address
+from typing import Final
+from urllib.parse import SplitResult, urlsplit
+
+__all__ = ["OriginPolicy"]
+
+HARMLESS_METHODS: Final = frozenset(("GET", "HEAD", "OPTIONS"))
+PRIVATE_DOMAINS: Final = ("localhost", "local", "internal", "home.arpa")
+"""RFC 6761, 6762 and 8375, and ICANN's resolution 2024.07.29.06."""
+DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+
+
+class OriginPolicy:
+    """The rule for one node."""
+
+    def __init__(self, own_names: Iterable[str]) -> None:
+        """`own_names`: hosts under which this node is known, besides its addresses."""
+        self._own_names = frozenset(name.lower().rstrip(".") for name in own_names)
+
+    def objection(self, method: str, headers: Iterable[tuple[bytes, bytes]]) -> str | None:
+        """Why the request is refused, and what to change; None if it is answered."""
+        if method in HARMLESS_METHODS:
+            return None
+        found = {name: value for name, value in headers if name in (b"origin", b"host")}
+        if b"origin" not in found:
+            return None
+        page = _split(found[b"origin"].decode("latin-1"))
+        here = _split("//" + found.get(b"host", b"").decode("latin-1"))
+        if page is None or here is None:
+            return "the headers Origin and Host name no hosts"
+        if not _is_same(page, here) and page.hostname not in self._own_names:
+            return _refusal(page.hostname)
+        return None if self._is_trusted(here.hostname or "") else _refusal(here.hostname)
+
+    def _is_trusted(self, host: str) -> bool:
+        host = host.rstrip(".")
+        if "." not in host or host in self._own_names:
+            return True
+        if any(host.endswith("." + domain) for domain in PRIVATE_DOMAINS):
+            return True
+        try:
+            return bool(ip_address(host))
+        except ValueError:
+            return False
+
+
+def _split(url: str) -> SplitResult | None:
+    """Split a URL. None if it has no host, like the origin `null` of a page from a file."""
+    try:
+        parts = urlsplit(url)
+        _ = parts.port  # raises ValueError for an invalid port
+    except ValueError:
+        return None
+    return parts if parts.hostname else None
+
+
+def _is_same(page: SplitResult, here: SplitResult) -> bool:
+    """Proxies forward `Host` with the page's port, or without any."""
+    default = DEFAULT_PORTS.get(page.scheme)
+    return page.hostname == here.hostname and here.port in (None, page.port or default)
+
+
+def _refusal(host: str | None) -> str:
+    return (
+        f"web pages of {host} may not change anything here: "
+        "if this is your own page, add the name to admin.allowed-hosts"
+    )

@@ -1,0 +1,104 @@
+"""Finds out from the plan of a query which rows of a table it needs.
+
+    Sort: created_at DESC, fetch=50        the first 50 rows by a time; with further keys, also
+      Projection                           those of the same millisecond
+        Left Join                          adds to the rows of its left side, and drops none
+          TableScan: sys_invocation        the filter is in the scan
+
+If a scan cannot apply a filter itself, such as `target like 'Greeter/%'`, the plan has it above the
+scan. Then the number of rows that the query needs is unknown, and `session` tries some numbers.
+
+DataFusion tells a scan its columns and its filter, but not that the query needs only some rows. If
+this module does not recognise a plan, the scan reads all rows. So do several scans of one table,
+because they cannot be distinguished.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+from restate_node.roles.admin.sql.planning.plans import kind_of, origin_of, scanned_tables
+from restate_node.types.introspection import COUNTED_COLUMNS, LISTED_TABLES, ORDERS
+
+FIRST_MAX: Final = 10_000
+"""For more rows than these, reading all by key costs less."""
+
+_KEY: Final = frozenset(["target_service_name", "target_service_key", "status"])
+_ANY: Final = re.compile(r"first_value\((\w+\.)?\w+\)|sum\((\w+\.)?retry_count\)")
+"""Aggregates for which one completed invocation represents all with its key."""
+
+
+@dataclass(frozen=True, slots=True)
+class TopN:
+    """The query needs only this many rows: the first ones by the time in this column."""
+
+    column: str
+    count: int
+    newest_first: bool
+    is_filtered: bool = False
+    """Whether the number counts the rows that pass a filter above the scan."""
+    with_ties: bool = True
+    """Whether it needs all rows with the time of the last one, because it sorts by further keys."""
+
+
+def first_rows(plan: Any) -> dict[str, TopN]:
+    """What the optimised plan of a query needs, by table."""
+    scanned = scanned_tables(plan)
+    found: dict[str, TopN] = {}
+    for at, sort in enumerate(_sorts(plan)):
+        count, (key, *further) = sort.get_fetch_val(), sort.sort_exprs()
+        if count is None or count > FIRST_MAX or key.expr().variant_name() != "Column":
+            continue
+        table, column = origin_of(sort.input()[0], key.expr().to_variant()) or ("", "")
+        if table not in LISTED_TABLES or column not in ORDERS or scanned.count(table) != 1:
+            continue
+        is_filtered = _is_filtered(sort.input()[0])
+        if not is_filtered or (at == 0 and _ends_sorted(plan)):
+            found[table] = TopN(column, count, not key.ascending(), is_filtered, bool(further))
+    return found
+
+
+def grouped_by_key(plan: Any) -> str | None:
+    """The table, if the query needs just one arbitrary row for each service, key and status.
+
+    `restate services status` uses such a query to find the invocations that hold keys. Completed
+    invocations have no retries, so the sum of retries stays correct, too.
+    """
+    scanned = scanned_tables(plan)
+    while kind_of(plan) in ("Projection", "SubqueryAlias", "Sort"):
+        plan = plan.inputs()[0]
+    if kind_of(plan) != "Aggregate" or kind_of(plan.inputs()[0]) != "TableScan":
+        return None
+    node, scan = plan.to_variant(), plan.inputs()[0].to_variant()
+    table, known = scan.table_name(), _KEY | COUNTED_COLUMNS
+    if table not in LISTED_TABLES or scanned.count(table) != 1 or scan.fetch() is not None:
+        return None
+    groups = {group.canonical_name().removeprefix(f"{table}.") for group in node.group_by_exprs()}
+    if not _KEY <= groups <= known:
+        return None
+    if not all(_ANY.fullmatch(e.canonical_name()) for e in node.aggregate_exprs()):
+        return None
+    words = re.findall(r"\w+", " ".join(map(str, scan.filters())))
+    return table if LISTED_TABLES[table].known.intersection(words) <= known else None
+
+
+def _is_filtered(plan: Any) -> bool:
+    return kind_of(plan) == "Filter" or any(map(_is_filtered, plan.inputs()))
+
+
+def _ends_sorted(plan: Any) -> bool:
+    """Whether the answer has as many rows as the first of `_sorts`."""
+    while kind_of(plan) in ("Projection", "SubqueryAlias"):
+        plan = plan.inputs()[0]
+    return kind_of(plan) == "Sort"
+
+
+def _sorts(plan: Any) -> Iterator[Any]:
+    """The sorts of the plan, outermost first."""
+    if kind_of(plan) == "Sort":
+        yield plan.to_variant()
+    for part in plan.inputs():
+        yield from _sorts(part)

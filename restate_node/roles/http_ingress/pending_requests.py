@@ -1,0 +1,113 @@
+"""The clients that wait for the answer of a leader, and the three ways in which they get none.
+
+    no leader answers in time ─▶ 503, and how to find the outcome
+    this node stops           ─▶ 503, and how to ask another node
+    the client disconnects    ─▶ no response
+
+The invocation continues in each case. Listening for a disconnect takes a task, so it begins only
+after `LISTEN_AFTER_S`. Most calls have ended by then. One timer serves all clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any, Final, TypeVar
+
+from restate_node.cluster.partition_client import LeaderTimeout
+from restate_node.roles.http_ingress.requests import ClientDisconnected
+from restate_node.roles.http_ingress.responses import IngressError
+from restate_node.runtime.asgi import Receive
+
+LISTEN_AFTER_S: Final = 0.5
+_RETRY_SOON: Final = (b"retry-after", b"1")
+_Answer = TypeVar("_Answer")
+
+
+class PendingRequests:
+    """Knows each client by the task of its request, and ends its wait by cancelling that task."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._listeners: dict[asyncio.Task[Any], asyncio.Future[None] | None] = {}
+        """All waiting clients. A listener is done when its client has disconnected."""
+        self._recent: dict[asyncio.Task[Any], tuple[float, Receive]] = {}
+        """The clients that will get a listener, and when. The earliest is the first."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def stop(self) -> None:
+        """End all waits, because the node stops."""
+        for task in self._listeners:
+            task.cancel()
+
+    async def wait(
+        self,
+        request: Awaitable[_Answer],
+        id_field: tuple[bytes, bytes],
+        receive: Receive | None = None,
+    ) -> _Answer:
+        """The leader's answer. Raises IngressError with the header `id_field`, and with `receive`
+        also ClientDisconnected.
+        """
+        task = asyncio.current_task(self._loop)
+        assert task is not None, "requests run in tasks"
+        self._listeners[task] = None
+        if receive is not None:
+            due_s = self._loop.time() + LISTEN_AFTER_S
+            self._recent[task] = due_s, receive
+            if self._timer is None:
+                self._timer = self._loop.call_at(due_s, self._listen, due_s)
+        try:
+            return await request
+        except LeaderTimeout as unanswered:
+            raise _unconfirmed(unanswered, id_field) from None
+        except asyncio.CancelledError:
+            if (listener := self._listeners[task]) is not None and listener.done():
+                task.uncancel()
+                raise ClientDisconnected from None
+            text = (
+                "this node is stopping; the invocation continues. Ask another node: attach by the "
+                "id in x-restate-id, or repeat the request with the same idempotency key or "
+                "workflow key"
+            )
+            raise IngressError(503, text, (id_field, _RETRY_SOON)) from None
+        finally:
+            self._recent.pop(task, None)
+            if (listener := self._listeners.pop(task)) is not None:
+                listener.cancel()
+
+    def _listen(self, timer_s: float) -> None:
+        """Start the listeners that are due, and set the timer for the next one."""
+        self._timer = None
+        now_s = max(timer_s, self._loop.time())
+        started: list[asyncio.Task[Any]] = []
+        for task, (due_s, receive) in self._recent.items():
+            if due_s > now_s:
+                self._timer = self._loop.call_at(due_s, self._listen, due_s)
+                break
+            self._listeners[task] = asyncio.ensure_future(_cancel_when_gone(task, receive))
+            started.append(task)
+        for task in started:
+            del self._recent[task]
+
+
+async def answered(request: Awaitable[_Answer], *headers: tuple[bytes, bytes]) -> _Answer:
+    """The leader's answer to a request that nothing else interrupts. Raises IngressError."""
+    try:
+        return await request
+    except LeaderTimeout as unanswered:
+        raise _unconfirmed(unanswered, *headers) from None
+
+
+def _unconfirmed(unanswered: LeaderTimeout, *headers: tuple[bytes, bytes]) -> IngressError:
+    text = (
+        f"not confirmed in time: {unanswered}; it may still happen. Ask again with the same "
+        "idempotency key or workflow key, or attach by the id in x-restate-id"
+    )
+    return IngressError(503, text, (*headers, _RETRY_SOON))
+
+
+async def _cancel_when_gone(task: asyncio.Task[Any], receive: Receive) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass
+    task.cancel()

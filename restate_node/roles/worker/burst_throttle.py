@@ -1,0 +1,138 @@
+"""Lets surges into the log in portions, so that other calls stay fast.
+
+    a surge waits for room ─▶ writes a portion ─▶ the next portion follows when
+                                                    ├ this one is applied, or
+                                                    ├ the loop is idle, or
+                                                    └ `PORTION_S_MAX` have passed
+
+A new call waits until the records before it are applied, and all partitions share one loop. So the
+due timers of all partitions share one `BurstThrottle`, and each large fan-out has its own. While a
+slow log leaves the loop idle, further portions delay no call. The time limit keeps a partition
+without a working log from stopping the others.
+
+Small portions take up to twice the processor time for each item. So they grow, unless clients send
+requests beside a surge. And each timer that is set makes room for one that is due. Otherwise a
+steady stream of timers could never catch up after a pause.
+
+Driven by `leader.timers` and `invoker.fan_out`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from enum import Enum, auto
+from math import inf
+from typing import Final
+
+from restate_node.types.ids import PartitionId
+
+CALL_UNITS: Final = 4
+"""The work of a call. One unit is that of deleting an invocation."""
+SMALL_UNITS: Final = 4 * CALL_UNITS
+LARGE_UNITS: Final = 64 * CALL_UNITS
+ROOM_UNITS_MAX: Final = 2 * LARGE_UNITS
+SMALL_FOR_S: Final = 10.0
+"""After a request that has arrived while a surge waited."""
+PORTION_S_MAX: Final = 0.020
+OVER_AFTER_S: Final = 0.5
+"""Without a portion for this long, a surge is over. The next one begins with a small portion."""
+POLL_S: Final = 0.001
+BUSY_S_MIN: Final = POLL_S / 4
+"""A loop that uses less processor time between two polls is idle."""
+
+
+class _State(Enum):
+    """What a surge finds when it asks for room."""
+
+    OVER = auto()
+    """The last portion is long ago: its size and the rest of its room no longer count."""
+    DUE = auto()
+    """The last portion is applied, or takes too long: the next one begins."""
+    HAS_ROOM = auto()
+    """A portion is on its way, but there is room beside it."""
+    WAITING = auto()
+    """A portion is on its way. The next one begins only if the loop is idle."""
+
+
+class BurstBudget:
+    """What the paces of a node share. One per worker."""
+
+    def __init__(self, loop_processor_s: Callable[[], float] = lambda: 0.0) -> None:
+        self.loop_processor_s = loop_processor_s
+        self.waiting_surges = 0
+        self.small_until_s = -inf
+        self.of_timers = BurstThrottle(self)
+
+    def note_request(self, now_s: float) -> None:
+        """A client's request goes into a log."""
+        if self.waiting_surges:
+            self.small_until_s = now_s + SMALL_FOR_S
+
+
+class BurstThrottle:
+    """The room of one or more surges. They `use` it for what they write."""
+
+    def __init__(self, portions: BurstBudget) -> None:
+        self._units = 0
+        self._portions = portions
+        self._line = asyncio.Lock()
+        self._owner: PartitionId | None = None
+        """The partition whose portion is on its way."""
+        self._portion_units = 0
+        self._began_s = -inf
+
+    @property
+    def units(self) -> int:
+        """The room that is left."""
+        return self._units
+
+    def use(self, units: int) -> None:
+        """Take room for something that was written. The last item may overdraw it."""
+        self._units -= units
+
+    def add(self, units: int) -> None:
+        """Make more room. It expires unless a surge uses it."""
+        self._units = min(self._units + units, ROOM_UNITS_MAX)
+
+    async def room(self, partition: PartitionId) -> None:
+        """Wait until `units` is positive. Surges take turns. Cancellation-safe."""
+        self._portions.waiting_surges += 1
+        try:
+            async with self._line:
+                await self._wait(partition)
+        finally:
+            self._portions.waiting_surges -= 1
+
+    def applied(self, partition: PartitionId) -> None:
+        """What the partition has written is applied. A term that ends need not call this."""
+        if partition == self._owner:
+            self._owner = None
+
+    async def _wait(self, partition: PartitionId) -> None:
+        state = self._state()
+        if state is _State.OVER:
+            self._units = self._portion_units = 0
+        while state is _State.WAITING:
+            state = _State.DUE if await self._is_loop_idle() else self._state()
+        if state is not _State.HAS_ROOM:
+            self._begin_portion(partition)
+
+    def _state(self) -> _State:
+        now_s = asyncio.get_running_loop().time()
+        if now_s > self._began_s + OVER_AFTER_S:
+            return _State.OVER
+        if self._owner is None or now_s >= self._began_s + PORTION_S_MAX:
+            return _State.DUE
+        return _State.HAS_ROOM if self._units >= SMALL_UNITS else _State.WAITING
+
+    async def _is_loop_idle(self) -> bool:
+        used_s = self._portions.loop_processor_s()
+        await asyncio.sleep(POLL_S)
+        return self._portions.loop_processor_s() - used_s < BUSY_S_MIN
+
+    def _begin_portion(self, partition: PartitionId) -> None:
+        self._owner, self._began_s = partition, asyncio.get_running_loop().time()
+        units_max = SMALL_UNITS if self._began_s < self._portions.small_until_s else LARGE_UNITS
+        self._portion_units = min(self._portion_units + SMALL_UNITS, units_max)
+        self.add(self._portion_units)

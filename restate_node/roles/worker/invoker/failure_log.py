@@ -1,0 +1,79 @@
+"""Writes one log line for each incident on a node, and sums up a storm.
+
+    first incident ─▶ a window of 10 s: 10 lines, the others are counted ─▶ one line for each kind
+
+Fed by `roles.worker.leader.observer`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import Final
+
+import structlog
+
+from restate_node.types.execution.incidents import Incident, IncidentStatus
+
+logger = structlog.get_logger(__name__)
+
+WINDOW_S: Final = 10.0
+LINES_MAX: Final = 10
+"""In one window."""
+REASON_CHARACTERS_MAX: Final = 500
+
+
+class FailureLog:
+    """One for all partitions of a worker."""
+
+    def __init__(self) -> None:
+        self._lines = 0
+        self._began_ms = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._omitted = Counter[tuple[str, IncidentStatus]]()
+        self._examples: dict[tuple[str, IncidentStatus], Incident] = {}
+
+    def add(self, incident: Incident, now_ms: int) -> None:
+        """Log it, or count it for the end of the window."""
+        if now_ms - self._began_ms >= WINDOW_S * 1000:  # In users' tests, only this clock jumps.
+            self.end_window()
+        if self._timer is None:
+            self._began_ms = now_ms
+            self._timer = asyncio.get_running_loop().call_later(WINDOW_S, self.end_window)
+        if self._lines >= LINES_MAX:
+            kind = incident.service, incident.status
+            self._omitted[kind] += 1
+            self._examples[kind] = incident
+            return
+        self._lines += 1
+        logger.warning(
+            "invocation paused" if incident.status == "paused" else "invocation failed",
+            invocation=incident.id,
+            target=incident.target[:REASON_CHARACTERS_MAX],
+            step=incident.step,
+            code=incident.code,
+            reason=_reason(incident),
+        )
+
+    def end_window(self) -> None:
+        """Log the sums, with the last incident of each as an example."""
+        for (service, status), count in self._omitted.items():
+            example = self._examples[service, status]
+            logger.warning(
+                "more invocations paused" if status == "paused" else "more invocations failed",
+                service=service,
+                count=count,
+                example=example.id,
+                step=example.step,
+                code=example.code,
+                reason=_reason(example),
+            )
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._lines = None, 0
+        self._omitted.clear()
+        self._examples.clear()
+
+
+def _reason(incident: Incident) -> str:
+    return incident.message[:REASON_CHARACTERS_MAX]

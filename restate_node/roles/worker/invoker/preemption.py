@@ -1,0 +1,57 @@
+"""Suspends an attempt whose worker needs the slot.
+
+A worker that leaves gets it back as soon as the running steps have ended. A worker for which other
+attempts wait gets it back while the handler only waits: its callee may be among them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from restate_node.runtime.timeouts import Timeouts
+from restate_node.workers.worker import GiveWay, SlottedExchange
+
+POLL_S: Final = 0.05
+"""A handler keeps its slot through a shorter wait: a suspension costs a replay."""
+
+
+class Preemption:
+    """Follows the requests of one exchange. Call `close` at the end of the attempt."""
+
+    def __init__(
+        self,
+        exchange: SlottedExchange,
+        timeouts: Timeouts,
+        has_waited: Callable[[float], bool],
+        suspend: Callable[[], None],
+        *,
+        may_finish: bool,
+    ) -> None:
+        """`has_waited` says whether the handler has only waited for so many seconds. With
+        `may_finish`, the step runner decides how far the handler gets on a worker that stops.
+        """
+        self._may_finish = may_finish
+        self._exchange = exchange
+        self._timeouts = timeouts
+        self._has_waited = has_waited
+        self._suspend = suspend
+        exchange.on_give_way = self._poll
+        if exchange.give_way is not None:
+            self._poll()
+
+    @property
+    def is_leaving(self) -> bool:
+        asked = self._exchange.give_way
+        return asked is GiveWay.NOW or (asked is GiveWay.SOON and not self._may_finish)
+
+    def close(self) -> None:
+        if self._exchange.give_way is not None:
+            self._timeouts.cancel(self._poll)
+
+    def _poll(self) -> None:
+        self._timeouts.cancel(self._poll)
+        if self.is_leaving or self._has_waited(POLL_S):
+            self._suspend()
+        else:
+            self._timeouts.set(POLL_S, self._poll)

@@ -1,0 +1,67 @@
+"""Wakes the tasks of a Python handler that wait for lazy reads of state.
+
+In the Python SDK, each waiting task takes the next piece of the request. With `asyncio.gather`, one
+task may take the answers of all, and the others sleep until more bytes come. So after its answers
+to lazy reads, an attempt sends *nudges*: empty answers to the completion id 0, which no command
+has. Each wakes one task. They are not stored, and the SDK ignores them.
+
+    answers to 3 reads ─▶ nudge ─▶ nudge ──▶ nudge ───▶ nudge ─────▶ …
+
+Nudges that arrive together wake only one task, and no message says that all tasks are awake. So
+they continue for some seconds, with growing pauses. Most attempts end before the first one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from restate_node.types.execution.journal import Entry, MessageType
+
+LAZY_READS: Final = (MessageType.GET_LAZY_STATE_COMMAND, MessageType.GET_LAZY_STATE_KEYS_COMMAND)
+_ANSWERS: Final = (
+    MessageType.GET_LAZY_STATE_COMPLETION,
+    MessageType.GET_LAZY_STATE_KEYS_COMPLETION,
+)
+FIRST_ROUND_S: Final = 0.008
+"""A round has about one nudge for each read, and takes twice as long as the round before it."""
+ROUND_S_MAX: Final = 8.0
+PAUSE_S_MIN: Final = 0.001
+
+
+class WakeupSender:
+    """Those of one attempt. Call `close` at its end."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, send: Callable[[], None]) -> None:
+        self._loop = loop
+        self._send = send
+        self._timer: asyncio.TimerHandle | None = None
+        self._open_reads = 0
+        self._tasks = 1
+        """The most reads that were open at once."""
+
+    def asked(self) -> None:
+        """The handler has begun a lazy read."""
+        self._open_reads += 1
+        self._tasks = max(self._tasks, self._open_reads)
+
+    def notified(self, entries: Iterable[Entry]) -> None:
+        """The SDK gets these notifications."""
+        if answers := sum(entry.kind in _ANSWERS for entry in entries):
+            self._open_reads -= answers
+            self.close()
+            self._nudge_after(max(PAUSE_S_MIN, FIRST_ROUND_S / self._tasks))
+
+    def close(self) -> None:
+        """Send no further nudge."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _nudge_after(self, pause_s: float) -> None:
+        self._timer = self._loop.call_later(pause_s, self._nudge, pause_s)
+
+    def _nudge(self, pause_s: float) -> None:
+        self._send()
+        if pause_s * self._tasks < ROUND_S_MAX:
+            self._nudge_after(pause_s * 2 ** (1 / self._tasks))

@@ -1,0 +1,275 @@
+"""The work of a leader: run invocations, fire timers, and deliver messages.
+
+    effects of applied records ─▶ invoker   ─▶ services ─▶ reports ─┐
+                               ├▶ timers    ─▶ proposals ───────────┤
+                               ├▶ outbox    ─▶ logs of others       ├─▶ log
+                               └▶ requests  ─▶ records of clients ──┘
+
+All of it is created from the tables for each term, and dropped with the term. The next leader finds
+unfinished work in the tables; callers that still wait repeat their requests.
+
+Attempts can write much faster than records are applied, and each new call would wait behind all
+that they have written. So they pause while the replica is behind their reports.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, assert_never, cast
+
+from restate_node.protocol.partition.effects import (
+    ArgumentMissing,
+    BacklogAppended,
+    BacklogDrained,
+    ComparisonReached,
+    DuplicatesDropped,
+    DurabilityAdvanced,
+    Effect,
+    EntriesStored,
+    InvocationAccepted,
+    InvocationEnded,
+    LeaderAnnounced,
+    MessageSent,
+    OperationApplied,
+    PatchRejected,
+    RareEffect,
+    RetryNow,
+    RulesApplied,
+    RunInvocation,
+    StatePatched,
+    StopRun,
+    StreamAppended,
+    TimerSet,
+)
+from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.invoker.context import RunContext, RunReport
+from restate_node.roles.worker.invoker.invoker import Invoker
+from restate_node.roles.worker.invoker.leases import TermLeases
+from restate_node.roles.worker.leader.ingestion import Backlogs
+from restate_node.roles.worker.leader.observer import InvocationObserver
+from restate_node.roles.worker.leader.outbox import Outbox
+from restate_node.roles.worker.leader.requests import LeaderRequests
+from restate_node.roles.worker.leader.rule_sync import RuleSync
+from restate_node.roles.worker.leader.schedules import ScheduleRunner
+from restate_node.roles.worker.leader.term import Term
+from restate_node.roles.worker.leader.timers import TimerService
+from restate_node.roles.worker.queries.introspection import PAGE_S_MAX, read_rows
+from restate_node.roles.worker.queries.invocation_lists import read_bound
+from restate_node.roles.worker.queries.invocation_rows import PartitionView
+from restate_node.roles.worker.replica.partition_store import PartitionStore
+from restate_node.runtime.tasks import TaskKind
+from restate_node.types import wal
+from restate_node.types.data_format import Feature
+from restate_node.types.execution.incidents import Incident
+from restate_node.types.execution.invocations import (
+    partition_key_of_id,
+)
+from restate_node.types.execution.large_values import Piece, ValueSender
+from restate_node.types.execution.schedules import ScheduleChanged
+from restate_node.types.messages.invocations import (
+    ReadRows,
+    Rows,
+)
+from restate_node.types.partitions import KeyRange, Partition
+
+UNAPPLIED_RECORDS_MAX: Final = 64
+"""Only records that are in the log count, so a distant log server does not slow attempts down."""
+
+
+class LeaderServices:
+    """The work of one term. Call `start` when this node begins to lead, and `stop` at the end."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        store: PartitionStore,
+        term: Term,
+        context: WorkerContext,
+    ) -> None:
+        self._partition = partition
+        self._store = store
+        self._term = term
+        self._context = context
+        self._services = services = context.services
+        self._loop = asyncio.get_running_loop()
+        self._schedules = ScheduleRunner(store, term, services)
+        self._timers = TimerService(
+            store,
+            term,
+            context.clock,
+            self._schedules,
+            services.slots.is_held,
+            services.portions.of_timers,
+        )
+        self.outbox = Outbox(
+            partition, store, term, context.log, services.partition_table, services.memory.pieces
+        )
+        self._observer = InvocationObserver(partition.id, store, context)
+        leases = services.pool and services.pool.leases
+        leases = leases and TermLeases(leases, partition, term.epoch, store, services.schema)
+        runs = RunContext(store, services, self, context.tasks, context.clock, context.rng, leases)
+        self.invoker = Invoker(runs, self._observer, term.over.set)
+        self.rules = RuleSync(partition.key_range, store, term, context.rules)
+        self._backlogs = Backlogs(partition, store, term, self.invoker, context)
+        self.requests = LeaderRequests(
+            partition, store, term, context, self.invoker, self._backlogs, self._schedules
+        )
+        self._tasks: list[asyncio.Task[None]] = []
+        self._caught_up = asyncio.Event()
+
+    def start(self) -> None:
+        """Start the work that the tables contain."""
+        spawn, number = self._context.tasks.spawn, self._partition.id
+        kind = TaskKind.PARTITION_PROCESSOR
+        self._tasks = [
+            spawn(kind, f"running invocations of partition {number}", self.invoker.begin()),
+            spawn(kind, f"leases of partition {number}", self.invoker.sweep_leases()),
+            spawn(kind, f"timers of partition {number}", self._timers.run()),
+            spawn(kind, f"rules of partition {number}", self.rules.run()),
+            spawn(kind, f"outbox of partition {number}", self.outbox.run()),
+            spawn(kind, f"backlogs of partition {number}", self._backlogs.run()),
+            spawn(kind, f"open questions of partition {number}", self.requests.sweep()),
+        ]
+        for task in self._tasks:
+            task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        """End the term if one of its tasks failed, so that the next term does the work."""
+        if not task.cancelled() and task.exception() is not None:
+            self._term.over.set()
+
+    def stop(self) -> None:
+        """End everything at once."""
+        self.invoker.close()
+        self._services.incidents.end_window()  # The node may be stopping.
+        for task in self._tasks:
+            task.cancel()
+        reason = f"partition {self._partition.id} is no longer led by this node"
+        self.requests.close(reason)
+        self._schedules.close(reason)
+
+    def end_attempts(self) -> None:
+        """End the term if a run has begun. The next term drops the late reports of its attempts."""
+        if self.invoker.begun():
+            self._term.over.set()
+
+    def applied(self, effects: list[Effect]) -> None:
+        """React to the effects of applied records."""
+        for effect in effects:
+            # Each call has these effects, and a class pattern is much slower.
+            if type(effect) is EntriesStored:
+                self.invoker.stored(effect)
+            elif type(effect) is InvocationAccepted:
+                self.requests.accepted(effect)
+            elif type(effect) is RunInvocation:
+                self.invoker.run(effect)
+            elif type(effect) is TimerSet:
+                self._timers.set(effect.at_ms, effect.kind)
+            elif type(effect) is InvocationEnded:
+                self.requests.ended(effect)
+                self._observer.ended(effect)
+            else:
+                self._react(cast("RareEffect", effect))
+        if self.requests.readers.waiting:
+            self.requests.readers.applied(effects)
+        self._timers.applied()
+        self.requests.unknown.applied()
+        if not self._is_behind:
+            self._caught_up.set()
+
+    def _react(self, effect: RareEffect) -> None:
+        match effect:
+            case StreamAppended():
+                self.requests.readers.wake(effect.invocation)
+            case MessageSent():
+                self.outbox.sent()
+                self._observer.message_sent()
+            case StopRun(invocation):
+                self.invoker.stop(invocation)
+            case RetryNow(invocation, run):
+                self.invoker.go_on(invocation, run)
+            case RulesApplied(version):
+                self.rules.applied.set(version)
+            case DuplicatesDropped(count):
+                self._observer.duplicates_dropped(count)
+            case BacklogAppended():
+                self._backlogs.grew.set()
+            case BacklogDrained():
+                self._backlogs.drained.set()
+            case OperationApplied():
+                self.requests.operated(effect)
+            case ScheduleChanged():
+                self._schedules.changed(effect)
+            case Incident():
+                self._observer.incident(effect)
+            case ArgumentMissing():
+                self.requests.argument_missing(effect)
+            case (
+                LeaderAnnounced()
+                | DurabilityAdvanced()
+                | ComparisonReached()
+                | StatePatched()
+                | PatchRejected()
+            ):
+                pass  # every replica handles these
+            case _:
+                assert_never(effect)
+
+    # ------------------------------------------------------------ reports of attempts
+
+    @property
+    def is_full(self) -> bool:
+        """See `RunLog`."""
+        return self._term.appender.is_full or self._is_behind
+
+    @property
+    def _is_behind(self) -> bool:
+        return self._term.last_written - self._store.applied > UNAPPLIED_RECORDS_MAX
+
+    async def room(self) -> None:
+        """See `RunLog`."""
+        if self._is_behind:
+            self._caught_up.clear()
+            await self._caught_up.wait()
+        await self._term.appender.room()
+
+    def report(self, progress: RunReport, written: Callable[[], None]) -> None:
+        """See `RunLog`. Reports after the end of the term are dropped."""
+        if self._term.over.is_set():
+            self._loop.call_soon(written)
+        else:
+            self._term.propose(partition_key_of_id(progress.invocation), progress, written)
+
+    def keys_for(self, service: str) -> KeyRange | None:
+        """See `RunLog`."""
+        has_room = self.invoker.has_room_for(service) and not self._context.disk_is_full()
+        return self._partition.key_range if has_room else None
+
+    @property
+    def takes_pieces(self) -> bool:
+        """See `RunLog`."""
+        return self._context.cluster_format.has(Feature.PIECES)
+
+    async def write_piece(self, piece: Piece, run: ValueSender) -> None:
+        """See `RunLog`."""
+        await self.room()
+        if not self._term.over.is_set():
+            key, written = partition_key_of_id(run.invocation), asyncio.Event()
+            self._term.propose(key, wal.KeepPiece(piece, run), written.set)
+            await written.wait()
+
+    # ------------------------------------------------------------ queries
+
+    def read_rows(self, request: ReadRows) -> Rows:
+        """A page of a table; raises RpcFailure."""
+        clock, store = self._context.clock, self._store
+        due_s = clock.monotonic() + PAGE_S_MAX
+        view = PartitionView(
+            store.summaries, store.index, self.invoker, self._services, clock.unix_ms()
+        )
+        return read_rows(view, request, lambda: clock.monotonic() > due_s)
+
+    def read_bound(self, request: ReadRows) -> int | None:
+        """The partition's time for `Bounds`; None if the index cannot tell."""
+        return read_bound(self._store.index, request)

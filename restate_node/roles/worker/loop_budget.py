@@ -1,0 +1,53 @@
+"""Shares each turn of the event loop among the partitions of a node.
+
+    one busy partition    │ A A A │ other work │ A A A │ other work │ …
+    many that catch up    │ A A A │ other work │ B B B │ other work │ C D D │ …
+
+Records that are applied in one turn stay together afterwards: their calls share writes to sockets,
+appends and syncs. So long turns save processor time. But all partitions have one budget, so that
+many of them do not keep the loop from its heartbeats.
+
+Driven by `replay` for records, and by `manager` for the pages of queries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+PARTITIONS_TURN_S_MAX: Final = 0.010
+
+
+class LoopBudget:
+    """One per worker."""
+
+    def __init__(self) -> None:
+        self._spent_s = 0.0
+        self._line: list[asyncio.Future[None]] = []
+
+    async def room_for(self, seconds: float) -> None:
+        """Wait until the budget has room for a step that may take this long. Cancellation-safe."""
+        assert seconds <= PARTITIONS_TURN_S_MAX, "a step fits into a turn"
+        while self._spent_s + seconds > PARTITIONS_TURN_S_MAX:
+            loop = asyncio.get_running_loop()
+            if not self._line:
+                loop.call_soon(self._wake)
+            self._line.append(renewed := loop.create_future())
+            await renewed
+
+    def spend(self, seconds: float) -> None:
+        """Count the time that a step took."""
+        self._spent_s += seconds
+
+    def _wake(self) -> None:
+        """Wake the waiting tasks. The budget is renewed right before they run, so no other task can
+        spend it first. The first waiter has usually spent the previous budget, so it runs last.
+        """
+        asyncio.get_running_loop().call_soon(self._renew)
+        (first, *others), self._line = self._line, []
+        for renewed in (*others, first):
+            if not renewed.done():
+                renewed.set_result(None)
+
+    def _renew(self) -> None:
+        self._spent_s = 0.0
