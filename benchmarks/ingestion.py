@@ -35,7 +35,7 @@ from benchmarks.common.host import host_facts
 from benchmarks.common.measurement import MEGABYTE
 from benchmarks.common.processes import processor_seconds, resident_bytes
 from benchmarks.common.workplace import workplace
-from restate_node.ingest.cluster import Cluster, open_channel
+from restate_node.ingest.cluster import IngressConnections, open_channel
 from restate_node.ingest.producer import Producer
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.tasks import task_group
@@ -113,7 +113,7 @@ async def push_grpcio(port: int, records: Sequence[pb.IngestionInvocation]) -> N
     """Returns when all records are acknowledged."""
     committed = Watch(-1)
     async with open_channel(f"http://{HOST}:{port}") as channel, task_group() as group:
-        producer = Producer(Cluster([channel]), START, committed.set)
+        producer = Producer(IngressConnections([channel]), START, committed.set)
         for record in records:
             producer.send(record)
         running = group.create_task(producer.run())

@@ -20,7 +20,7 @@ _TO_OTHER_PACKAGE: Final = {
     "ctl.connection": "ctl.client.connection",
     "ctl.epoch_edits": "ctl.edits.epochs",
     "ctl.generated_metadata": "ctl.commands.logs.changes",
-    "ctl.header_secrets": "ctl.output.header_secrets",
+    "ctl.header_secrets": "ctl.output.header_redaction",
     "ctl.json_patch": "ctl.edits.json_patch",
     "ctl.link": "ctl.client.node_client",
     "ctl.loglet_rows": "ctl.output.loglet_rows",
@@ -30,7 +30,7 @@ _TO_OTHER_PACKAGE: Final = {
     "ctl.progress": "ctl.output.progress",
     "ctl.progress_bar": "ctl.output.progress",
     "ctl.render": "ctl.output.render",
-    "ctl.shown_certificate": "ctl.client.shown_certificate",
+    "ctl.shown_certificate": "ctl.client.peer_certificate",
     "ctl.snapshot_checks": "ctl.commands.snapshots",
     "ctl.snapshot_rows": "ctl.output.snapshot_rows",
     "ctl.sql_rows": "ctl.output.sql_rows",
@@ -223,8 +223,8 @@ _TO_OTHER_PACKAGE: Final = {
     "runtime.real.tls": "runtime.real.sockets.tls",
     "runtime.real.unix_http_server": "runtime.real.http.server",
     "runtime.real.unix_socket": "runtime.real.sockets.unix_socket",
-    "sim.ambush": "sim.faults.ambush",
-    "sim.bucket_watch": "sim.probes.bucket_watch",
+    "sim.ambush": "sim.faults.targeted_pause",
+    "sim.bucket_watch": "sim.probes.bucket",
     "sim.budget": "sim.faults.budget",
     "sim.history_cluster": "sim.history.cluster",
     "sim.history_flow": "sim.history.flow",
@@ -234,12 +234,16 @@ _TO_OTHER_PACKAGE: Final = {
     "sim.injection": "sim.faults.injection",
     "sim.nemesis": "sim.faults.nemesis",
     "sim.nemesis_storage": "sim.faults.storage",
-    "sim.nemesis_strain": "sim.faults.strain",
-    "sim.probes_arrivals": "sim.probes.arrivals",
+    "sim.nemesis_strain": "sim.faults.timing",
+    "sim.operating.commands": "sim.operators.commands",
+    "sim.operating.console": "sim.operators.console",
+    "sim.operating.operator": "sim.operators.operator",
+    "sim.operating.survey": "sim.operators.cluster_observer",
+    "sim.probes_arrivals": "sim.probes.incoming_calls",
     "sim.probes_flow": "sim.probes.flow",
     "sim.probes_invocations": "sim.probes.invocations",
     "sim.recorder": "sim.history.recorder",
-    "sim.service_trouble": "sim.faults.service_trouble",
+    "sim.service_trouble": "sim.faults.service_faults",
     "sim.state_hash": "sim.probes.state_hash",
     "sim.timeline": "sim.history.timeline",
     "types.access": "types.cluster.access",
@@ -302,9 +306,17 @@ _WITHIN_PACKAGE: Final = {
     "access": "gate=auth_middleware",
     "cluster": "address_round=peer_discovery contact=isolation_monitor forming=formation "
         "metadata_inquiry=metadata_failover partition_calls=partition_client places=peer_discovery",
-    "ctl.client": "link=node_client",
+    "ctl": "bundle=support_bundle names=prefix_matching",
+    "ctl.client": "link=node_client shown_certificate=peer_certificate",
     "ctl.commands": "partition_policies=partitions partition_template=partitions",
+    "ctl.commands.logs": "reading=inspection",
+    "ctl.edits": "trims=trim_safety",
+    "ctl.output": "header_secrets=header_redaction misfit_lines=mismatch_report "
+        "standing_lines=wait_reasons",
+    "dev": "curl_lines=curl_examples error_stream=stderr_filter keeper=supervisor "
+        "saves=file_watcher",
     "fabric": "sweep=deadline_timer",
+    "ingest": "feed=partition_consumer opening=resume_points series=producer_epochs",
     "node": "bare_node=base_node disk_watch=disk_space_monitor failing_disk=disk_failover "
         "hash_child=job_child ingress=serving restoring=restore stop_times=shutdown_deadlines",
     "node.config": "text=toml_dump variables=environment",
@@ -375,8 +387,35 @@ _WITHIN_PACKAGE: Final = {
         "validity=certificate_expiry",
     "runtime.simulated": "collector=garbage_collection medium=volume no_machine=unsupported_io "
         "streams=random_streams substitution=patching",
-    "sim.workloads": "wishes=call_planner",
-    "testing": "embedded=cluster_handle",
+    "sim": "growth=scale_out operating=operators running=runner settling=quiescence",
+    "sim.checkers": "acknowledged_ends=invocation_durability acknowledged_readable=log_durability "
+        "applied_reaches_tail=replica_catch_up batches_once=batch_idempotency "
+        "calls_find_detour=link_failover damage_never_read=read_integrity "
+        "drained_owns_nothing=drain_completion effects_once=effects_exactly_once "
+        "ended_acts_no_more=completion_finality hosts_count=failure_domains "
+        "incidents_once=hooks_exactly_once invocations_end=invocation_liveness "
+        "leaders_leave_disk=disk_failover leaders_spread=leader_balance "
+        "leaders_stay=leader_stability leaders_wanted=leader_convergence "
+        "limits_hold=limit_enforcement moments_once=schedules_exactly_once "
+        "moves_fit=migration_safety no_change_when_quiet=placement_stability "
+        "nodesets_satisfy=nodeset_replication offsets_once=ingestion_exactly_once "
+        "one_cluster=no_split_brain one_result=idempotency operators_obeyed=control_consistency "
+        "orders=operator_requests outage_ends=outage_recovery outcomes_agree=outcome_consistency "
+        "redundancy_returns=redundancy_recovery replicas_agree=replica_consistency "
+        "restarts_continue=restart_continuity snapshots_only_rise=snapshot_monotonicity "
+        "status_honest=health_accuracy text_that_counts=stream_consistency",
+    "sim.faults": "ambush=targeted_pause service_trouble=service_faults strain=timing",
+    "sim.history": "moves=migrations",
+    "sim.mutants": "first_seeds=killing_seeds forming=formation moves=migrations strain=timing",
+    "sim.probes": "arrivals=incoming_calls bucket_watch=bucket moves=migrations",
+    "sim.restoring": "proving=verification stage=harness",
+    "sim.workers": "dialing=dialer",
+    "sim.workloads": "attempt_ends=attempt_errors batching=batch_operations beside_cut=cut_link "
+        "beside_failing_disk=failing_disk book=call_tracker chain_watch=chain_observer "
+        "failing=failing_workflows meddling=invocation_control moving=migrations "
+        "partition_watch=partition_observer tiny_sdk=fake_sdk wishes=call_planner",
+    "testing": "embedded=cluster_handle real_parts=real_environment starting=bootstrap "
+        "two_forms=result_proxies waits=timer_tracker",
     "types": "steps=cooperative",
     "types.execution": "failure_texts=failure_messages kept_parts=workflow_transfer "
         "replay_documents=replay_models schedule_documents=schedule_models "

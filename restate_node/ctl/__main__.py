@@ -34,7 +34,7 @@ def run(arguments: list[str]) -> int:
 
     from restate_node.ctl.app import build_app
     from restate_node.ctl.completion import prepare_completion
-    from restate_node.ctl.errors import CtlError, ReaderLeft, UsageError, one_line
+    from restate_node.ctl.errors import CtlError, StdoutClosed, UsageError, one_line
 
     prepare_completion(os.environ)
     try:
@@ -44,7 +44,7 @@ def run(arguments: list[str]) -> int:
         code, message = 2, str(error)
     except CtlError as error:
         code, message = EXIT_FAILED, str(error)
-    except ReaderLeft:
+    except StdoutClosed:
         # The interpreter flushes stdout again at exit. Send that to the null device.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0

@@ -27,15 +27,15 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
 import typer
 
-from restate_node.ctl.errors import CtlError, ReaderLeft, one_line
+from restate_node.ctl.errors import CtlError, StdoutClosed, one_line
 from restate_node.ctl.groups import prefix_group
 from restate_node.ctl.output.render import PRINTED, Block, Report, render, render_json
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
-from restate_node.ctl.settings import GivenOptions, Settings
+from restate_node.ctl.settings import RawOptions, Settings
 from restate_node.runtime.terminal import visible
 
 if TYPE_CHECKING:
-    from restate_node.ctl.client.connection import Cluster
+    from restate_node.ctl.client.connection import ClusterClient
     from restate_node.ctl.output.columns import Columns
 
 COLUMNS_MARK = "{columns}"
@@ -46,7 +46,7 @@ Arguments = ParamSpec("Arguments")
 Body = Callable[Concatenate["Session", Arguments], Awaitable[Report]]
 
 
-_COMMON = inspect.signature(GivenOptions, eval_str=True).parameters
+_COMMON = inspect.signature(RawOptions, eval_str=True).parameters
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class Session:
     """The settings of a command and its connections to the cluster."""
 
     settings: Settings
-    cluster: Cluster
+    cluster: ClusterClient
     times: TimeStyle
 
     def show(self, *blocks: Block) -> None:
@@ -89,7 +89,7 @@ def command(
     def register(body: Body[Arguments]) -> Body[Arguments]:
         def run(ctx: typer.Context, **values: Any) -> None:
             common = {key: values.pop(key) for key in _COMMON}
-            given = _outer_options(ctx).then(GivenOptions(**common))
+            given = _outer_options(ctx).then(RawOptions(**common))
             settings = Settings.of(given, os.environ)
             path = ctx.command_path.partition(" ")[2]
             settings = replace(settings, tls=replace(settings.tls, user=_user(), command=path))
@@ -133,7 +133,7 @@ def accept_common_options(app: typer.Typer, *more: inspect.Parameter) -> None:
 
     def callback(ctx: typer.Context, **values: Any) -> None:
         common = {name: values[name] for name in _COMMON}
-        ctx.obj = _outer_options(ctx).then(GivenOptions(**common))
+        ctx.obj = _outer_options(ctx).then(RawOptions(**common))
 
     _set_parameters(callback, *_COMMON.values(), *more)
     app.callback()(callback)
@@ -154,22 +154,22 @@ def deliver(report: Report, settings: Settings) -> None:
 
 
 def emit(text: str, *, to_stderr: bool = False) -> None:
-    """Write and flush, so that questions appear and closed pipes are noticed: ReaderLeft."""
+    """Write and flush, so that questions appear and closed pipes are noticed: StdoutClosed."""
     stream = sys.stderr if to_stderr else sys.stdout
     try:
         stream.write(text)
         stream.flush()
     except BrokenPipeError:
-        raise ReaderLeft from None
+        raise StdoutClosed from None
 
 
 def check_reader() -> None:
-    """Raise ReaderLeft if stdout is a closed pipe, also while there is nothing to print."""
+    """Raise StdoutClosed if stdout is a closed pipe, also while there is nothing to print."""
     with suppress(OSError, ValueError):  # a stream without a descriptor
         watch = select.poll()
         watch.register(sys.stdout, 0)  # errors are always reported
         if watch.poll(0):
-            raise ReaderLeft
+            raise StdoutClosed
 
 
 def machine_times(time_format: TimeFormat) -> TimeStyle:
@@ -193,11 +193,11 @@ async def unless_interrupted(driven: Awaitable[Report]) -> Report:
 async def _drive(
     body: Callable[..., Awaitable[Report]], settings: Settings, values: Mapping[str, Any]
 ) -> Report:
-    from restate_node.ctl.client.connection import Cluster  # gRPC: not before it is needed
+    from restate_node.ctl.client.connection import ClusterClient  # gRPC: not before it is needed
     from restate_node.ctl.client.node_client import Timeouts
 
     timeouts = Timeouts(settings.connect_timeout_ms, settings.request_timeout_ms)
-    async with Cluster(
+    async with ClusterClient(
         settings.addresses, timeouts, single=settings.single, tls=settings.tls
     ) as cluster:
         now = machine_times(settings.time_format)
@@ -211,8 +211,8 @@ def _user() -> str:
         return f"{os.getuid()}@{platform.node()}"
 
 
-def _outer_options(ctx: typer.Context) -> GivenOptions:
-    return ctx.obj if isinstance(ctx.obj, GivenOptions) else GivenOptions()
+def _outer_options(ctx: typer.Context) -> RawOptions:
+    return ctx.obj if isinstance(ctx.obj, RawOptions) else RawOptions()
 
 
 def _set_parameters(run: Callable[..., None], *options: inspect.Parameter) -> None:

@@ -74,7 +74,7 @@ class CallFailed(CtlError):
         return self.status in ("FAILED_PRECONDITION", "OUT_OF_RANGE")
 
 
-class ReaderLeft(Exception):
+class StdoutClosed(Exception):
     """The reader of stdout has closed it, as `| head` does: stop, and exit with success."""
 
 

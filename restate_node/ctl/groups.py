@@ -16,7 +16,7 @@ from typer.core import TyperGroup
 from typer.main import get_command
 
 from restate_node.ctl.errors import UsageError
-from restate_node.ctl.names import UnknownName, resolve_name
+from restate_node.ctl.prefix_matching import UnknownName, resolve_name
 
 
 class PrefixGroup(TyperGroup):

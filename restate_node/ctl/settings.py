@@ -34,7 +34,7 @@ TIMEOUT_MS_MAX = 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
-class GivenOptions:
+class RawOptions:
     """The options of one or more levels of the command line; None and False: not given there."""
 
     address: Annotated[
@@ -96,7 +96,7 @@ class GivenOptions:
         ),
     ] = None
 
-    def then(self, inner: GivenOptions) -> GivenOptions:
+    def then(self, inner: RawOptions) -> RawOptions:
         """These options, overridden by those of an inner level."""
         given = {f.name: getattr(inner, f.name) for f in fields(inner)}
         return replace(self, **{name: value for name, value in given.items() if value})
@@ -133,7 +133,7 @@ class Settings:
     data_dir: str | None = None
 
     @staticmethod
-    def of(given: GivenOptions, environment: Mapping[str, str]) -> Settings:
+    def of(given: RawOptions, environment: Mapping[str, str]) -> Settings:
         """Apply defaults and variables. Raises UsageError, which names the wrong option."""
         if given.address is not None and given.single_address is not None:
             raise UsageError("--address and --single-address exclude each other: give one of them")
@@ -163,7 +163,7 @@ class Settings:
         )
 
 
-def _addresses(given: GivenOptions, environment: Mapping[str, str]) -> tuple[Address, ...]:
+def _addresses(given: RawOptions, environment: Mapping[str, str]) -> tuple[Address, ...]:
     if given.data_dir is not None:
         return _sockets_in(Path(given.data_dir))
     if given.single_address is not None:

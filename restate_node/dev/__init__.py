@@ -1,10 +1,10 @@
 """`restate-node dev`: a node, the user's service and its calls, in one terminal.
 
-    command ─▶ session ─┬─ process_group ─▶ keeper ─▶ restate-node     directory, node_setup
-                        ├─ process_group ─▶ keeper ─▶ the service      services, serving
-                        ├─ error_stream: hides what a check logs
-                        ├─ saves: each one restarts the service
-                        └─ admin_client: registers, retries      call_feed, tracebacks, curl_lines
+    command ─▶ session ─┬─ process_group ─▶ supervisor ─▶ restate-node     directory, node_setup
+                        ├─ process_group ─▶ supervisor ─▶ the service      services, serving
+                        ├─ stderr_filter: hides what a check logs
+                        ├─ file_watcher: each one restarts the service
+                        └─ admin_client: registers, retries      call_feed, tracebacks, curl_examples
 
 The node is an ordinary one, and this package uses only its admin API.
 

@@ -25,7 +25,7 @@ OURS: Final = {"registered-by": "restate-node dev"}
 BATCH_IDS_MAX: Final = 1000
 
 
-class AdminFailed(Exception):
+class AdminApiError(Exception):
     """The node has rejected a request with this status, or has not answered (None)."""
 
     def __init__(self, message: str, status: int | None = None) -> None:
@@ -34,7 +34,7 @@ class AdminFailed(Exception):
 
 
 class AdminClient:
-    """Calls the admin API of the node. Each method raises AdminFailed."""
+    """Calls the admin API of the node. Each method raises AdminApiError."""
 
     def __init__(self, http: aiohttp.ClientSession) -> None:
         self._http = http
@@ -55,8 +55,8 @@ class AdminClient:
         """Replace our deployment by the code at this address, and return what was found there."""
         try:
             return await self._register({"uri": uri, "use_http_11": False})
-        except AdminFailed:
-            with suppress(AdminFailed):
+        except AdminApiError:
+            with suppress(AdminApiError):
                 return await self._register({"uri": uri, "use_http_11": True})
             raise
 
@@ -81,9 +81,9 @@ class AdminClient:
             async with self._http.request(method, path, json=body) as response:
                 answer: Json = await response.json(content_type=None)
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-            raise AdminFailed(f"the node does not answer: {error}") from None
+            raise AdminApiError(f"the node does not answer: {error}") from None
         if not response.ok:
-            raise AdminFailed((answer or {}).get("message", response.reason), response.status)
+            raise AdminApiError((answer or {}).get("message", response.reason), response.status)
         return answer
 
 

@@ -12,9 +12,9 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
-from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
+from restate_node.dev.admin_client import AdminApiError, AdminClient, Json
 from restate_node.dev.console import say
-from restate_node.dev.tracebacks import NewTracebacks
+from restate_node.dev.tracebacks import TracebackDeduplicator
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.failure_messages import failure_text, headline
 from restate_node.types.texts.timestamps import moment_text
@@ -37,7 +37,7 @@ _EVENTS: Final = """
 _TARGETS: Final = "select id, target from sys_invocation_status where id in ({ids})"
 
 
-class NewRows:
+class RowDeduplicator:
     """Returns each row of a query once, although the times that it asks for overlap."""
 
     def __init__(self, admin: AdminClient, query: str, since_ms: int) -> None:
@@ -47,7 +47,7 @@ class NewRows:
         self._seen: list[Json] = []
 
     async def read(self) -> list[Json]:
-        """The rows that have changed. Raises AdminFailed."""
+        """The rows that have changed. Raises AdminApiError."""
         since = moment_text(self._since_ms)
         rows = await self._admin.rows(self._query.format(since=since, limit=ROWS_MAX))
         new = [row for row in rows if row not in self._seen]
@@ -63,20 +63,20 @@ class CallFeed:
 
     def __init__(self, admin: AdminClient, since_ms: int) -> None:
         self._admin = admin
-        self._ended = NewRows(admin, _ENDED, since_ms)
-        self._events = NewRows(admin, _EVENTS, since_ms)
+        self._ended = RowDeduplicator(admin, _ENDED, since_ms)
+        self._events = RowDeduplicator(admin, _EVENTS, since_ms)
         self._unprinted: list[Json] = []
-        self._tracebacks = NewTracebacks()
+        self._tracebacks = TracebackDeduplicator()
 
     async def follow(self) -> None:
         """Print until cancelled."""
         while True:
-            with suppress(AdminFailed):  # The session reports a node that has ended.
+            with suppress(AdminApiError):  # The session reports a node that has ended.
                 await self.poll()
             await asyncio.sleep(POLL_S)
 
     async def poll(self) -> None:
-        """Print what is new. Raises AdminFailed; the next call then prints the rest."""
+        """Print what is new. Raises AdminApiError; the next call then prints the rest."""
         self._unprinted += await self._ended.read()
         self._unprinted += await self._events.read()
         targets = await self._targets({row["id"] for row in self._unprinted if "target" not in row})

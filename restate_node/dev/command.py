@@ -14,8 +14,8 @@ from typing import Final, NoReturn, cast
 from restate_node.dev.admin_client import admin_client
 from restate_node.dev.console import DevError, say
 from restate_node.dev.directory import DEFAULT_PATH, LOG, claim
+from restate_node.dev.file_watcher import FileWatcher
 from restate_node.dev.node_setup import node_setup
-from restate_node.dev.saves import Saves
 from restate_node.dev.services import command_service, python_service
 from restate_node.dev.session import Session
 from restate_node.runtime.real.host.applications import AppImportError, parse_target
@@ -60,7 +60,7 @@ async def _run(given: argparse.Namespace) -> None:
             f"ingress  {node.ingress_url}",
             f"node     {node.control_url}, with its log in {directory.path / LOG}",
         )
-        saves = Saves(given.watch or _default_roots(given.application), service.suffixes)
+        saves = FileWatcher(given.watch or _default_roots(given.application), service.suffixes)
         async with admin_client(node.admin_url) as admin:
             await Session(directory, node, admin, service, saves).run()
 

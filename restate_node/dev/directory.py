@@ -29,7 +29,7 @@ CHECK_LOG: Final = "check.log"
 
 
 @dataclass(frozen=True, slots=True)
-class Directory:
+class LockedDirectory:
     """A directory that this process has locked."""
 
     path: Path
@@ -46,7 +46,7 @@ class Directory:
 
 
 @contextmanager
-def claim(path: Path, *, is_fresh: bool) -> Generator[Directory]:
+def claim(path: Path, *, is_fresh: bool) -> Generator[LockedDirectory]:
     """Create or open the directory, and lock it. Raises DevError."""
     with ExitStack() as files:
         try:
@@ -55,7 +55,7 @@ def claim(path: Path, *, is_fresh: bool) -> Generator[Directory]:
             if is_fresh and (path / NODE_NAME).exists():
                 shutil.rmtree(path / NODE_NAME)
             log = files.enter_context((path / LOG).open("wb"))
-            directory = Directory(path, _cluster_name(mark), mark.fileno(), log)
+            directory = LockedDirectory(path, _cluster_name(mark), mark.fileno(), log)
         except BlockingIOError:
             raise DevError(
                 f"another `restate-node dev` uses {path}: stop it, or pass another --data-dir"

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from restate_node.dev.console import DevError
-from restate_node.dev.directory import NODE_NAME, Directory
+from restate_node.dev.directory import NODE_NAME, LockedDirectory
 from restate_node.dev.process_group import Program
 from restate_node.node.config.environment import PREFIX
 from restate_node.node.config.loading import ConfigError, LoadedConfig, load_config
@@ -44,7 +44,7 @@ class NodeSetup:
     warnings: tuple[str, ...]
 
 
-def node_setup(directory: Directory, config: str | None, loopback: str) -> NodeSetup:
+def node_setup(directory: LockedDirectory, config: str | None, loopback: str) -> NodeSetup:
     """How to start the node. Raises DevError if the user's options are wrong."""
     flags = [
         *("--base-dir", str(directory.path.absolute())),

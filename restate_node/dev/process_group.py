@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from restate_node.dev import keeper
+from restate_node.dev import supervisor
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ def _start(program: Program) -> tuple[subprocess.Popen[bytes], int]:
     cancellation, asyncio kills it, and the command would have no keeper.
     """
     far, near = os.pipe()
-    keeping = (sys.executable, "-I", "-S", keeper.__file__, str(far), str(program.grace_s))
+    keeping = (sys.executable, "-I", "-S", supervisor.__file__, str(far), str(program.grace_s))
     process = subprocess.Popen(
         (*keeping, *program.command),
         env={**os.environ, **program.variables},

@@ -17,7 +17,7 @@ import traceback
 from contextlib import suppress
 
 from restate_node.dev.console import say
-from restate_node.dev.tracebacks import NewTracebacks
+from restate_node.dev.tracebacks import TracebackDeduplicator
 from restate_node.runtime import python_sdk, step_function
 from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.real.host import applications
@@ -73,7 +73,7 @@ def main(target: str, descriptor: str) -> None:
     listening.set_inheritable(False)
     for name in python_sdk.LOGGERS:  # `call_feed` prints each kind of failure once.
         logging.getLogger(name).addFilter(lambda record: not record.exc_info)
-    tracebacks = NewTracebacks()
+    tracebacks = TracebackDeduplicator()
     step_function.on_last_attempt.append(
         lambda error: say(*tracebacks.lines("".join(traceback.format_exception(error))))
     )

@@ -15,16 +15,16 @@ from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final
 
-from restate_node.dev.admin_client import AdminClient, AdminFailed, Json
+from restate_node.dev.admin_client import AdminApiError, AdminClient, Json
 from restate_node.dev.call_feed import CallFeed
 from restate_node.dev.console import DevError, say, terminal_restored
-from restate_node.dev.curl_lines import curl_lines
-from restate_node.dev.directory import CHECK_LOG, LOG, Directory
-from restate_node.dev.error_stream import ErrorStream
+from restate_node.dev.curl_examples import curl_lines
+from restate_node.dev.directory import CHECK_LOG, LOG, LockedDirectory
+from restate_node.dev.file_watcher import FileWatcher, forget_compiled
 from restate_node.dev.node_setup import NodeSetup
 from restate_node.dev.process_group import process_group
-from restate_node.dev.saves import Saves, forget_compiled
 from restate_node.dev.services import Service
+from restate_node.dev.stderr_filter import StderrFilter
 from restate_node.installation import Extra
 from restate_node.runtime.tasks import task_group
 from restate_node.types.execution.invocation_filters import Status
@@ -39,11 +39,11 @@ SILENT_S_MAX: Final = 10.0
 class Session:
     """The parts of one run."""
 
-    directory: Directory
+    directory: LockedDirectory
     node: NodeSetup
     admin: AdminClient
     service: Service
-    saves: Saves
+    saves: FileWatcher
     _curl_lines: list[str] = field(default_factory=list[str], init=False)
 
     async def run(self) -> None:
@@ -71,7 +71,7 @@ class Session:
             try:
                 if await self.admin.cluster_name() == self.directory.cluster_name:
                     return
-            except AdminFailed as failed:
+            except AdminApiError as failed:
                 if failed.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
                     raise DevError(
                         "the admin API asks for a token: remove [auth] from the options"
@@ -89,7 +89,7 @@ class Session:
             forget_compiled(paths)
 
     async def _serve(self) -> None:
-        errors, program = ErrorStream(self.directory.path / CHECK_LOG), self.service.program
+        errors, program = StderrFilter(self.directory.path / CHECK_LOG), self.service.program
         if self.service.logs_checks:
             program = replace(program, errors=errors.descriptor)
         with terminal_restored(), errors.passing():
@@ -100,7 +100,7 @@ class Session:
             errors.release(shows=True)  # It may have ended during the check.
         say(f"the service has ended with code {code}: save a file to start it again")
 
-    async def _introduce(self, errors: ErrorStream) -> None:
+    async def _introduce(self, errors: StderrFilter) -> None:
         """Make the new code known to the node."""
         hint = f"waiting for the service to answer at {self.service.uri}"
         hinting = asyncio.get_running_loop().call_later(SILENT_S_MAX, say, hint)
@@ -113,17 +113,17 @@ class Session:
             deployment = await self.admin.register(self.service.uri)
             await self._pause_misfits(deployment["id"], errors)
             retried = await self._retry(deployment["id"])
-        except AdminFailed as failed:
+        except AdminApiError as failed:
             say(f"cannot register the service: {failed}; save a file to try again")
         else:
             self._announce(deployment["services"], retried)
 
-    async def _pause_misfits(self, deployment: str, errors: ErrorStream) -> None:
+    async def _pause_misfits(self, deployment: str, errors: StderrFilter) -> None:
         """Pause the open invocations that the new code no longer fits, and say which."""
         errors.hold()
         try:
             answer = await self.admin.request("POST", f"/deployments/{deployment}/pause-misfits")
-        except AdminFailed as failed:
+        except AdminApiError as failed:
             errors.release(shows=True)
             say(f"open calls were not checked against the new code: {failed}")
         else:

@@ -10,7 +10,7 @@ _LIBRARIES: Final = "site-packages/restate|restate_node/runtime|concurrent/futur
 _LIBRARY_FRAME: Final = re.compile(rf'^  File ".*/(?:{_LIBRARIES})/.*\n(?:    .*\n)*', re.MULTILINE)
 
 
-class NewTracebacks:
+class TracebackDeduplicator:
     """Two tracebacks are the same if their frames are, whatever their messages say."""
 
     def __init__(self) -> None:

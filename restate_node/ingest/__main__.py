@@ -20,7 +20,12 @@ from urllib.parse import urlsplit
 
 import structlog
 
-from restate_node.ingest.cluster import TOKEN_VARIABLE, CannotIngest, Cluster, open_channel
+from restate_node.ingest.cluster import (
+    TOKEN_VARIABLE,
+    FatalIngestError,
+    IngressConnections,
+    open_channel,
+)
 from restate_node.ingest.credentials import (
     ClientSettings,
     TokenFile,
@@ -47,7 +52,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         with _queued_log():
             asyncio.run(_run(arguments))
-    except* CannotIngest as errors:
+    except* FatalIngestError as errors:
         print(f"restate-ingest: {_first(errors)}", file=sys.stderr)
         code = 1
     return code
@@ -120,7 +125,7 @@ def _settings(arguments: argparse.Namespace) -> ClientSettings:
 
 async def _run(arguments: argparse.Namespace) -> None:
     if not Extra.KAFKA.is_installed:
-        raise CannotIngest(f"the Kafka client is missing: run {Extra.KAFKA.command}")
+        raise FatalIngestError(f"the Kafka client is missing: run {Extra.KAFKA.command}")
     task = asyncio.current_task()
     assert task is not None, "asyncio.run makes a task"
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -149,7 +154,7 @@ async def _ingest(arguments: argparse.Namespace, settings: ClientSettings) -> No
             await stack.enter_async_context(open_channel(url, settings.authorities))
             for url in arguments.ingress or [INGRESS_DEFAULT]
         ]
-        await consume(subscription, Cluster(channels, arguments.token))
+        await consume(subscription, IngressConnections(channels, arguments.token))
 
 
 def _parser() -> argparse.ArgumentParser:

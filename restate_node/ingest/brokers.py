@@ -22,7 +22,7 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient, OffsetSpec  # pyright: ignore[reportPrivateImportUsage]
 
-from restate_node.ingest.series import Found, checksum_of
+from restate_node.ingest.producer_epochs import FetchedRecord, checksum_of
 
 TIMEOUT_S: Final = 15.0
 READ_PAUSE_S: Final = 0.005
@@ -61,7 +61,7 @@ class Topic:
     """The partitions that have a leader."""
 
 
-class Brokers:
+class BrokerClient:
     """One Kafka cluster, as one group sees it."""
 
     def __init__(self, properties: Mapping[str, str]) -> None:
@@ -96,14 +96,18 @@ class Brokers:
     async def oldest_offsets(self, partitions: Collection[Partition]) -> dict[Partition, int]:
         return await self._offsets(dict.fromkeys(partitions, _Spec.earliest()))
 
-    async def records_from(self, offsets: Mapping[Partition, int]) -> dict[Partition, Found]:
+    async def records_from(
+        self, offsets: Mapping[Partition, int]
+    ) -> dict[Partition, FetchedRecord]:
         """The first record of each partition at or after an offset; else the end."""
         oldest = await self.oldest_offsets(offsets)
         ends = await self._offsets(dict.fromkeys(offsets, _Spec.latest()))
         starts = {p: max(oldest[p], min(offset, ends[p])) for p, offset in offsets.items()}
         return await self._read(starts, lambda p, record: record.offset >= offsets[p])
 
-    async def records_after(self, times_ms: Mapping[Partition, int]) -> dict[Partition, Found]:
+    async def records_after(
+        self, times_ms: Mapping[Partition, int]
+    ) -> dict[Partition, FetchedRecord]:
         """The first record of each partition that is newer than a time; else the end."""
         near = await self._offsets({p: _Spec.for_timestamp(t + 1) for p, t in times_ms.items()})
         ends = await self._offsets(dict.fromkeys(times_ms, _Spec.latest()))
@@ -118,10 +122,10 @@ class Brokers:
         return {Partition(p.topic, p.partition): answer.offset for p, answer in answers.items()}
 
     async def _read(
-        self, starts: Mapping[Partition, int], is_wanted: Callable[[Partition, Found], bool]
-    ) -> dict[Partition, Found]:
+        self, starts: Mapping[Partition, int], is_wanted: Callable[[Partition, FetchedRecord], bool]
+    ) -> dict[Partition, FetchedRecord]:
         """Read each partition up to its first wanted record, without joining the group."""
-        found: dict[Partition, Found] = {}
+        found: dict[Partition, FetchedRecord] = {}
         if not starts:
             return found
         with closing(Consumer({**self._properties, **_READER})) as reader:
@@ -140,18 +144,18 @@ def is_end(message: Any) -> bool:
     return error is not None and error.code() == cast(Any, KafkaError)._PARTITION_EOF
 
 
-async def _next_of(reader: Any) -> tuple[Partition, Found]:
+async def _next_of(reader: Any) -> tuple[Partition, FetchedRecord]:
     for _ in range(round(TIMEOUT_S / READ_PAUSE_S)):
         if (message := reader.poll(0)) is None:
             await asyncio.sleep(READ_PAUSE_S)
             continue
         partition = Partition(message.topic(), message.partition())
         if is_end(message):
-            return partition, Found(message.offset())
+            return partition, FetchedRecord(message.offset())
         if message.error() is not None:
             raise KafkaException(message.error())
         checksum = checksum_of(message.key(), message.value())
-        return partition, Found(message.offset(), message.timestamp()[1], checksum)
+        return partition, FetchedRecord(message.offset(), message.timestamp()[1], checksum)
     raise KafkaException(KafkaError(cast(Any, KafkaError)._TIMED_OUT, "no broker sends a record"))
 
 

@@ -40,7 +40,7 @@ _CHANNEL_OPTIONS: Final = (
 """Pings find a node that has vanished without closing its connections."""
 
 
-class CannotIngest(Exception):
+class FatalIngestError(Exception):
     """A retry would fail, too. The text is one line for the operator."""
 
 
@@ -54,7 +54,7 @@ def open_channel(url: str, authorities: bytes | None = None) -> grpc.aio.Channel
     return grpc.aio.insecure_channel(target, _CHANNEL_OPTIONS)
 
 
-class Cluster:
+class IngressConnections:
     """The nodes to which this program may send."""
 
     def __init__(
@@ -93,7 +93,7 @@ class Cluster:
 
     async def last_records(self, producer_ids: Sequence[str]) -> list[pb.LastRecord]:
         """The last record of each producer that the cluster knows. Retries until a node answers.
-        Raises CannotIngest.
+        Raises FatalIngestError.
         """
         records: list[pb.LastRecord] = []
         for first in range(0, len(producer_ids), PRODUCERS_MAX):
@@ -117,7 +117,7 @@ class Cluster:
                     self.keeps_bookmarks = False
                     return ()
                 if self.is_permanent(error, headers):
-                    raise CannotIngest(reason) from None
+                    raise FatalIngestError(reason) from None
                 logger.warning("no node reports the last records, retrying", reason=reason)
                 await asyncio.sleep(RETRIES.exact_pause_s(failures))
                 failures += 1

@@ -3,9 +3,9 @@
     poll ─▶ inboxes ─▶ are the topics still the same? ─▶ open new partitions ─▶ their feeds
 
 Each Kafka partition is one producer, whose id is the same in every consumer, and Kafka's
-offsets are its offsets. `ingest.opening` checks that they still mean the same records. Whenever
-that comes into doubt, the consumer delivers what it has taken, leaves the group and joins again,
-which repeats the check.
+offsets are its offsets. `ingest.resume_points` checks that they still mean the same records.
+Whenever that comes into doubt, the consumer delivers what it has taken, leaves the group and joins
+again, which repeats the check.
 
 librdkafka does its input and output in threads of its own. It calls back only within `poll` and
 `close`, so all code here runs on the event loop.
@@ -21,10 +21,14 @@ from typing import Any, Final, NoReturn
 import structlog
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
-from restate_node.ingest.brokers import Brokers, Partition, Topic, is_end
-from restate_node.ingest.cluster import CannotIngest, Cluster
-from restate_node.ingest.feed import Feed, FeedContext, OffsetsChanged
-from restate_node.ingest.opening import Opener
+from restate_node.ingest.brokers import BrokerClient, Partition, Topic, is_end
+from restate_node.ingest.cluster import FatalIngestError, IngressConnections
+from restate_node.ingest.partition_consumer import (
+    ConsumerContext,
+    OffsetsChanged,
+    PartitionConsumer,
+)
+from restate_node.ingest.resume_points import ResumePointResolver
 from restate_node.ingest.routes import Route
 from restate_node.runtime.tasks import task_group
 
@@ -63,20 +67,22 @@ class Subscription:
     new_from: Mapping[Partition, int]
 
 
-async def consume(subscription: Subscription, cluster: Cluster) -> None:
-    """Consume until cancelled. Raises CannotIngest, perhaps in an exception group."""
+async def consume(subscription: Subscription, cluster: IngressConnections) -> None:
+    """Consume until cancelled. Raises FatalIngestError, perhaps in an exception group."""
     for name, value in FIXED_PROPERTIES.items():
         if subscription.properties.get(name, value) != value:
-            raise CannotIngest(f"restate-ingest sets {name} itself: remove this property")
+            raise FatalIngestError(f"restate-ingest sets {name} itself: remove this property")
     properties = {**DEFAULT_PROPERTIES, **subscription.properties, **FIXED_PROPERTIES}
     # Only this event shows the offsets of transaction markers at the end of a partition.
     properties["enable.partition.eof"] = "true"
     try:
-        topics = await Brokers(properties).topics(subscription.routes)
+        topics = await BrokerClient(properties).topics(subscription.routes)
     except KafkaException as error:
-        raise CannotIngest(f"Kafka: {error.args[0].str()}") from None
+        raise FatalIngestError(f"Kafka: {error.args[0].str()}") from None
     if missing := sorted(subscription.routes.keys() - topics):
-        raise CannotIngest(f"Kafka has no topic {missing[0]!r} for this client: create it first")
+        raise FatalIngestError(
+            f"Kafka has no topic {missing[0]!r} for this client: create it first"
+        )
     while True:
         reason = await _GroupConsumer(subscription, properties, cluster, topics).run()
         logger.warning("joining the group again", reason=reason)
@@ -90,17 +96,17 @@ class _GroupConsumer:
         self,
         subscription: Subscription,
         properties: Mapping[str, str],
-        cluster: Cluster,
+        cluster: IngressConnections,
         first_topics: Mapping[str, Topic],
     ) -> None:
         self._first_topics = first_topics
         self._subscription = subscription
         self._properties = properties
         self._cluster = cluster
-        self._brokers = Brokers(properties)
+        self._brokers = BrokerClient(properties)
         self._inboxes: dict[Partition, list[Any]] = {}
         """The polled messages of each assigned partition."""
-        self._feeds: dict[Partition, Feed] = {}
+        self._feeds: dict[Partition, PartitionConsumer] = {}
         self._were_brokers_down = False
 
     async def run(self) -> str:
@@ -123,22 +129,22 @@ class _GroupConsumer:
         subscription = self._subscription
         try:
             prefix = f"kafka/{await self._brokers.cluster_id()}/{self._properties['group.id']}"
-            opener = Opener(
+            opener = ResumePointResolver(
                 self._brokers, self._cluster, prefix, subscription.new_from, self._first_topics
             )
             skips = subscription.skips_bad_records
-            context = FeedContext(consumer, self._cluster, opener, group.create_task, skips)
+            context = ConsumerContext(consumer, self._cluster, opener, group.create_task, skips)
             await self._consume(context)
         except OffsetsChanged as change:
             if self._cluster.keeps_bookmarks:
                 return str(change)
-            raise CannotIngest(f"{change}: continue with a new --group") from None
+            raise FatalIngestError(f"{change}: continue with a new --group") from None
         except KafkaException as error:
             if error.args[0].fatal():
-                raise CannotIngest(f"Kafka: {error.args[0].str()}") from None
+                raise FatalIngestError(f"Kafka: {error.args[0].str()}") from None
             return f"Kafka: {error.args[0].str()}"
 
-    async def _consume(self, context: FeedContext) -> NoReturn:
+    async def _consume(self, context: ConsumerContext) -> NoReturn:
         if not self._cluster.keeps_bookmarks:
             await self._unchanged(self._first_topics)
         now_s = asyncio.get_running_loop().time
@@ -180,7 +186,7 @@ class _GroupConsumer:
             if (feed := self._feeds.pop(partition, None)) is not None:
                 feed.close()
 
-    async def _open(self, context: FeedContext, topics: Mapping[str, Topic]) -> None:
+    async def _open(self, context: ConsumerContext, topics: Mapping[str, Topic]) -> None:
         """Create the feeds of new partitions. One without a leader must not hold up the others."""
         new = [p for p in self._inboxes.keys() - self._feeds if p.number in topics[p.topic].online]
         openings = await context.opener.open(new, topics)
@@ -193,7 +199,7 @@ class _GroupConsumer:
             self._inboxes[partition].clear()
         for partition, opening in openings.items():
             route, topic = self._subscription.routes[partition.topic], topics[partition.topic]
-            self._feeds[partition] = Feed(context, partition, route, topic.id, opening)
+            self._feeds[partition] = PartitionConsumer(context, partition, route, topic.id, opening)
 
     # ------------------------------------------------------------ records
 
@@ -227,7 +233,7 @@ class _GroupConsumer:
             for message in inbox:
                 if message.error() is not None and not is_end(message):
                     await feed.drained()
-                    raise CannotIngest(
+                    raise FatalIngestError(
                         f"{partition}: {message.error().str()}; reset the group's offset, or set "
                         "auto.offset.reset=earliest"
                     )

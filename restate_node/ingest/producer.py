@@ -21,12 +21,7 @@ from typing import Final, TypeAlias
 import grpc
 import structlog
 
-from restate_node.ingest.cluster import (
-    RETRIES,
-    CannotIngest,
-    Cluster,
-    reason_of,
-)
+from restate_node.ingest.cluster import RETRIES, FatalIngestError, IngressConnections, reason_of
 from restate_node.runtime.tasks import task_group
 from restate_node.types.messages.ingestion import FIRST_WINDOW_BYTES
 from restate_node.wire.ingestion import PATH, exceeded_limit
@@ -45,7 +40,7 @@ class Producer:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: IngressConnections,
         start: pb.IngestionStart,
         on_progress: Callable[[int], None],
         on_too_large: Callable[[int, str], None] | None = None,
@@ -80,7 +75,7 @@ class Producer:
 
     async def run(self, first_node: int = 0) -> None:
         """Deliver records until cancelled. The first stream opens even without records, so the
-        node reports a wrong handler at once. Raises CannotIngest.
+        node reports a wrong handler at once. Raises FatalIngestError.
         """
         channels = self._cluster.channels(first_node)
         channel = await self._cluster.next_channel(channels)
@@ -104,7 +99,7 @@ class Producer:
             await self._may_write.wait()
 
     async def _stream(self, channel: grpc.aio.Channel) -> str | None:
-        """Returns why the stream has failed, or None. Raises CannotIngest, in a group."""
+        """Returns why the stream has failed, or None. Raises FatalIngestError, in a group."""
         encode, decode = pb.IngestionRequest.SerializeToString, pb.IngestionResponse.FromString
         headers = self._cluster.headers()
         call: Call = channel.stream_stream(PATH, encode, decode)(metadata=headers)
@@ -115,7 +110,9 @@ class Producer:
                 return await self._read(call)
             except grpc.aio.AioRpcError as error:
                 if self._cluster.is_permanent(error, headers):
-                    raise CannotIngest(f"{self._start.producer_id}: {reason_of(error)}") from None
+                    raise FatalIngestError(
+                        f"{self._start.producer_id}: {reason_of(error)}"
+                    ) from None
                 return reason_of(error)
             finally:
                 writing.cancel()
@@ -159,12 +156,12 @@ class Producer:
         return None if self._is_yielding and not self._unacknowledged else "the node closed it"
 
     def _failure(self, error: pb.Error) -> str | None:
-        """What `_stream` returns for this error. Raises CannotIngest."""
+        """What `_stream` returns for this error. Raises FatalIngestError."""
         text = error.message
         if error.HasField("invocation_offset"):
             text = f"offset {error.invocation_offset}: {text}"
         if error.kind in _REJECTIONS:
-            raise CannotIngest(f"{self._start.producer_id}: {text}")
+            raise FatalIngestError(f"{self._start.producer_id}: {text}")
         if (bytes_max := exceeded_limit(error.message)) is None:
             return text
         # The node has not decoded the record, but it has acknowledged all records before it.
@@ -174,7 +171,7 @@ class Producer:
                 self._on_too_large(record.offset, text)
                 self._acknowledge(record.offset)
                 return None
-        raise CannotIngest(f"{self._start.producer_id}: {text}")
+        raise FatalIngestError(f"{self._start.producer_id}: {text}")
 
     def _acknowledge(self, offset: int) -> None:
         while self._unacknowledged and self._unacknowledged[0].offset <= offset:

@@ -2,7 +2,7 @@
 run, and `world` its cluster.
 
     workloads/  what clients do
-    operating/  what operators do
+    operators/  what operators do
     faults/     what goes wrong
     probes/     what clients cannot see
     history/    all that was observed

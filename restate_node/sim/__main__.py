@@ -22,7 +22,7 @@ from multiprocessing import get_context
 from typing import Final, TypeVar
 
 from restate_node.runtime.terminal import print_any_text
-from restate_node.sim.faults.budget import QUIET, Budget
+from restate_node.sim.faults.budget import QUIET, FaultBudget
 from restate_node.sim.history.timeline import LEGEND
 from restate_node.sim.run import RunOptions
 from restate_node.sim.simulators import SIMULATORS, SeedResult, failure_text, run_silently
@@ -95,7 +95,7 @@ def seed_range(text: str) -> range:
 
 
 def _run_options(seed: int, options: argparse.Namespace) -> RunOptions:
-    budget = QUIET if options.quiet else Budget()
+    budget = QUIET if options.quiet else FaultBudget()
     if options.until is not None:
         shortest = min(budget.down_seconds_max, options.until)
         budget = replace(budget, seconds=options.until, down_seconds_max=shortest)
@@ -140,7 +140,7 @@ def _run(name: str, options: argparse.Namespace) -> bool:
 
 def _find(name: str, options: argparse.Namespace) -> bool:
     """Search a seed for each mutant, and print the table `FIRST_SEEDS`."""
-    from restate_node.sim.mutants.first_seeds import RARE, find_seed
+    from restate_node.sim.mutants.killing_seeds import RARE, find_seed
 
     mutants = [one for one in sorted(SIMULATORS[name].mutants()) if one not in RARE]
     if options.mutant is not None:

@@ -21,7 +21,7 @@ SHARED_NAME: Final = "cluster"
 PAUSE_SECONDS_MAX: Final = (0.3, 0.3, 3.0)
 
 
-class Lists(Enum):
+class SeedListKind(Enum):
     """The content of `metadata-client.addresses`."""
 
     SAME = "the same for all"
@@ -31,7 +31,7 @@ class Lists(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class EarlyDeath:
+class EarlyCrash:
     """A node dies while the cluster forms."""
 
     host: str
@@ -50,7 +50,7 @@ class Formation:
     automatic: frozenset[str]
     ordered: tuple[str, ...] = ()
     """Where an operator provisions the cluster, all at once."""
-    death: EarlyDeath | None = None
+    death: EarlyCrash | None = None
 
 
 def plain(hosts: Sequence[str]) -> Formation:
@@ -61,12 +61,12 @@ def plain(hosts: Sequence[str]) -> Formation:
 
 def choose(hosts: Sequence[str], rng: Random) -> Formation:
     """The formation of a seed."""
-    lists = rng.choice(tuple(Lists))
+    lists = rng.choice(tuple(SeedListKind))
     gap = rng.choice(PAUSE_SECONDS_MAX)
     order = rng.sample(hosts, len(hosts))
     founders = rng.sample(hosts, rng.choice((1, 1, len(hosts))))
     is_automatic = rng.random() < 0.6
-    death = EarlyDeath(rng.choice(hosts), rng.uniform(0, 2), rng.uniform(0.1, 3))
+    death = EarlyCrash(rng.choice(hosts), rng.uniform(0, 2), rng.uniform(0.1, 3))
     return Formation(
         {host: _known(lists, host, hosts, rng) for host in hosts},
         tuple((host, rng.uniform(0, gap)) for host in order),
@@ -76,15 +76,15 @@ def choose(hosts: Sequence[str], rng: Random) -> Formation:
     )
 
 
-def _known(lists: Lists, host: str, hosts: Sequence[str], rng: Random) -> tuple[str, ...]:
+def _known(lists: SeedListKind, host: str, hosts: Sequence[str], rng: Random) -> tuple[str, ...]:
     match lists:
-        case Lists.SAME:
+        case SeedListKind.SAME:
             return tuple(hosts)
-        case Lists.OWN_FIRST:
+        case SeedListKind.OWN_FIRST:
             return (host, *(other for other in hosts if other != host))
-        case Lists.SHUFFLED:
+        case SeedListKind.SHUFFLED:
             return tuple(rng.sample(hosts, len(hosts)))
-        case Lists.ONE_NAME:
+        case SeedListKind.ONE_NAME:
             return (SHARED_NAME,)
 
 

@@ -12,7 +12,7 @@ from typing import Final
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.node.boot import default_configuration
 from restate_node.runtime.simulated.hosts import CrashKind
-from restate_node.sim.formation import EarlyDeath, Formation
+from restate_node.sim.formation import EarlyCrash, Formation
 from restate_node.sim.world import World
 
 PAUSE_SECONDS: Final = 0.2
@@ -31,7 +31,7 @@ async def form_cluster(world: World, formation: Formation, rng: Random) -> None:
                 group.create_task(_die(world, formation.death))
 
 
-async def _die(world: World, death: EarlyDeath) -> None:
+async def _die(world: World, death: EarlyCrash) -> None:
     await asyncio.sleep(death.after_seconds)
     world.crash(death.host, CrashKind.KILLED)
     await asyncio.sleep(death.down_seconds)

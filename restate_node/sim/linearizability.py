@@ -83,7 +83,7 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class KeyResult:
     """Verdict for one key; `operation` is the return at which the search ended."""
 
     key: str
@@ -105,7 +105,7 @@ def check(
     history: Iterable[Operation],
     initial: Value = None,
     configurations_max: int = CONFIGURATIONS_MAX,
-) -> list[Finding]:
+) -> list[KeyResult]:
     """One finding per key, in order of first appearance; all registers start as `initial`."""
     keys: dict[str, list[Operation]] = {}
     for operation in history:
@@ -116,7 +116,7 @@ def check(
     ]
 
 
-def violations(findings: Iterable[Finding]) -> list[Finding]:
+def violations(findings: Iterable[KeyResult]) -> list[KeyResult]:
     """The findings that are not proven successes."""
     return [finding for finding in findings if finding.verdict is not Verdict.LINEARIZABLE]
 
@@ -126,15 +126,15 @@ def check_register(
     operations: Sequence[Operation],
     initial: Value = None,
     configurations_max: int = CONFIGURATIONS_MAX,
-) -> Finding:
+) -> KeyResult:
     """Search for instants that explain the results of one key."""
     search = Search(operations, initial, configurations_max)
     for _, is_return, index in events_of(operations):
         if not is_return:
             search.call(index)
         elif (verdict := search.complete(index)) is not Verdict.LINEARIZABLE:
-            return Finding(key, verdict, operations[index], search.states_before)
-    return Finding(key, Verdict.LINEARIZABLE)
+            return KeyResult(key, verdict, operations[index], search.states_before)
+    return KeyResult(key, Verdict.LINEARIZABLE)
 
 
 def events_of(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:

@@ -15,7 +15,7 @@ from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.wire import value_splitter
 
 
-class Kind(Enum):
+class CallKind(Enum):
     """What clients call."""
 
     PROGRAM = "program"
@@ -30,7 +30,7 @@ class Kind(Enum):
 class Load:
     """The invocations and service faults of one run."""
 
-    kinds: tuple[Kind, ...]
+    kinds: tuple[CallKind, ...]
     pause_seconds: float = 0.15
     """Between two calls of a client; each node has one."""
     under_way_max: int = 6
@@ -95,7 +95,7 @@ def choose_load(rng: Random) -> Load | None:
     """Choose the load of a seed. None means that the cluster runs no invocations."""
     if rng.random() >= LOAD_PROBABILITY:
         return None
-    kinds = rng.sample(list(Kind), rng.choice((1, 2, 3, 6)))
+    kinds = rng.sample(list(CallKind), rng.choice((1, 2, 3, 6)))
     return Load(
         kinds=tuple(kinds),
         pause_seconds=rng.choice((0.06, 0.15, 0.4)),
@@ -147,7 +147,7 @@ def with_batches(load: Load | None, rng: Random) -> Load | None:
 
 def with_streams(load: Load | None) -> Load:
     """For the simulator `streams`, whose runs all have invocations."""
-    return replace(load or Load((Kind.ONCE,), 0.4), has_streams=True)
+    return replace(load or Load((CallKind.ONCE,), 0.4), has_streams=True)
 
 
 def _services(rng: Random) -> SimServiceOptions:

@@ -12,7 +12,7 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from restate_node.sim.scenario import Losses
+from restate_node.sim.scenario import DataLossKind
 from restate_node.sim.world import WorldOptions
 
 PROBABILITY: Final = 0.5
@@ -24,7 +24,7 @@ LETTERS: Final = "bcd"
 def with_members(options: WorldOptions, rng: Random) -> WorldOptions:
     """Add further members to some hosts, in some runs."""
     scenario = options.scenario
-    keeps_stores = scenario.losses in (Losses.NONE, Losses.ROT, Losses.REPLICA)
+    keeps_stores = scenario.losses in (DataLossKind.NONE, DataLossKind.ROT, DataLossKind.REPLICA)
     if scenario.has_operator or scenario.grows or not keeps_stores or rng.random() >= PROBABILITY:
         return options
     hosts = rng.choices(options.hosts, k=rng.choice(FURTHER_MEMBERS))

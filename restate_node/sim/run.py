@@ -18,37 +18,36 @@ from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, Simulation
 from restate_node.runtime.simulated.patching import Patch
 from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.sim.checkers import disks_bounded
-from restate_node.sim.checkers.applied_reaches_tail import CAUGHT_UP_SECONDS_MAX
 from restate_node.sim.checkers.catalog import CHECKERS, CONTROL_CHECKERS, TRUTH_CHECKERS
 from restate_node.sim.checkers.checker import violations
-from restate_node.sim.checkers.invocations_end import SECONDS_MAX as END_SECONDS_MAX
-from restate_node.sim.faults.ambush import Ambush
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.checkers.invocation_liveness import SECONDS_MAX as END_SECONDS_MAX
+from restate_node.sim.checkers.replica_catch_up import CAUGHT_UP_SECONDS_MAX
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.faults.disks import draw_failing_disk
 from restate_node.sim.faults.injection import carry_out
 from restate_node.sim.faults.links import plan_cut_alone
 from restate_node.sim.faults.nemesis import Fault, plan_all
-from restate_node.sim.faults.service_trouble import ServicePark
-from restate_node.sim.faults.strain import CLOCKS_APART_SECONDS, WrongClock, plan_strain_alone
+from restate_node.sim.faults.service_faults import ServiceFleet
+from restate_node.sim.faults.targeted_pause import TargetedPause
+from restate_node.sim.faults.timing import CLOCKS_APART_SECONDS, ClockSkew, plan_strain_alone
 from restate_node.sim.formation import choose as choose_formation
 from restate_node.sim.formation_run import form_cluster
-from restate_node.sim.growth import grow
 from restate_node.sim.history.cluster import (
-    ClusterSeen,
-    QuietBegan,
-    QuietEnded,
-    StrainBegan,
-    StrainEnded,
+    ClusterObserved,
+    QuiescenceEnded,
+    QuiescenceStarted,
+    TimingFaultsEnded,
+    TimingFaultsStarted,
 )
 from restate_node.sim.history.events import (
-    Acknowledged,
+    AppendAcknowledged,
     CommandApplied,
     DurabilityRule,
-    Healed,
-    Observed,
-    RegisterUsed,
+    FaultsHealed,
+    ObservationEnded,
+    RegisterReturned,
 )
-from restate_node.sim.history.invocations import InvocationAnswered
+from restate_node.sim.history.invocations import InvocationReturned
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.streams import StreamRead
 from restate_node.sim.history.timeline import Sink, Timeline
@@ -63,32 +62,33 @@ from restate_node.sim.load import (
 )
 from restate_node.sim.members import with_members
 from restate_node.sim.mutant import Mutant
-from restate_node.sim.operating.console import Console
-from restate_node.sim.operating.operator import Operator
-from restate_node.sim.operating.survey import say_status, survey
-from restate_node.sim.probes.arrivals import arrival_probe
+from restate_node.sim.operators.cluster_observer import say_status, survey
+from restate_node.sim.operators.console import Console
+from restate_node.sim.operators.operator import Operator
 from restate_node.sim.probes.cluster import Probes, RecordProbe, dump_state
 from restate_node.sim.probes.disks import survey_disks
 from restate_node.sim.probes.flow import FlowProbe
+from restate_node.sim.probes.incoming_calls import arrival_probe
 from restate_node.sim.probes.invocations import JournalProbe
-from restate_node.sim.probes.moves import move_probe
-from restate_node.sim.running import run_to_end
+from restate_node.sim.probes.migrations import move_probe
+from restate_node.sim.quiescence import QuiescenceWaiter
+from restate_node.sim.runner import run_to_end
+from restate_node.sim.scale_out import grow
 from restate_node.sim.scenario import (
     MANY_PARTITIONS,
     MANY_PARTITIONS_PROBABILITY,
-    Losses,
+    DataLossKind,
     Scenario,
     choose,
 )
-from restate_node.sim.settling import Settling
 from restate_node.sim.workloads import (
-    batching,
-    beside_cut,
-    beside_failing_disk,
-    failing,
+    batch_operations,
+    cut_link,
+    failing_disk,
+    failing_workflows,
     ingestion,
     invocations,
-    moving,
+    migrations,
     schedules,
     streaming,
 )
@@ -96,8 +96,8 @@ from restate_node.sim.workloads.catalog import CLIENTS, INVOKING
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.log_reads import read_all
 from restate_node.sim.workloads.registration import ADDRESSES, STORIES
-from restate_node.sim.workloads.workload import Stage
-from restate_node.sim.world import CLOCK_SKEW_MS_MAX, NodeLife, World, WorldOptions
+from restate_node.sim.workloads.workload import WorkloadContext
+from restate_node.sim.world import CLOCK_SKEW_MS_MAX, NodeIncarnation, World, WorldOptions
 from restate_node.types.messages.gossip import NodeLiveness
 from restate_node.types.messages.processors import ReplayStatus, RunMode
 from restate_node.types.options.choices import DurabilityMode
@@ -124,7 +124,7 @@ class RunOptions:
     mutant: str | None = None
     world: WorldOptions | None = None
     """None: a cluster of three, and the scenario of the seed."""
-    budget: Budget = field(default_factory=Budget)
+    budget: FaultBudget = field(default_factory=FaultBudget)
     steps_max: int = 20_000_000
     order: int = 0
     """Varies the run, and keeps the scenario and the planned faults of the seed."""
@@ -161,7 +161,7 @@ class SimulatedRun:
         self.findings: list[str] = []
         self.timeline = Timeline(loop.trace, sink)
         self.recorder = Recorder(loop, self.timeline)
-        self.stage = Stage()
+        self.stage = WorkloadContext()
         self.loop = loop
         self.options = options
         self._schedules: schedules.ScheduleLoad | None = None
@@ -172,17 +172,23 @@ class SimulatedRun:
         self.faults = plan_all(loop.streams, setting.hosts, options.budget, setting.scenario)
         self.world = World(loop, setting, self.recorder, self.found, self._serve)
         self.stage.load = setting.scenario.load
-        self.services = ServicePark(self.world.services, self._handlers().service(), ADDRESSES)
-        releases = moving.Release(
+        self.services = ServiceFleet(self.world.services, self._handlers().service(), ADDRESSES)
+        releases = migrations.ServiceVersion(
             self.recorder, loop.streams.stream("releases"), SimClock(loop).unix_ms
         )
         releases.serve_all(self.world.services)
-        self.ambush = Ambush(
+        self.ambush = TargetedPause(
             self.world, self.recorder, loop.streams.stream("ambush"), self.world.later
         )
-        batching.Agency(self.recorder, SimClock(loop).unix_ms).serve(self.world.services)
-        failing.Shop(self.recorder, loop.streams.stream("orders")).serve(self.world.services)
-        self._stories = streaming.Stories(loop, self.world, self.recorder, SimClock(loop).unix_ms)
+        batch_operations.TripService(self.recorder, SimClock(loop).unix_ms).serve(
+            self.world.services
+        )
+        failing_workflows.OrderService(self.recorder, loop.streams.stream("orders")).serve(
+            self.world.services
+        )
+        self._stories = streaming.StreamWorkload(
+            loop, self.world, self.recorder, SimClock(loop).unix_ms
+        )
         self.world.services.serve(STORIES, self._stories.serve)
         rng = loop.streams.stream("operator")
         self.operator = Operator(self.world, rng, self.found, self.scenario.losses)
@@ -199,7 +205,7 @@ class SimulatedRun:
         if level in LEVELS_FATAL and not self.world.is_excused(who):
             self.found(f"{who} logged an ERROR at {self.recorder.now():.3f}s: {text}")
 
-    def _serve(self, life: NodeLife) -> None:
+    def _serve(self, life: NodeIncarnation) -> None:
         """Start the further members of a node that became ready, and its clients."""
         for member in self.world.options.further_members(life.host):
             self.world.start(member)
@@ -227,7 +233,7 @@ class SimulatedRun:
     def _handlers(self) -> Handlers:
         """The handlers of the users' services. They use the time of the world."""
         now_ms, skew_seconds = SimClock(self.loop).unix_ms, CLOCK_SKEW_MS_MAX / 1000
-        if any(isinstance(fault, WrongClock) for fault in self.faults):
+        if any(isinstance(fault, ClockSkew) for fault in self.faults):
             skew_seconds += CLOCKS_APART_SECONDS
         rng, load = self.loop.streams.stream("handlers"), self.stage.load
         may_pause = load is not None and load.meddling_probability > 0
@@ -281,7 +287,7 @@ class SimulatedRun:
 
     @property
     def _is_beyond(self) -> bool:
-        return self.scenario.losses is Losses.BEYOND
+        return self.scenario.losses is DataLossKind.BEYOND
 
     async def _boot(self) -> bool:
         world, rng = self.world, self.loop.streams.stream("boot")
@@ -317,11 +323,11 @@ class SimulatedRun:
             await self.services.trouble(load.outages_max, budget.seconds, rng, self.recorder)
 
     async def _settle(self) -> None:
-        healed = self.recorder.history.last(Healed)
+        healed = self.recorder.history.last(FaultsHealed)
         if self.stage.load is not None and healed is not None and not self._is_beyond:
             deadline = max(healed.at + END_SECONDS_MAX, self.recorder.now())
             rng = self.loop.streams.stream("settling")
-            await Settling(self.world, self.stage.book, deadline, rng).settle()
+            await QuiescenceWaiter(self.world, self.stage.book, deadline, rng).settle()
 
     async def _poll(self) -> None:
         """Ask for the status repeatedly, until cancelled."""
@@ -337,7 +343,7 @@ class SimulatedRun:
             await self.operator.leave_out()
         if not await self._until(lambda: self.world.all_ready, BOOT_SECONDS_MAX):
             self.found(f"not all nodes are ready {BOOT_SECONDS_MAX:.0f}s after healing")
-        self.recorder.add(Healed(self.recorder.now()))
+        self.recorder.add(FaultsHealed(self.recorder.now()))
 
     async def _watch(self) -> None:
         """Wait until the cluster has been healthy for a while, or the deadline of V2 passes."""
@@ -348,7 +354,7 @@ class SimulatedRun:
             calm = calm + 1 if self._is_well() and await self._is_in_order() else 0
         await asyncio.sleep(POLL_SECONDS)
         await survey(self.eyes)
-        self.recorder.add(Observed(self.recorder.now()))
+        self.recorder.add(ObservationEnded(self.recorder.now()))
 
     def _is_well(self) -> bool:
         """Whether all partitions are led, and no node suspects another one."""
@@ -368,7 +374,7 @@ class SimulatedRun:
     async def _is_in_order(self) -> bool:
         """Whether the control plane has nothing left to do."""
         await survey(self.eyes)
-        seen = self.recorder.history.last(ClusterSeen)
+        seen = self.recorder.history.last(ClusterObserved)
         is_moving = seen is not None and any(one.is_moving for one in seen.partitions)
         return not is_moving and not violations(CONTROL_CHECKERS, self.recorder.history)
 
@@ -387,30 +393,27 @@ class SimulatedRun:
         if not self.scenario.quiet_seconds:
             return
         end = self.recorder.now() + self.scenario.quiet_seconds
-        self.recorder.add(QuietBegan(self.recorder.now()))
+        self.recorder.add(QuiescenceStarted(self.recorder.now()))
         while self.recorder.now() < end:
             await asyncio.sleep(SURVEY_SECONDS)
             await survey(self.eyes)
-        self.recorder.add(QuietEnded(self.recorder.now()))
+        self.recorder.add(QuiescenceEnded(self.recorder.now()))
 
     async def _cut_a_link(self) -> None:
         """Cut one link in some runs, while nothing else is wrong and clients call at both ends."""
         hosts = [] if self._is_beyond else [life.host for life in self.world.lives]
-        for cut in plan_cut_alone(self.loop.streams.stream("cut"), hosts, beside_cut.CUT_SECONDS):
+        for cut in plan_cut_alone(self.loop.streams.stream("cut"), hosts, cut_link.CUT_SECONDS):
             for life in self.world.lives:
                 if life.host in cut.hosts:
-                    self._spawn(life, beside_cut.run(life), "caller beside a cut")
+                    self._spawn(life, cut_link.run(life), "caller beside a cut")
             await carry_out([cut], self.world, self.recorder)
 
     async def _fail_a_disk(self) -> None:
         """Let one disk hang or be slow in some runs, while nothing else is wrong."""
         rng, hosts = self.loop.streams.stream("failing disk"), self.world.hosts
-        if (
-            beside_failing_disk.is_tolerated(self.world)
-            and rng.random() < beside_failing_disk.PROBABILITY
-        ):
-            fault = draw_failing_disk(rng, hosts, 0.0, beside_failing_disk.FAULT_SECONDS)
-            await beside_failing_disk.run(fault, self.world)
+        if failing_disk.is_tolerated(self.world) and rng.random() < failing_disk.PROBABILITY:
+            fault = draw_failing_disk(rng, hosts, 0.0, failing_disk.FAULT_SECONDS)
+            await failing_disk.run(fault, self.world)
 
     async def _be_strained(self) -> None:
         """After the quiet: all nodes live and are connected, but they are slow, and a clock is
@@ -419,15 +422,15 @@ class SimulatedRun:
             return
         rng, hosts = self.loop.streams.stream("strain"), self.world.hosts
         strains = plan_strain_alone(rng, hosts, STRAIN_SECONDS)
-        self.recorder.add(StrainBegan(self.recorder.now()))
+        self.recorder.add(TimingFaultsStarted(self.recorder.now()))
         await carry_out(strains, self.world, self.recorder)
-        self.recorder.add(StrainEnded(self.recorder.now()))
+        self.recorder.add(TimingFaultsEnded(self.recorder.now()))
 
     async def _read_all(self) -> None:
         lives = self.world.lives
         done: set[str] = set()
 
-        async def read(life: NodeLife) -> None:
+        async def read(life: NodeIncarnation) -> None:
             await read_all(life)
             done.add(life.name)
 
@@ -458,7 +461,7 @@ class SimulatedRun:
             ):
                 dump_state(self.recorder, life.name, store)
 
-    def _spawn(self, life: NodeLife, client: Coroutine[Any, Any, None], name: str) -> None:
+    def _spawn(self, life: NodeIncarnation, client: Coroutine[Any, Any, None], name: str) -> None:
         """Keep a reference to the task: the loop has none, and it would be collected."""
         self._clients.append(self.loop.spawn(life.incarnation, client, name))
 
@@ -531,13 +534,13 @@ def _report(options: RunOptions, run: SimulatedRun) -> Report:
         run.loop.log.digest(),
         run.loop.steps,
         run.loop.time(),
-        acknowledged=sum(1 for _ in history.of(Acknowledged)),
+        acknowledged=sum(1 for _ in history.of(AppendAcknowledged)),
         patched=len({(e.partition, e.command) for e in history.of(CommandApplied)}),
-        swapped=sum(1 for used in history.of(RegisterUsed) if _swapped(used)),
-        answered=sum(1 for _ in history.of(InvocationAnswered)),
+        swapped=sum(1 for used in history.of(RegisterReturned) if _swapped(used)),
+        answered=sum(1 for _ in history.of(InvocationReturned)),
         streams_read=sum(1 for _ in history.of(StreamRead)),
     )
 
 
-def _swapped(used: RegisterUsed) -> bool:
+def _swapped(used: RegisterReturned) -> bool:
     return used.operation is not None and used.operation.result is True

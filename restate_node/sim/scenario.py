@@ -30,7 +30,7 @@ DESTINATION: Final = "s3://simulated/backup"
 COPY_IDLE_SECONDS: Final = 5.0
 
 
-class Losses(Enum):
+class DataLossKind(Enum):
     """Damage to records that were stored durably."""
 
     NONE = "none"
@@ -57,7 +57,7 @@ class SnapshotPolicy:
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class PollIntervals:
     """Polling intervals in seconds, for constants of the product that are longer than a run."""
 
     flush: float = 2.0
@@ -90,8 +90,8 @@ class Scenario:
     snapshots: SnapshotPolicy | None = None
     durability: DurabilityMode | None = None
     trim_delay_ms: int = 0
-    pace: Pace = Pace()
-    losses: Losses = Losses.NONE
+    pace: PollIntervals = PollIntervals()
+    losses: DataLossKind = DataLossKind.NONE
     has_operator: bool = False
     partitions: int = 2
     hosts: int = 3
@@ -130,15 +130,17 @@ def choose(rng: Random) -> Scenario:
     """The scenario of a seed."""
     scenario = _tolerable(rng)
     if rng.random() < BEYOND_PROBABILITY:
-        return replace(scenario, losses=Losses.BEYOND, hosts=5, has_operator=False, quiet_seconds=0)
+        return replace(
+            scenario, losses=DataLossKind.BEYOND, hosts=5, has_operator=False, quiet_seconds=0
+        )
     if rng.random() < GROWTH_PROBABILITY:
         scenario = replace(
-            scenario, grows=True, snapshots=None, durability=None, losses=Losses.NONE
+            scenario, grows=True, snapshots=None, durability=None, losses=DataLossKind.NONE
         )
-    if scenario.losses is Losses.NONE and rng.random() < DAMAGE_PROBABILITY:
-        scenario = replace(scenario, losses=Losses.REPLICA)
-    if scenario.losses is Losses.STORE and rng.random() < HOST_LOSS_PROBABILITY:
-        scenario = replace(scenario, losses=Losses.HOST, has_operator=True)
+    if scenario.losses is DataLossKind.NONE and rng.random() < DAMAGE_PROBABILITY:
+        scenario = replace(scenario, losses=DataLossKind.REPLICA)
+    if scenario.losses is DataLossKind.STORE and rng.random() < HOST_LOSS_PROBABILITY:
+        scenario = replace(scenario, losses=DataLossKind.HOST, has_operator=True)
     return scenario
 
 
@@ -148,8 +150,10 @@ def _tolerable(rng: Random) -> Scenario:
         snapshots=_policy(rng) if has_snapshots else None,
         durability=rng.choice(_MODES),
         trim_delay_ms=rng.choice((0, 0, 300, 2_000)),
-        pace=Pace(rng.uniform(0.5, 4), rng.uniform(0.2, 1), rng.uniform(1, 4), rng.uniform(0.4, 2)),
-        losses=rng.choices((Losses.NONE, Losses.ROT, Losses.STORE), (6, 2, 2))[0],
+        pace=PollIntervals(
+            rng.uniform(0.5, 4), rng.uniform(0.2, 1), rng.uniform(1, 4), rng.uniform(0.4, 2)
+        ),
+        losses=rng.choices((DataLossKind.NONE, DataLossKind.ROT, DataLossKind.STORE), (6, 2, 2))[0],
         has_operator=rng.random() < 0.5,
         partitions=rng.choice((2, 2, 2, 5)),
         quiet_seconds=QUIET_SECONDS if rng.random() < 0.15 else 0.0,

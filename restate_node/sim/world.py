@@ -35,10 +35,10 @@ from restate_node.runtime.simulated.objects import ObjectFaults, SimBucket
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.runtime.simulated.volume import SimVolume
 from restate_node.sim.formation import SHARED_NAME, Formation, name_service, plain
-from restate_node.sim.history.events import CopyDamaged, Event, NodeEnded, NodeReady, NodeStarted
+from restate_node.sim.history.events import CopyCorrupted, Event, NodeEnded, NodeReady, NodeStarted
 from restate_node.sim.history.recorder import Recorder
-from restate_node.sim.probes.bucket_watch import BucketWatch
-from restate_node.sim.scenario import DESTINATION, PLAIN, Losses, Scenario
+from restate_node.sim.probes.bucket import BucketProbe
+from restate_node.sim.scenario import DESTINATION, PLAIN, DataLossKind, Scenario
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -86,7 +86,7 @@ class WorldOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeLife:
+class NodeIncarnation:
     """One life of a node, as clients and probes get it."""
 
     node: Node
@@ -133,13 +133,13 @@ class Host:
     """Its log store is gone, or an older copy: it may never serve again, and it must say so and
     end.
     """
-    life: NodeLife | None = None
+    life: NodeIncarnation | None = None
     incarnation: Incarnation | None = None
     node: Node | None = None
     """The node of that incarnation, ready or not."""
 
 
-OnLife = Callable[[NodeLife], None]
+OnLife = Callable[[NodeIncarnation], None]
 OnFinding = Callable[[str], None]
 
 
@@ -154,7 +154,7 @@ class World:
     on_life: OnLife
     network: SimNetwork = field(init=False)
     bucket: SimBucket = field(init=False)
-    bucket_watch: BucketWatch = field(init=False)
+    bucket_watch: BucketProbe = field(init=False)
     services: SimServices = field(init=False)
     machines: dict[str, Host] = field(init=False)
     _processes: list[asyncio.Task[None]] = field(
@@ -170,7 +170,7 @@ class World:
             map(_address, lookup(host))
         )
         self.bucket = SimBucket(streams.stream("objects"), tracer=trace)
-        self.bucket_watch = BucketWatch(self.recorder)
+        self.bucket_watch = BucketProbe(self.recorder)
         self.bucket.on_written = self.bucket_watch
         load = self.options.scenario.load
         behaviour = None if load is None else load.services
@@ -190,7 +190,7 @@ class World:
         return self.options.hosts
 
     @property
-    def lives(self) -> list[NodeLife]:
+    def lives(self) -> list[NodeIncarnation]:
         """The nodes that are ready now."""
         lives = [host.life for host in self.machines.values()]
         return [life for life in lives if life is not None and life.incarnation.alive]
@@ -262,7 +262,7 @@ class World:
         struck = self.medium(host).flip_bit(LOG_STORE, RECORDS, is_elsewhere)
         if struck is not None:
             where = f"{struck.path} {struck.family} {struck.key.hex()}"
-            self.recorder.add(CopyDamaged(self.recorder.now(), host, where))
+            self.recorder.add(CopyCorrupted(self.recorder.now(), host, where))
 
     def lose_store(self, host: str) -> None:
         """Cut the power, and delete the log server's database, or its newest synced writes."""
@@ -271,7 +271,7 @@ class World:
         if medium.coin() or not medium.damage_log(LOG_STORE):
             medium.lose(LOG_STORE)
         self.machines[host].has_lost_store = True
-        self.recorder.add(CopyDamaged(self.recorder.now(), host, LOG_STORE))
+        self.recorder.add(CopyCorrupted(self.recorder.now(), host, LOG_STORE))
 
     def later(self, seconds: float, action: Callable[[], None]) -> None:
         """Call back as the world, which no fault can stop."""
@@ -331,7 +331,7 @@ class World:
     async def _greet(self, machine: Host, incarnation: Incarnation, node: Node) -> None:
         await node.ready.until(bool)
         rng = self.loop.streams.stream(f"clients/{incarnation!r}")
-        machine.life = NodeLife(node, incarnation, self.recorder, rng)
+        machine.life = NodeIncarnation(node, incarnation, self.recorder, rng)
         self.recorder.add(NodeReady(self.recorder.now(), repr(incarnation), node.cache.fingerprint))
         if machine.has_lost_store:
             self.on_finding(f"{incarnation!r} serves, although its log server has lost its data")
@@ -404,5 +404,5 @@ def _worker_options(plain: WorkerOptions, scenario: Scenario) -> WorkerOptions:
         snapshots=snapshots,
         scrub_interval_ms=CHECK_INTERVAL_MS,
         # Replicas that have applied lost records do differ. Otherwise that is an ERROR.
-        verify_interval_ms=0 if scenario.losses is Losses.BEYOND else CHECK_INTERVAL_MS,
+        verify_interval_ms=0 if scenario.losses is DataLossKind.BEYOND else CHECK_INTERVAL_MS,
     )

@@ -19,6 +19,7 @@ from restate_node.installation import Extra
 
 if TYPE_CHECKING:
     from restate_node.testing.applications import Application
+    from restate_node.testing.bootstrap import cluster, run
     from restate_node.testing.client import Invocation, InvocationStatus
     from restate_node.testing.cluster_handle import Cluster
     from restate_node.testing.errors import (
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
         Stuck,
         TestingError,
     )
-    from restate_node.testing.starting import cluster, run
     from restate_node.testing.virtual_time import VirtualTime
 
 __all__ = [

@@ -17,7 +17,7 @@ from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing.asgi import AsgiApplication, AsgiService, check_application
 from restate_node.testing.errors import NotPossible
-from restate_node.testing.machines import Processes
+from restate_node.testing.machines import ProcessRunner
 from restate_node.testing.streams import Post
 
 VirtualClock = Callable[[], int]
@@ -31,7 +31,7 @@ class Application:
         name: str,
         application: AsgiApplication,
         services: SimServices,
-        processes: Processes,
+        processes: ProcessRunner,
         users: list[Incarnation],
         virtual_ms: VirtualClock | None,
         post: Post,

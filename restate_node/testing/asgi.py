@@ -21,9 +21,9 @@ from restate_node.runtime.asgi_calls import request_scope, response_headers, why
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
 from restate_node.testing.errors import NotPossible
-from restate_node.testing.machines import Processes
-from restate_node.testing.sdk_clock import FrameShift, begin_attempt
-from restate_node.testing.streams import MemoryCarrier, Post
+from restate_node.testing.machines import ProcessRunner
+from restate_node.testing.sdk_clock import TimestampRewriter, begin_attempt
+from restate_node.testing.streams import MemoryStreamTransport, Post
 
 AsgiApplication: TypeAlias = Callable[[Any, Any, Any], Awaitable[Any]]
 """The application of any SDK: a callable with scope, receive and send."""
@@ -47,7 +47,7 @@ class AsgiService:
     def __init__(
         self,
         application: AsgiApplication,
-        processes: Processes,
+        processes: ProcessRunner,
         life: Incarnation,
         virtual_ms: Callable[[], int] | None,
         post: Post,
@@ -87,7 +87,7 @@ class AsgiService:
     async def _run(self, request: AsgiRequest, over: asyncio.Future[None]) -> None:
         """Call the application as a task of its process."""
         if self._virtual_ms is not None:
-            request.shift = FrameShift(begin_attempt(), self._virtual_ms)
+            request.shift = TimestampRewriter(begin_attempt(), self._virtual_ms)
         CARRIER.set(request.carrier)
         try:
             if self.delay_s:
@@ -104,9 +104,9 @@ class AsgiRequest:
     """One request, from the application's view."""
 
     def __init__(self, call: ServiceCall, service: AsgiService) -> None:
-        self.shift: FrameShift | None = None
+        self.shift: TimestampRewriter | None = None
         self.has_ended = False
-        self.carrier = MemoryCarrier(service.post)
+        self.carrier = MemoryStreamTransport(service.post)
         self._call = call
         self._service = service
         self._is_read = False

@@ -39,7 +39,7 @@ from restate_node.testing.errors import (
     TestingError,
 )
 from restate_node.testing.machines import Machine, Machines
-from restate_node.testing.payloads import JSON, Payloads, json_or_bytes
+from restate_node.testing.payloads import JSON, PayloadCodec, json_or_bytes
 from restate_node.testing.schedules import ScheduleClient
 from restate_node.types import introspection as sql
 from restate_node.types.execution.invocations import (
@@ -209,7 +209,7 @@ class Client:
 
     async def resolve_awakeable(self, id: str, value: object = None) -> None:
         """Complete an awakeable with a value."""
-        await self._notify(id, Success(Payloads().encode(value)[0]))
+        await self._notify(id, Success(PayloadCodec().encode(value)[0]))
 
     async def reject_awakeable(self, id: str, reason: str) -> None:
         """Complete an awakeable with an error."""
@@ -303,7 +303,7 @@ class Client:
         *,
         scope: str | None,
         limit_key: str | None,
-    ) -> tuple[Submission, Payloads]:
+    ) -> tuple[Submission, PayloadCodec]:
         """Create the invocation. Returns it with the formats of its handler."""
         node = (await self._ready()).node
         assert node is not None, "a machine that is ready has a node"
@@ -329,8 +329,8 @@ class Client:
             made = msgspec.structs.replace(made, retention=kept)
         return made, payloads
 
-    def _payloads(self, handler: ResolvedHandler) -> Payloads:
-        return Payloads(handler.output.content_type)
+    def _payloads(self, handler: ResolvedHandler) -> PayloadCodec:
+        return PayloadCodec(handler.output.content_type)
 
     async def attach_to(self, invocation: RawInvocationId, *, wait: bool) -> AttachReply:
         """Used by `Invocation`."""
@@ -413,7 +413,7 @@ class Invocation:
 
     client: Client
     raw_id: RawInvocationId
-    payloads: Payloads = field(default_factory=Payloads)
+    payloads: PayloadCodec = field(default_factory=PayloadCodec)
 
     @property
     def content_type(self) -> str | None:
@@ -506,7 +506,7 @@ class Invocation:
                 return _value(attached.outcome, self.payloads)
 
 
-def _value(outcome: Outcome, payloads: Payloads) -> Any:
+def _value(outcome: Outcome, payloads: PayloadCodec) -> Any:
     if isinstance(outcome, Failure):
         raise HandlerFailed(outcome.code, outcome.message)
     return payloads.decode(outcome.value)

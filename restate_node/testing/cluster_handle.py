@@ -43,12 +43,12 @@ from restate_node.testing.errors import (
     TestingError,
 )
 from restate_node.testing.machines import Machines
-from restate_node.testing.payloads import Form, Payloads
+from restate_node.testing.payloads import Form, PayloadCodec
 from restate_node.testing.replays import journals_in, misfit_line, misfit_of
 from restate_node.testing.streams import write_at
-from restate_node.testing.tracebacks import Tracebacks
+from restate_node.testing.timer_tracker import failed_too_often, is_modest
+from restate_node.testing.tracebacks import TracebackFilter
 from restate_node.testing.virtual_time import VirtualTime
-from restate_node.testing.waits import failed_too_often, is_modest
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.failure_messages import headline
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler
@@ -98,7 +98,7 @@ class ClusterOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class Edges:
+class NodeUrls:
     """Addresses of a node's ports, only in real time."""
 
     ingress: str
@@ -106,7 +106,7 @@ class Edges:
 
 
 @dataclass(slots=True)
-class Parts:
+class ClusterComponents:
     """The parts of a cluster."""
 
     options: ClusterOptions
@@ -115,16 +115,16 @@ class Parts:
     services: SimServices
     users: list[Incarnation]
     """The processes of the test and its applications."""
-    edges: Edges | None = None
+    edges: NodeUrls | None = None
     log: deque[str] = field(default_factory=lambda: deque[str](maxlen=LOG_LINES_MAX))
     applications: list[Application] = field(default_factory=list[Application])
-    tracebacks: Tracebacks = field(default_factory=Tracebacks)
+    tracebacks: TracebackFilter = field(default_factory=TracebackFilter)
 
 
 class Cluster(Client):
     """A running cluster, as tests use it."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: ClusterComponents) -> None:
         super().__init__(parts.machines)
         self._parts = parts
         self._time: VirtualTime | None = None
@@ -310,7 +310,7 @@ class Cluster(Client):
             SETTLE_S_MAX,
         )
 
-    def begin(self, time: VirtualTime | None, edges: Edges | None) -> None:
+    def begin(self, time: VirtualTime | None, edges: NodeUrls | None) -> None:
         """Complete the start."""
         self._time, self._parts.edges = time, edges
 
@@ -419,7 +419,7 @@ class Cluster(Client):
         except TestingError as error:
             raise ConnectionError(str(error)) from None
 
-    def _payloads(self, handler: ResolvedHandler) -> Payloads:
+    def _payloads(self, handler: ResolvedHandler) -> PayloadCodec:
         applications = reversed(self._parts.applications)
         serdes = (each.serdes(handler.service, handler.handler) for each in applications)
 
@@ -427,10 +427,10 @@ class Cluster(Client):
             self._in_doubt = f"{handler.service}/{handler.handler}"
 
         found, form = next(filter(None, serdes), None), self._parts.options.payloads
-        return Payloads(handler.output.content_type, found, form, on_doubt)
+        return PayloadCodec(handler.output.content_type, found, form, on_doubt)
 
     @property
-    def _edges(self) -> Edges:
+    def _edges(self) -> NodeUrls:
         if self._parts.edges is None:
             raise NotPossible("there are no ports in virtual time: use time='real'")
         return self._parts.edges

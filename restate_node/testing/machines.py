@@ -43,7 +43,7 @@ SKEW_MS_MAX: Final = 2**62
 """All machines share one clock, which jumps. No node may conclude that its clock is wrong."""
 
 
-class Processes(Protocol):
+class ProcessRunner(Protocol):
     """Starts and ends simulated processes. Implemented by `SimLoop`."""
 
     def boot(self, host: str) -> Incarnation: ...
@@ -55,7 +55,7 @@ class Processes(Protocol):
     def kill(self, incarnation: Incarnation, death: CrashKind = CrashKind.KILLED) -> None: ...
 
 
-class OrdinaryProcesses:
+class AsyncioProcessRunner:
     """Processes on an ordinary event loop. They can only end gracefully."""
 
     def __init__(self) -> None:
@@ -75,7 +75,7 @@ class OrdinaryProcesses:
         raise NotPossible(f"{incarnation} cannot be killed in real time: use virtual time, or stop")
 
 
-class Surroundings(Protocol):
+class Environment(Protocol):
     """The clocks, services and programs of the machines."""
 
     def clock(self, host: str) -> Clock: ...
@@ -110,8 +110,8 @@ class Machine:
 class Machines:
     """All machines of a cluster."""
 
-    processes: Processes
-    surroundings: Surroundings
+    processes: ProcessRunner
+    surroundings: Environment
     network: SimNetwork
     streams: RandomStreams
     options: Sequence[NodeOptions]

@@ -2,7 +2,7 @@
 
 A value has two forms: that on the wire, and that which the handler's serde makes of it. The option
 `payloads` chooses one. Without it, a call uses the typed form where its argument has no other, and
-a result has both (`two_forms`). Bytes are always passed unchanged.
+a result has both (`result_proxies`). Bytes are always passed unchanged.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pydantic import BaseModel, TypeAdapter
 
 from restate_node.runtime.python_sdk import Serdes
 from restate_node.testing.errors import NotPossible
-from restate_node.testing.two_forms import ReturnedBytes, ReturnedCollection, ReturnedDict
+from restate_node.testing.result_proxies import BytesResult, CollectionResult, DictResult
 
 JSON: Final = "application/json"
 _ANY: Final = TypeAdapter[Any](Any)
@@ -27,7 +27,7 @@ Form: TypeAlias = Literal["json", "typed"]
 
 
 @dataclass(frozen=True, slots=True)
-class Payloads:
+class PayloadCodec:
     """The formats of one handler."""
 
     content_type: str | None = JSON
@@ -42,13 +42,13 @@ class Payloads:
     has_bytes: bool = False
     """The argument of the call is bytes, so the items of its result are bytes, too."""
 
-    def encode(self, argument: object) -> tuple[bytes, Payloads]:
+    def encode(self, argument: object) -> tuple[bytes, PayloadCodec]:
         """The body of a call, and what decodes its result. Raises NotPossible."""
         if argument is None:
             return b"", self
         if isinstance(argument, bytes):
             return bytes(argument), replace(self, has_bytes=True)
-        is_returned = isinstance(argument, ReturnedDict)
+        is_returned = isinstance(argument, DictResult)
         plain = (argument.as_json() or _converted(argument)) if is_returned else _as_json(argument)
         if self.serdes is None or self.form == "json":
             return plain or _converted(argument), self
@@ -77,15 +77,15 @@ class Payloads:
         if self.form is None:
             self.on_doubt()
         if isinstance(plain, dict):
-            return ReturnedDict(cast("dict[str, Any]", plain), typed, self.serdes.output)
+            return DictResult(cast("dict[str, Any]", plain), typed, self.serdes.output)
         if not isinstance(plain, bytes):
             return plain
         has_items = issubclass(type(typed), Collection) and not self.has_bytes
-        return (ReturnedCollection if has_items else ReturnedBytes)(plain, typed)
+        return (CollectionResult if has_items else BytesResult)(plain, typed)
 
     def _for_own_serde(
         self, serdes: Serdes, argument: object, plain: bytes
-    ) -> tuple[bytes, Payloads]:
+    ) -> tuple[bytes, PayloadCodec]:
         """A JSON value has the form in which a round trip through the serde keeps it unchanged.
         Raises NotPossible if that does not decide.
         """
@@ -97,7 +97,7 @@ class Payloads:
             return written, replace(self, form="typed")
         if_json = _read(serdes, plain)
         if_typed = _read(serdes, written)
-        if if_json == if_typed or isinstance(argument, ReturnedDict):
+        if if_json == if_typed or isinstance(argument, DictResult):
             return plain, self
         if if_json is None:
             return written, self

@@ -13,9 +13,9 @@ from typing import Any, Final, cast
 
 from restate_node.runtime.simulated.loop import SimLoop, simulation
 from restate_node.testing.asgi import AsgiApplication
+from restate_node.testing.bootstrap import TEST, started
 from restate_node.testing.cluster_handle import Cluster, ClusterOptions
 from restate_node.testing.errors import NotPossible
-from restate_node.testing.starting import TEST, started
 from restate_node.types.options.node import NodeOptions
 
 Body = Callable[[], Coroutine[Any, Any, Any]]

@@ -24,7 +24,7 @@ from restate_node.types.texts.decoding import with_choices
 Answer = TypeVar("Answer")
 
 
-class AskNode(Protocol):
+class RequestRunner(Protocol):
     """Runs a request on a ready node, and repeats it on another if that node dies."""
 
     async def __call__(self, ask: Callable[[Node], Coroutine[Any, Any, Answer]], /) -> Answer: ...
@@ -33,7 +33,7 @@ class AskNode(Protocol):
 class ScheduleClient:
     """All methods raise NotFound for an unknown name, and NotPossible for other refusals."""
 
-    def __init__(self, ask: AskNode) -> None:
+    def __init__(self, ask: RequestRunner) -> None:
         self._ask_node = ask
         self._ticket = 0
 

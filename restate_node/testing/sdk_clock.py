@@ -35,13 +35,13 @@ _noted: ContextVar[list[int] | None] = ContextVar("durations of an attempt", def
 
 
 def begin_attempt() -> list[int]:
-    """Start to record the durations of an attempt, for its `FrameShift`."""
+    """Start to record the durations of an attempt, for its `TimestampRewriter`."""
     durations: list[int] = []
     _noted.set(durations)
     return durations
 
 
-class FrameShift:
+class TimestampRewriter:
     """Corrects the times in the messages of one attempt."""
 
     def __init__(self, durations: list[int], virtual_ms: Callable[[], int]) -> None:

@@ -30,7 +30,7 @@ async def write_at(node: Node, path: str, body: bytes) -> LinkResponse:
     return LinkResponse(answer.status, answer.body)
 
 
-class MemoryCarrier:
+class MemoryStreamTransport:
     """The `Carrier` of one attempt."""
 
     def __init__(self, post: Post) -> None:

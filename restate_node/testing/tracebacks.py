@@ -13,7 +13,7 @@ from restate_node.runtime import python_sdk
 ORIGINS_MAX: Final = 100
 
 
-class Tracebacks(logging.Filter):
+class TracebackFilter(logging.Filter):
     """Passes the first record for each line that raises, and drops the others."""
 
     def __init__(self) -> None:

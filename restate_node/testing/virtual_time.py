@@ -31,7 +31,7 @@ from typing import Final
 from restate_node.runtime.simulated.hosts import Incarnation, SimClock
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.waiters import Waiters
-from restate_node.testing.waits import Waits, failed_too_often
+from restate_node.testing.timer_tracker import TimerTracker, failed_too_often
 
 POLL_S: Final = 0.05
 MARGIN_S: Final = 0.001
@@ -53,7 +53,7 @@ class VirtualTime:
         self,
         loop: SimLoop,
         clock: SimClock,
-        waits: Waits,
+        waits: TimerTracker,
         users: Collection[Incarnation],
         is_at_rest: Callable[[], bool],
         activity: Activity,

@@ -12,7 +12,7 @@ import pytest
 from msgspec import inspect
 
 from restate_node.ctl.client import log_pages
-from restate_node.ctl.output.record_rows import RecordDocuments, record_line
+from restate_node.ctl.output.record_rows import RecordFormatter, record_line
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.roles.admin.grpc import log_read_service
@@ -86,7 +86,7 @@ def test_each_command_is_shown_without_its_bytes(kind: type[msgspec.Struct]) -> 
     for choice in range(6):
         record = encode_record(Envelope(None, 1, example(inspect.type_info(kind), choice), 2**63))
         for with_payloads in (False, True):
-            [document] = RecordDocuments(with_payloads).of(stretch(7, record))
+            [document] = RecordFormatter(with_payloads).of(stretch(7, record))
             assert (document["type"], document["format"]) == (kind.__struct_config__.tag, record[0])
             line = record_line(document, TimeStyle(TimeFormat.HUMAN, 0))
             assert line.isprintable() and line.startswith("7 ")

@@ -15,14 +15,14 @@ import pytest
 from watchfiles import Change
 
 from restate_node.dev import serving
-from restate_node.dev.call_feed import CallFeed, NewRows
+from restate_node.dev.call_feed import CallFeed, RowDeduplicator
 from restate_node.dev.command import parse
 from restate_node.dev.console import DevError
-from restate_node.dev.curl_lines import curl_lines, example
+from restate_node.dev.curl_examples import curl_lines, example
 from restate_node.dev.directory import claim
+from restate_node.dev.file_watcher import FileWatcher, is_source
 from restate_node.dev.node_setup import DEFAULTS, node_setup
 from restate_node.dev.process_group import Program, process_group
-from restate_node.dev.saves import Saves, is_source
 from restate_node.dev.services import SOURCE_SUFFIXES, command_service, python_service
 from restate_node.node.config.keys import known_keys
 from restate_node.runtime.real.host import applications
@@ -149,7 +149,7 @@ def test_which_saves_count(path: str, counts: bool) -> None:
 
 async def test_moved_directories_count(tmp_path: Path) -> None:
     """Goal: a package that comes or goes restarts the service, and other directories do not."""
-    saves = Saves([tmp_path], SOURCE_SUFFIXES)
+    saves = FileWatcher([tmp_path], SOURCE_SUFFIXES)
     for name in ("prices/eu/rates.py", "uploads/a.png", "dist/app.js"):
         (tmp_path / name).parent.mkdir(parents=True)
         (tmp_path / name).touch()
@@ -231,7 +231,7 @@ class Table:
 async def test_a_late_row_is_printed_once() -> None:
     """Goal: each call gets one line. How: an older row appears after a newer one."""
     table = Table()
-    rows = NewRows(table, "", 0)
+    rows = RowDeduplicator(table, "", 0)
     for row in ({"id": "b", "at_ms": 9000}, {"id": "a", "at_ms": 8000}):
         table.content.append(row)
         assert await rows.read() == [row]

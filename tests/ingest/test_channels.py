@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from restate_node.ingest.cluster import Cluster, open_channel
+from restate_node.ingest.cluster import IngressConnections, open_channel
 from tests.ctl.ctl_fake_node import FakeNode
 
 
@@ -16,5 +16,5 @@ async def test_a_slow_connection_delays_no_other() -> None:
             open_channel(f"http://127.0.0.1:{silent.getsockname()[1]}") as slow,
             open_channel(node.address) as fast,
         ):
-            cluster = Cluster([slow, fast])
+            cluster = IngressConnections([slow, fast])
             assert await cluster.next_channel(cluster.channels()) is fast

@@ -25,9 +25,9 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import StreamReset, TrailersReceived
 
-from restate_node.ingest.brokers import Brokers
+from restate_node.ingest.brokers import BrokerClient
 from restate_node.ingest.cluster import STREAMS_MAX
-from restate_node.ingest.series import Bookmark
+from restate_node.ingest.producer_epochs import Bookmark
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.wire.ingestion import PATH
 from restate_node.wire.pb import ingestion_pb2 as pb
@@ -146,7 +146,7 @@ class Topic:
             group.commit(offsets=[TopicPartition(self.name, 0, offset)], asynchronous=False)
 
     def id(self) -> int:
-        brokers = Brokers({"bootstrap.servers": self._broker})
+        brokers = BrokerClient({"bootstrap.servers": self._broker})
         return asyncio.run(brokers.topics([self.name]))[self.name].id
 
     def advice(self) -> list[str]:

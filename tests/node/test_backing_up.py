@@ -20,8 +20,8 @@ from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.patching import Original, around, replaced, substituted
 from restate_node.sim.restoring.bank import Bank, idle_stores
+from restate_node.sim.restoring.harness import PACE, Harness
 from restate_node.sim.restoring.site import BACKUP, URL, Site, SiteOptions, until
-from restate_node.sim.restoring.stage import PACE, Stage
 from restate_node.sim.scenario import Scenario, SnapshotPolicy
 from restate_node.types.archives.backups import BackupError, Progress
 from restate_node.types.execution.schema import Schema
@@ -35,7 +35,7 @@ RARELY = replace(BACKUP, full_interval_ms=10**9)
 NEWEST = RestoreSpec(URL)
 
 
-class Case(Stage):
+class Case(Harness):
     """A cluster of one node with a bank, and the clusters that follow it."""
 
     async def begin(self, **options: object) -> None:

@@ -20,7 +20,7 @@ from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
-from restate_node.sim.world import NodeLife, World, WorldOptions
+from restate_node.sim.world import NodeIncarnation, World, WorldOptions
 from restate_node.types.data_format import Feature
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
@@ -32,13 +32,13 @@ class Cluster:
     def __init__(self, loop: SimLoop, hosts: int, replication: int) -> None:
         names = tuple(f"n{number}" for number in range(1, hosts + 1))
         options = WorldOptions(names, replication, partitions=3)
-        self.lives: dict[str, NodeLife] = {}
+        self.lives: dict[str, NodeIncarnation] = {}
         self.lines: list[str] = []
         self.loop, recorder = loop, Recorder(loop, Timeline(loop.trace))
         self.world = World(loop, options, recorder, pytest.fail, self._started)
         self.network = self.world.network
 
-    def _started(self, life: NodeLife) -> None:
+    def _started(self, life: NodeIncarnation) -> None:
         self.lives[life.host] = life
 
     async def until(self, condition: Callable[[], object], seconds: float = 30) -> None:

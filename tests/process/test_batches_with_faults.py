@@ -8,7 +8,7 @@ import pytest
 
 from restate_node.ctl.client.address import parse_address
 from restate_node.ctl.client.admin_api import call_admin_api
-from restate_node.ctl.client.connection import Cluster
+from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.errors import CtlError
 from tests.access.guarded_node import running, write_tokens
 from tests.page import shop
@@ -69,7 +69,7 @@ def test_older_nodes_work_or_refuse_in_one_line(tmp_path: Path) -> None:
 async def test_a_relayed_request_needs_the_role_of_its_route(tmp_path: Path) -> None:
     """Goal: without the cluster secret, the port for nodes does not give the role admin."""
     with running(tmp_path, write_tokens(tmp_path), 'auth.mode = "require"') as node:
-        async with Cluster([parse_address(node.address)]) as cluster:
+        async with ClusterClient([parse_address(node.address)]) as cluster:
             found = await call_admin_api(cluster, "GET /deployments", None, dict, 10_000)
             assert found == {"deployments": []}
             with pytest.raises(CtlError, match="needs the role admin"):

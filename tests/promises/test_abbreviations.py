@@ -16,7 +16,7 @@ from typer.main import get_command
 
 from restate_node.ctl.app import build_app
 from restate_node.ctl.groups import PrefixGroup
-from restate_node.ctl.names import UnknownName, resolve_name
+from restate_node.ctl.prefix_matching import UnknownName, resolve_name
 
 
 def groups(group: Any, path: str = "restatectl") -> Iterator[tuple[str, dict[str, str]]]:

@@ -12,13 +12,13 @@ import pytest
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
 from restate_node.runtime.simulated.patching import substituted
-from restate_node.sim.checkers import one_cluster
-from restate_node.sim.formation import SHARED_NAME, EarlyDeath, Formation, choose
+from restate_node.sim.checkers import no_split_brain
+from restate_node.sim.formation import SHARED_NAME, EarlyCrash, Formation, choose
 from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.mutants.catalog import MUTANTS
-from restate_node.sim.mutants.forming import hasty_founder, name_is_one_node
+from restate_node.sim.mutants.formation import hasty_founder, name_is_one_node
 from restate_node.sim.world import World, WorldOptions
 
 HOSTS = ("n1", "n2", "n3")
@@ -47,7 +47,7 @@ def form(formation: Formation, seed: int) -> Sequence[str]:
 
     with NodeLogs().captured():
         simulate(seed, main)
-    return [*findings, *one_cluster.CHECKER.find(recorders[0].history)]
+    return [*findings, *no_split_brain.CHECKER.find(recorders[0].history)]
 
 
 ALL = frozenset(HOSTS)
@@ -74,10 +74,10 @@ CASES = {
     "provisioned at all nodes at once": Formation(ONLY_FIRST, TOGETHER, frozenset(), HOSTS),
     "the first starts long before the others": Formation(SAME, N1_ALONE, frozenset({"n1"})),
     "a cluster of one is down when the others start": Formation(
-        SAME, N1_ALONE, ALL, death=EarlyDeath("n1", 13.0, 14.0)
+        SAME, N1_ALONE, ALL, death=EarlyCrash("n1", 13.0, 14.0)
     ),
     "the founder dies in the middle": Formation(
-        OWN_FIRST, TOGETHER, ALL, (), EarlyDeath("n1", 0.4, 5)
+        OWN_FIRST, TOGETHER, ALL, (), EarlyCrash("n1", 0.4, 5)
     ),
 }
 

@@ -11,21 +11,27 @@ import pytest
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.patching import Patch, substituted
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
 from restate_node.sim.faults.storage import (
     FullDisk,
     HostLoss,
     ObjectFault,
-    ObjectTrouble,
+    ObjectStoreFailure,
     Rollback,
     StoreLoss,
 )
-from restate_node.sim.load import Kind, Load
+from restate_node.sim.load import CallKind, Load
 from restate_node.sim.mutants.catalog import MUTANTS
-from restate_node.sim.mutants.first_seeds import FIRST_SEEDS, RARE, SEEDS_MAX, TELLING, find_seed
+from restate_node.sim.mutants.killing_seeds import FIRST_SEEDS, RARE, SEEDS_MAX, TELLING, find_seed
 from restate_node.sim.run import Report, RunOptions, run_seed
-from restate_node.sim.scenario import MANY_PARTITIONS, Losses, Pace, Scenario, SnapshotPolicy
+from restate_node.sim.scenario import (
+    MANY_PARTITIONS,
+    DataLossKind,
+    PollIntervals,
+    Scenario,
+    SnapshotPolicy,
+)
 from restate_node.sim.world import WorldOptions
 from restate_node.types.options.choices import DurabilityMode
 
@@ -94,9 +100,9 @@ def test_a_planted_bug_is_found_and_reported() -> None:
 
 
 EAGER_SNAPSHOTS = Scenario(
-    SnapshotPolicy(every_ms=500), DurabilityMode.SNAPSHOT_ONLY, pace=Pace(0.5, 0.2, 1, 0.4)
+    SnapshotPolicy(every_ms=500), DurabilityMode.SNAPSHOT_ONLY, pace=PollIntervals(0.5, 0.2, 1, 0.4)
 )
-BUSY = Load((Kind.PROGRAM, Kind.COUNTER), pause_seconds=0.06, under_way_max=12)
+BUSY = Load((CallKind.PROGRAM, CallKind.COUNTER), pause_seconds=0.06, under_way_max=12)
 HOSTS = ("n1", "n2", "n3")
 
 
@@ -104,20 +110,20 @@ def each_cut_off(direction: Direction) -> tuple[Isolation, ...]:
     return tuple(Isolation(1 + 3 * n, host, direction, None, 2.5) for n, host in enumerate(HOSTS))
 
 
-OPERATED = WorldOptions(scenario=Scenario(has_operator=True)), Budget(seconds=8), ()
+OPERATED = WorldOptions(scenario=Scenario(has_operator=True)), FaultBudget(seconds=8), ()
 MEDDLED = (
     WorldOptions(scenario=Scenario(load=replace(BUSY, meddling_probability=0.4))),
-    Budget(seconds=6),
+    FaultBudget(seconds=6),
     (),
 )
 MOVING = (
-    WorldOptions(scenario=Scenario(load=Load((Kind.ONCE,), 0.2, has_moves=True))),
-    Budget(seconds=10),
+    WorldOptions(scenario=Scenario(load=Load((CallKind.ONCE,), 0.2, has_moves=True))),
+    FaultBudget(seconds=10),
     (),
 )
 BATCHED = (
-    WorldOptions(scenario=Scenario(load=Load((Kind.ONCE,), 0.4, has_batches=True))),
-    Budget(seconds=5),
+    WorldOptions(scenario=Scenario(load=Load((CallKind.ONCE,), 0.4, has_batches=True))),
+    FaultBudget(seconds=5),
     (),
 )
 OCCASIONS = {
@@ -131,12 +137,12 @@ OCCASIONS = {
     "cancel-wakes-nobody": MEDDLED,
     "future-is-false": (
         WorldOptions(partitions=1, scenario=Scenario(quiet_seconds=3)),
-        Budget(seconds=1, down_seconds_max=1),
+        FaultBudget(seconds=1, down_seconds_max=1),
         (),
     ),
     "data-loss-node-authoritative": (
-        WorldOptions(partitions=1, scenario=Scenario(losses=Losses.STORE)),
-        Budget(seconds=14),
+        WorldOptions(partitions=1, scenario=Scenario(losses=DataLossKind.STORE)),
+        FaultBudget(seconds=14),
         (
             Isolation(1, "n3", Direction.BOTH, None, 3.0),
             StoreLoss(3.9, "n2", 0.3),
@@ -145,68 +151,70 @@ OCCASIONS = {
     ),
     "effect-applied-twice": (
         WorldOptions(scenario=Scenario(load=BUSY)),
-        Budget(seconds=10),
+        FaultBudget(seconds=10),
         each_cut_off(Direction.IN),
     ),
     "lost-outbox-message": (
-        WorldOptions(partitions=5, scenario=Scenario(load=replace(BUSY, kinds=(Kind.PROGRAM,)))),
-        Budget(seconds=6),
+        WorldOptions(
+            partitions=5, scenario=Scenario(load=replace(BUSY, kinds=(CallKind.PROGRAM,)))
+        ),
+        FaultBudget(seconds=6),
         (Isolation(3, "n1", Direction.BOTH, None, 3.0), Crash(3.8, "n2", CrashKind.KILLED, 1.0)),
     ),
     "one-slot-too-many": (
         WorldOptions(scenario=Scenario(load=replace(BUSY, limits_seed=1))),
-        Budget(seconds=5),
+        FaultBudget(seconds=5),
         (),
     ),
     "update-forgets-waiting-run": (
-        WorldOptions(scenario=Scenario(load=Load((Kind.ONCE,), 0.4), has_schedules=True)),
-        Budget(seconds=10),
+        WorldOptions(scenario=Scenario(load=Load((CallKind.ONCE,), 0.4), has_schedules=True)),
+        FaultBudget(seconds=10),
         each_cut_off(Direction.BOTH),
     ),
     "raft-commits-alone": (
         WorldOptions(partitions=1),
-        Budget(seconds=10),
+        FaultBudget(seconds=10),
         each_cut_off(Direction.BOTH),
     ),
     "silence-is-health": (
         WorldOptions(partitions=3),
-        Budget(seconds=12),
+        FaultBudget(seconds=12),
         (Crash(2, "n2", CrashKind.KILLED, 9.0), Crash(2, "n3", CrashKind.KILLED, 9.0)),
     ),
     "latest-without-condition": (
         WorldOptions(partitions=5, scenario=EAGER_SNAPSHOTS),
-        Budget(seconds=14),
+        FaultBudget(seconds=14),
         tuple(Pause(1 + 4.2 * n, host, 4.0) for n, host in enumerate(HOSTS)),
     ),
     "hasty-controller": (
         WorldOptions(("n1",), 1, 2, Scenario(durability=DurabilityMode.NONE)),
-        Budget(seconds=7),
+        FaultBudget(seconds=7),
         (FullDisk(2, "n1", 0, 4.0),),
     ),
     "read-without-round": (
         WorldOptions(partitions=1),
-        Budget(seconds=8),
+        FaultBudget(seconds=8),
         (Pause(2, "n1", 5.0), Isolation(2, "n1", Direction.IN, None, 5.9)),
     ),
     "leaders-pile-up": (
         WorldOptions(partitions=MANY_PARTITIONS, scenario=Scenario(quiet_seconds=42)),
-        Budget(seconds=7),
+        FaultBudget(seconds=7),
         (Crash(1, "n2", CrashKind.KILLED, 5.0),),
     ),
     "older-copy-serves": (
-        WorldOptions(scenario=Scenario(losses=Losses.STORE)),
-        Budget(seconds=12),
+        WorldOptions(scenario=Scenario(losses=DataLossKind.STORE)),
+        FaultBudget(seconds=12),
         (Rollback(2, "n1", 3.0, is_whole=True),),
     ),
     "lowering-is-ignored": (
-        WorldOptions(partitions=1, scenario=Scenario(losses=Losses.HOST, has_operator=True)),
-        Budget(seconds=6),
+        WorldOptions(partitions=1, scenario=Scenario(losses=DataLossKind.HOST, has_operator=True)),
+        FaultBudget(seconds=6),
         (HostLoss(4, "n2", 0),),
     ),
     "import-short-file": (
         WorldOptions(partitions=3, scenario=EAGER_SNAPSHOTS),
-        Budget(seconds=12),
-        (Crash(2, "n2", CrashKind.KILLED, 8.5), ObjectTrouble(2, ObjectFault.SHORT, 0.6, 10)),
+        FaultBudget(seconds=12),
+        (Crash(2, "n2", CrashKind.KILLED, 8.5), ObjectStoreFailure(2, ObjectFault.SHORT, 0.6, 10)),
     ),
 }
 """Clusters and faults for the bugs that few random schedules reveal."""

@@ -14,23 +14,23 @@ from restate_node.node.serving.grpc_table import grpc_handlers
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.sim.history.cluster import ClusterSeen, OperatorSaid, StatusSaid
+from restate_node.sim.history.cluster import ClusterObserved, CommandResult, StatusReported
 from restate_node.sim.history.events import History
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
-from restate_node.sim.operating.commands import (
+from restate_node.sim.operators.cluster_observer import read_nodes, say_status, survey
+from restate_node.sim.operators.commands import (
     COMMANDS,
     NONSENSE,
-    Desk,
+    OperatorState,
     read_configuration,
     remove_node,
     set_configuration,
 )
-from restate_node.sim.operating.console import Console, OperationRefused
-from restate_node.sim.operating.operator import Operator
-from restate_node.sim.operating.survey import read_nodes, say_status, survey
-from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy
-from restate_node.sim.world import NodeLife, World, WorldOptions
+from restate_node.sim.operators.console import Console, OperationRefused
+from restate_node.sim.operators.operator import Operator
+from restate_node.sim.scenario import DataLossKind, Scenario, SnapshotPolicy
+from restate_node.sim.world import NodeIncarnation, World, WorldOptions
 from restate_node.types.messages.grpc_methods import Method
 from restate_node.types.nodes import StorageState, WorkerState
 from restate_node.wire.pb import cluster_ctrl_pb2 as ctrl
@@ -51,14 +51,14 @@ class Office:
         self.world = World(loop, options, self.recorder, self.findings.append, self._serve)
         rng = loop.streams.stream("operator")
         self.console = Console(self.world, rng, self.findings.append)
-        self.desk = Desk(self.console, self.findings.append, Losses.NONE)
-        self.operator = Operator(self.world, rng, self.findings.append, Losses.NONE)
+        self.desk = OperatorState(self.console, self.findings.append, DataLossKind.NONE)
+        self.operator = Operator(self.world, rng, self.findings.append, DataLossKind.NONE)
 
     @property
     def history(self) -> History:
         return self.recorder.history
 
-    def _serve(self, life: NodeLife) -> None:
+    def _serve(self, life: NodeIncarnation) -> None:
         """No clients here."""
 
 
@@ -154,12 +154,12 @@ def test_order_is_restored_after_everything() -> None:
 
     office = tell(story)
     assert office.findings == []
-    said = [event.text for event in office.history.of(OperatorSaid)]
+    said = [event.text for event in office.history.of(CommandResult)]
     assert len(said) == 3 * len(COMMANDS) + 1
     assert sum("refused" not in text for text in said) > len(said) // 3
-    seen = office.history.last(ClusterSeen)
+    seen = office.history.last(ClusterObserved)
     assert seen is not None and seen.copies == 2 and len(seen.partitions) == 2
-    status = office.history.last(StatusSaid)
+    status = office.history.last(StatusReported)
     assert status is not None and status.healthy
 
 

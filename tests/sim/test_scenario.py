@@ -8,18 +8,24 @@ from random import Random
 import pytest
 
 from restate_node.runtime.simulated.random_streams import RandomStreams
-from restate_node.sim.faults.budget import QUIET, Budget
+from restate_node.sim.faults.budget import QUIET, FaultBudget
 from restate_node.sim.faults.nemesis import (
     LONG_SECONDS,
-    Blackout,
     Crash,
     Fault,
     Isolation,
+    PowerOutage,
     end,
     plan_all,
 )
-from restate_node.sim.faults.storage import FullDisk, ObjectTrouble, ReplicaDamage, Rot, StoreLoss
-from restate_node.sim.scenario import Losses, Scenario, SnapshotPolicy, choose
+from restate_node.sim.faults.storage import (
+    BitRot,
+    FullDisk,
+    ObjectStoreFailure,
+    ReplicaCorruption,
+    StoreLoss,
+)
+from restate_node.sim.scenario import DataLossKind, Scenario, SnapshotPolicy, choose
 from restate_node.sim.world import WorldOptions, node_options
 from restate_node.types.options.validation import validate
 
@@ -28,19 +34,19 @@ HOSTS = ("n1", "n2", "n3")
 
 
 def schedules(scenario: Scenario) -> list[tuple[Fault, ...]]:
-    return [plan_all(RandomStreams(seed), HOSTS, Budget(), scenario) for seed in SEEDS]
+    return [plan_all(RandomStreams(seed), HOSTS, FaultBudget(), scenario) for seed in SEEDS]
 
 
 def test_a_seed_has_one_scenario_and_seeds_have_all() -> None:
     """Goal: replay, and no kind of run that never comes up. How: 200 seeds, twice."""
     chosen = [choose(Random(seed)) for seed in SEEDS]
     assert chosen == [choose(Random(seed)) for seed in SEEDS]
-    assert {scenario.losses for scenario in chosen} == set(Losses)
+    assert {scenario.losses for scenario in chosen} == set(DataLossKind)
     assert {scenario.has_operator for scenario in chosen} == {True, False}
     assert {scenario.snapshots is None for scenario in chosen} == {True, False}
     assert any(scenario.grows and scenario.snapshots is None for scenario in chosen)
     assert any(scenario.quiet_seconds for scenario in chosen)
-    beyond = [scenario for scenario in chosen if scenario.losses is Losses.BEYOND]
+    beyond = [scenario for scenario in chosen if scenario.losses is DataLossKind.BEYOND]
     assert 1 <= len(beyond) <= 30 and not any(scenario.has_operator for scenario in beyond)
 
 
@@ -51,27 +57,31 @@ def test_every_scenario_is_a_valid_configuration() -> None:
         assert validate(node_options("n1", world)) == []
 
 
-@pytest.mark.parametrize("losses", Losses)
-def test_losses_stay_within_what_the_scenario_says(losses: Losses) -> None:
+@pytest.mark.parametrize("losses", DataLossKind)
+def test_losses_stay_within_what_the_scenario_says(losses: DataLossKind) -> None:
     """Goal: a failure is the system's. How: count the hosts that lose what they had stored."""
     for schedule in schedules(Scenario(losses=losses)):
         lost = {fault.host for fault in schedule if isinstance(fault, StoreLoss)}
-        rotten = {fault.host for fault in schedule if isinstance(fault, Rot)}
-        damaged = {fault.host for fault in schedule if isinstance(fault, ReplicaDamage)}
-        expected = {Losses.ROT: (0, 1), Losses.STORE: (1, 0), Losses.BEYOND: (2, 0)}
-        expected[Losses.HOST] = (1, 0)
+        rotten = {fault.host for fault in schedule if isinstance(fault, BitRot)}
+        damaged = {fault.host for fault in schedule if isinstance(fault, ReplicaCorruption)}
+        expected = {
+            DataLossKind.ROT: (0, 1),
+            DataLossKind.STORE: (1, 0),
+            DataLossKind.BEYOND: (2, 0),
+        }
+        expected[DataLossKind.HOST] = (1, 0)
         assert (len(lost), len(rotten)) == expected.get(losses, (0, 0))
-        assert len(damaged) == (losses is Losses.REPLICA)
+        assert len(damaged) == (losses is DataLossKind.REPLICA)
 
 
 def test_object_troubles_need_a_repository_and_do_not_overlap() -> None:
     """Goal: one kind of trouble at a time. How: ends against begins."""
     assert not any(
-        isinstance(fault, ObjectTrouble) for plan in schedules(Scenario()) for fault in plan
+        isinstance(fault, ObjectStoreFailure) for plan in schedules(Scenario()) for fault in plan
     )
     kinds: set[object] = set()
     for schedule in schedules(Scenario(snapshots=SnapshotPolicy(every_records=3))):
-        troubles = [fault for fault in schedule if isinstance(fault, ObjectTrouble)]
+        troubles = [fault for fault in schedule if isinstance(fault, ObjectStoreFailure)]
         kinds |= {trouble.kind for trouble in troubles}
         for former, latter in pairwise(troubles):
             assert end(former) <= latter.at
@@ -81,17 +91,17 @@ def test_object_troubles_need_a_repository_and_do_not_overlap() -> None:
 def test_disks_fill_up_in_some_schedule_and_nothing_breaks_in_a_quiet_one() -> None:
     """Goal: some schedule fills a disk, and a quiet one has no faults. How: search the plans."""
     assert any(isinstance(fault, FullDisk) for plan in schedules(Scenario()) for fault in plan)
-    scenario = Scenario(snapshots=SnapshotPolicy(), losses=Losses.STORE)
+    scenario = Scenario(snapshots=SnapshotPolicy(), losses=DataLossKind.STORE)
     assert plan_all(RandomStreams(1), HOSTS, QUIET, scenario) == ()
 
 
 def test_one_kind_of_fault_does_not_move_the_others() -> None:
     """Goal: a seed can be narrowed down. How: the schedule with and without losses."""
     with_rot, without = (
-        plan_all(RandomStreams(5), HOSTS, Budget(), Scenario(losses=losses))
-        for losses in (Losses.ROT, Losses.NONE)
+        plan_all(RandomStreams(5), HOSTS, FaultBudget(), Scenario(losses=losses))
+        for losses in (DataLossKind.ROT, DataLossKind.NONE)
     )
-    assert [fault for fault in with_rot if not isinstance(fault, Rot)] == list(without)
+    assert [fault for fault in with_rot if not isinstance(fault, BitRot)] == list(without)
 
 
 def test_some_hosts_are_cut_off_for_longer_than_news_take() -> None:
@@ -103,12 +113,12 @@ def test_some_hosts_are_cut_off_for_longer_than_news_take() -> None:
     for schedule in schedules(Scenario()):
         for cut in (f for f in schedule if isinstance(f, Isolation) and f.seconds >= shortest):
             found += 1
-            assert cut.seconds <= longest and end(cut) <= Budget().seconds
-            crashes = [f for f in schedule if isinstance(f, Crash | Blackout)]
+            assert cut.seconds <= longest and end(cut) <= FaultBudget().seconds
+            crashes = [f for f in schedule if isinstance(f, Crash | PowerOutage)]
             assert not any(cut.at <= crash.at < end(cut) for crash in crashes)
     assert 5 <= found <= 40
     assert not any(
         isinstance(fault, Isolation) and fault.seconds >= shortest
-        for schedule in schedules(Scenario(losses=Losses.STORE))
+        for schedule in schedules(Scenario(losses=DataLossKind.STORE))
         for fault in schedule
     )

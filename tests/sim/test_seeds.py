@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from restate_node.sim.__main__ import failure_text, main
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.run import RunOptions, run_seed
 from restate_node.sim.simulators import SIMULATORS, SeedResult, Simulator
 
-SHORT = Budget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
+SHORT = FaultBudget(seconds=5.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ def test_short_troubles(seed: int) -> None:
 
 def test_a_sunny_day() -> None:
     """Goal: without faults nothing may complain, not even in passing. How: no faults."""
-    report = run_seed(RunOptions(1, budget=Budget(3.0, 0, 0, down_seconds_max=1.0)))
+    report = run_seed(RunOptions(1, budget=FaultBudget(3.0, 0, 0, down_seconds_max=1.0)))
     assert report.is_green, failure_text(report)
     assert report.faults == ()
 

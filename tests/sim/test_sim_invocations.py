@@ -10,19 +10,19 @@ import pytest
 from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.services import SimServiceOptions
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.faults.budget import Budget
-from restate_node.sim.load import Kind, Load, choose_load
+from restate_node.sim.faults.budget import FaultBudget
+from restate_node.sim.load import CallKind, Load, choose_load
 from restate_node.sim.run import RunOptions, run_seed
 from restate_node.sim.scenario import Scenario
-from restate_node.sim.workloads.book import Book, PlannedCall
 from restate_node.sim.workloads.call_planner import CallPlanner
+from restate_node.sim.workloads.call_tracker import CallTracker, PlannedCall
+from restate_node.sim.workloads.fake_sdk import VERSIONS
 from restate_node.sim.workloads.registration import schema
-from restate_node.sim.workloads.tiny_sdk import VERSIONS
 from restate_node.sim.world import WorldOptions
 
-ALL = tuple(Kind)
-SHORT = Budget(seconds=4.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
-CALM = Budget(2.0, 0, 0, down_seconds_max=1.0)
+ALL = tuple(CallKind)
+SHORT = FaultBudget(seconds=4.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
+CALM = FaultBudget(2.0, 0, 0, down_seconds_max=1.0)
 ROUGH = SimServiceOptions(
     window_bytes=128,
     unsent_bytes_low=64,
@@ -55,7 +55,7 @@ def test_invocations_survive_troubles(seed: int) -> None:
 @pytest.mark.parametrize("versions", [(5, 6), (6, 5), (7, 7)])
 def test_all_versions_of_the_service_protocol_work(versions: tuple[int, int]) -> None:
     """Goal: each version, negotiated by deployment, with lazy state. How: a short calm run."""
-    kinds = (Kind.PROGRAM, Kind.COUNTER, Kind.WORKFLOW)
+    kinds = (CallKind.PROGRAM, CallKind.COUNTER, CallKind.WORKFLOW)
     load = Load(kinds, pause_seconds=0.15, under_way_max=4, versions=versions, is_lazy=True)
     report = run_seed(RunOptions(1, budget=CALM, world=world(load)))
     assert report.is_green, failure_text(report)
@@ -85,7 +85,7 @@ def test_operators_may_do_anything_to_invocations() -> None:
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_batches_over_chains_survive_troubles(seed: int) -> None:
     """Goal: no effect twice, and each compensation runs. How: batches under faults."""
-    load = Load((Kind.ONCE,), pause_seconds=0.4, services=ROUGH, has_batches=True)
+    load = Load((CallKind.ONCE,), pause_seconds=0.4, services=ROUGH, has_batches=True)
     report = run_seed(RunOptions(seed, budget=SHORT, world=world(load)))
     assert report.is_green, failure_text(report)
 
@@ -93,7 +93,7 @@ def test_batches_over_chains_survive_troubles(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ALL)
 @pytest.mark.parametrize("seed", range(300, 306))
-def test_one_kind_alone(seed: int, kind: Kind) -> None:
+def test_one_kind_alone(seed: int, kind: CallKind) -> None:
     """Goal: no kind hides the mistakes of another. How: one kind, many calls."""
     load = Load((kind,), pause_seconds=0.05, services=ROUGH, outages_max=2)
     report = run_seed(RunOptions(seed, world=world(load)))
@@ -113,7 +113,7 @@ def test_loads_differ() -> None:
 
 def test_all_that_is_wished_is_registered() -> None:
     """Goal: all handlers that clients call are registered. How: many wishes of each kind."""
-    book = Book()
+    book = CallTracker()
     registered = schema(Load(ALL))
     for kind in ALL:
         planned_calls = CallPlanner(Load((kind,)), book, random.Random(7), "n1#1")
@@ -127,8 +127,10 @@ def test_all_that_is_wished_is_registered() -> None:
 def test_single_results_are_named_by_what_makes_them_single() -> None:
     """Goal: two calls that mean one invocation are compared. How: wishes of both kinds."""
     made: list[PlannedCall] = []
-    for kind in (Kind.WORKFLOW, Kind.ONCE):
-        planned_calls = CallPlanner(Load((kind,), keys_max=1), Book(), random.Random(7), "n1#1")
+    for kind in (CallKind.WORKFLOW, CallKind.ONCE):
+        planned_calls = CallPlanner(
+            Load((kind,), keys_max=1), CallTracker(), random.Random(7), "n1#1"
+        )
         made += [planned for _ in range(40) if (planned := planned_calls.next()) is not None]
     singles = [
         (planned.single, planned.key, planned.idempotency_key) for planned in made if planned.single
@@ -140,8 +142,8 @@ def test_single_results_are_named_by_what_makes_them_single() -> None:
 @pytest.mark.parametrize("mutant", [None, "schedule-resumes-at-last-run"])
 def test_schedules_survive_troubles(mutant: str | None) -> None:
     """Goal: each moment runs once, and the checker sees the runs. How: also with a bug."""
-    scenario = Scenario(load=Load((Kind.COUNTER,), pause_seconds=0.4), has_schedules=True)
-    budget = Budget(seconds=10.0, faults_min=1, faults_max=2, down_seconds_max=2.0)
+    scenario = Scenario(load=Load((CallKind.COUNTER,), pause_seconds=0.4), has_schedules=True)
+    budget = FaultBudget(seconds=10.0, faults_min=1, faults_max=2, down_seconds_max=2.0)
     report = run_seed(RunOptions(1, mutant, WorldOptions(scenario=scenario), budget))
     violated = {finding.split()[0] for finding in report.findings}
     assert violated == ({"T1"} if mutant else set()), failure_text(report)

@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.faults.budget import Budget
-from restate_node.sim.load import Kind, Load
+from restate_node.sim.faults.budget import FaultBudget
+from restate_node.sim.load import CallKind, Load
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import Scenario
 from restate_node.sim.world import WorldOptions
 
-SHORT = Budget(seconds=4.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
+SHORT = FaultBudget(seconds=4.0, faults_min=2, faults_max=4, down_seconds_max=2.0)
 
 
 def run(seed: int, mutant: str | None = None) -> Report:
-    load = Load((Kind.ONCE,), outages_max=1, meddling_probability=0.2, limits_seed=seed)
+    load = Load((CallKind.ONCE,), outages_max=1, meddling_probability=0.2, limits_seed=seed)
     world = WorldOptions(scenario=Scenario(load=load))
     return run_seed(RunOptions(seed, mutant=mutant, budget=SHORT, world=world))
 

@@ -6,13 +6,13 @@ import re
 
 import pytest
 
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.mutants.streams import MUTANTS
 from restate_node.sim.run import RunOptions
 from restate_node.sim.simulators import run_silently
 
 pytestmark = pytest.mark.slow
-BUDGET = Budget(seconds=8)
+BUDGET = FaultBudget(seconds=8)
 
 
 def test_readers_reach_their_ends() -> None:

@@ -12,7 +12,7 @@ from restate_node.sim.faults.nemesis import Crash, DiskError, DiskOperation, Fau
 from restate_node.sim.history.events import History, NodeEnded, NodeReady, NodeStarted
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
-from restate_node.sim.world import NodeLife, World, WorldOptions, node_options
+from restate_node.sim.world import NodeIncarnation, World, WorldOptions, node_options
 from restate_node.types.options.validation import validate
 
 ONE = WorldOptions(hosts=("n1",), replication=1, partitions=1)
@@ -23,7 +23,7 @@ def live(
 ) -> tuple[History, list[str]]:
     """One node for that long; at `stop_at` it is asked to stop. History and findings."""
     findings: list[str] = []
-    lives: list[NodeLife] = []
+    lives: list[NodeIncarnation] = []
     recorders: list[Recorder] = []
 
     async def main(loop: SimLoop) -> None:

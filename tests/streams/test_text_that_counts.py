@@ -23,7 +23,7 @@ from restate_node.protocol.invocation import stream_writers
 from restate_node.roles.worker.invoker.attempt_stream import COMMIT_IN_BLOCK
 from restate_node.runtime import python_sdk
 from restate_node.testing import NotFound, NotPossible
-from restate_node.testing.streams import MemoryCarrier
+from restate_node.testing.streams import MemoryStreamTransport
 from restate_node.types.execution.streams import CHUNK_BYTES_MAX
 from tests.streams.readers import all_of, text_of
 
@@ -396,7 +396,7 @@ async def refuse(*_: object) -> None:
 
 async def test_an_unreachable_address_fails_no_step(restate, monkeypatch, caplog) -> None:
     """Goal: the model is asked once, and both sides are told. How: refuse each connection."""
-    monkeypatch.setattr(MemoryCarrier, "post", refuse)
+    monkeypatch.setattr(MemoryStreamTransport, "post", refuse)
     await restate.register(app_of(lambda script: script.step("ask", "a b", "!")))
     (end,) = await all_of((await restate.send("Agent/ask")).stream())
     assert end.data == {"status": "succeeded", "output": "done", "incomplete": True}
@@ -507,7 +507,7 @@ async def test_a_commit_keeps_the_text_of_a_session(restate, monkeypatch, is_rea
             await ctx.db.execute("INSERT INTO said VALUES (?)", [word])
 
     if not is_reachable:
-        monkeypatch.setattr(MemoryCarrier, "post", refuse)
+        monkeypatch.setattr(MemoryStreamTransport, "post", refuse)
     await restate.register(sdk.app([agent]))
     events = await all_of((await restate.send("Agent/k/ask")).stream())
     assert text_of(events) == ({"answer": "abc"} if is_reachable else {})

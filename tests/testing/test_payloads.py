@@ -14,7 +14,7 @@ from restate.serde import Serde
 from restate_node import testing
 from restate_node.runtime.python_sdk import serdes_of
 from restate_node.testing import Cluster, NotPossible
-from restate_node.testing.payloads import JSON, Form, Payloads
+from restate_node.testing.payloads import JSON, Form, PayloadCodec
 
 
 class Cart(BaseModel):
@@ -78,8 +78,8 @@ for serde in (Cents(), CamelCase(), Csv(), OnlyWrites(), Reversed()):
 app = sdk.app([shop])
 
 
-def payloads(handler: str, form: Form | None = None) -> Payloads:
-    return Payloads(JSON, serdes_of(app, "Shop", handler), form)
+def payloads(handler: str, form: Form | None = None) -> PayloadCodec:
+    return PayloadCodec(JSON, serdes_of(app, "Shop", handler), form)
 
 
 @pytest.mark.parametrize(

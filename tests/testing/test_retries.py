@@ -9,7 +9,7 @@ import pytest
 import restate as sdk
 
 from restate_node import testing
-from restate_node.testing import Cluster, NotPossible, Stuck, cluster_handle, waits
+from restate_node.testing import Cluster, NotPossible, Stuck, cluster_handle, timer_tracker
 
 PAUSE = timedelta(milliseconds=200)
 FAILURES = 8
@@ -61,7 +61,7 @@ def test_a_modest_policy_runs_to_its_end(
     expected: str,
 ) -> None:
     """Goal: only an endless policy, or the test's limit, ends it. How: a lower usual limit."""
-    monkeypatch.setattr(waits, "FAILURES_MAX", 5)
+    monkeypatch.setattr(timer_tracker, "FAILURES_MAX", 5)
     app = polling(attempts, step_attempts)
     assert expected in testing.run(lambda: outcome(app, failures_max=failures_max))
 

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from restate_node.testing.sdk_clock import STEP_MS, FrameShift
+from restate_node.testing.sdk_clock import STEP_MS, TimestampRewriter
 from restate_node.types.execution.journal import MessageType
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.service_frames import FrameDecoder, encode_frame
@@ -34,19 +34,19 @@ def wake_up_ms(data: bytes) -> int:
 @pytest.mark.parametrize("late_ms", [-3_000, 0, 3_000])
 def test_noted_durations_are_exact(late_ms: int) -> None:
     """Goal: the machine's clock has no part in it. How: the second of two, sent early and late."""
-    shift = FrameShift([7, MONTH_MS], lambda: VIRTUAL_MS)
+    shift = TimestampRewriter([7, MONTH_MS], lambda: VIRTUAL_MS)
     assert wake_up_ms(shift.shift(sleep(2 * STEP_MS + late_ms))) == MONTH_MS
 
 
 def test_others_are_near() -> None:
     """Goal: unknown SDKs work, too. How: a month that was not recorded."""
-    shift = FrameShift([], lambda: VIRTUAL_MS)
+    shift = TimestampRewriter([], lambda: VIRTUAL_MS)
     assert wake_up_ms(shift.shift(sleep(MONTH_MS))) == pytest.approx(MONTH_MS, abs=5_000)
 
 
 def test_frames_in_pieces() -> None:
     """Goal: how bytes are cut does not matter. How: one byte at a time, other frames around."""
-    shift = FrameShift([5], lambda: VIRTUAL_MS)
+    shift = TimestampRewriter([5], lambda: VIRTUAL_MS)
     end = encode_frame(MessageType.END, b"")
     sent = end + sleep(STEP_MS) + end
     pieces = [shift.shift(sent[n : n + 1]) for n in range(len(sent))]
@@ -57,7 +57,7 @@ def test_frames_in_pieces() -> None:
 
 def test_calls_with_a_delay() -> None:
     """Goal: delayed calls as well, and calls without delay as they are. How: one of each."""
-    shift = FrameShift([], lambda: VIRTUAL_MS)
+    shift = TimestampRewriter([], lambda: VIRTUAL_MS)
     now_ms = time.time_ns() // 1_000_000
     for given, expected in ((0, 0), (now_ms + 60_000, VIRTUAL_MS + 60_000)):
         call = pb.OneWayCallCommandMessage(service_name="s", invoke_time=given)

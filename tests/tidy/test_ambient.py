@@ -45,7 +45,7 @@ AMBIENT = re.compile(
 )
 AMBIENT_EXCEPTIONS = {
     "restate_node/dev/directory.py": "a program for people: it draws the name of a cluster",
-    "restate_node/dev/keeper.py": "a program of its own, which has no loop",
+    "restate_node/dev/supervisor.py": "a program of its own, which has no loop",
     "restate_node/dev/session.py": "a program for people: it prints the calls from now on",
     "restate_node/ctl/command.py": "a program for people: its now is the machine's",
     "restate_node/ctl/client/connection.py": "a program for people: it shuffles addresses",
@@ -65,7 +65,7 @@ AMBIENT_EXCEPTIONS = {
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/runtime/step_function.py": "catches an error in the threads of steps",
-    "restate_node/dev/keeper.py": "a program of its own, which must notice its parent's end",
+    "restate_node/dev/supervisor.py": "a program of its own, which must notice its parent's end",
     "restate_node/dev/process_group.py": "a program for people: it starts a node, and is none",
     "restate_node/node/job_child.py": "a program of its own, which must notice its parent's end",
     "restate_node/node/local_cluster.py": "a program for people: it starts nodes, and is none",

@@ -14,7 +14,7 @@ from restate_node.application.node import EmbeddedNode
 from restate_node.node.linking.port import WorkersPort
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.sim.workers.dialing import SimDialer, open_port
+from restate_node.sim.workers.dialer import SimDialer, open_port
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.workers.link import Offer
 from tests.node.node_world import NodeWorld

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from restate_node.ctl.client.connection import CallsFailed, Cluster
+from restate_node.ctl.client.connection import CallsFailed, ClusterClient
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.types.nodes import Role
 from restate_node.types.texts.decoding import UNDECODABLE
@@ -30,7 +30,7 @@ class _Error(msgspec.Struct):
 
 
 async def call_admin_api(
-    cluster: Cluster,
+    cluster: ClusterClient,
     route: str,
     body: object,
     shape: type[Document],

@@ -74,7 +74,7 @@ Metadata = TypeVar("Metadata", NodesConfiguration, Logs, PartitionTable)
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class IdentifiedNode:
     """The identity of a node, and the connection to it."""
 
     node_client: NodeClient
@@ -90,7 +90,7 @@ class Answer:
         return self.ident.status == NodeStatus.STARTING_UP and self.ident.age_s < YOUNG_S
 
 
-class Cluster:
+class ClusterClient:
     """Use as `async with`; every method may raise CtlError."""
 
     def __init__(
@@ -113,13 +113,13 @@ class Cluster:
         self._client_of_node: dict[PlainNodeId, NodeClient] = {}
         self._unreachable: dict[str, CallFailed] = {}
         self._under_way = asyncio.Semaphore(CALLS_MAX)
-        self._answers: list[Answer] = []
+        self._answers: list[IdentifiedNode] = []
         self._failures: list[CallFailed] = []
         self._nodes: NodesConfiguration | None = None
         self._logs: Logs | None = None
         self._table: PartitionTable | None = None
 
-    async def __aenter__(self) -> Cluster:
+    async def __aenter__(self) -> ClusterClient:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
@@ -168,8 +168,8 @@ class Cluster:
         return (await self.ask_admin(method, request)).cluster_configuration
 
     async def first_answers(
-        self, is_enough: Callable[[Answer], bool]
-    ) -> tuple[list[Answer], list[CallFailed]]:
+        self, is_enough: Callable[[IdentifiedNode], bool]
+    ) -> tuple[list[IdentifiedNode], list[CallFailed]]:
         """Ask the given addresses for their identities. Nodes that have just started, or do not
         listen yet, are asked again until the connect timeout.
         """
@@ -182,7 +182,7 @@ class Cluster:
             self.forgive()
             await asyncio.sleep(ASK_AGAIN_S)
 
-    def direct_answers(self) -> Sequence[Answer]:
+    def direct_answers(self) -> Sequence[IdentifiedNode]:
         """The identities of the nodes at the given addresses, alive or not."""
         return self._answers
 
@@ -395,11 +395,11 @@ class Cluster:
 
     async def _idents(
         self, node_clients: Sequence[NodeClient], enough: int | None = None
-    ) -> tuple[list[Answer], list[CallFailed]]:
+    ) -> tuple[list[IdentifiedNode], list[CallFailed]]:
         """Ask all nodes. After `enough` living ones have answered, wait only briefly."""
         pending = {asyncio.create_task(self._ident(node_client)) for node_client in node_clients}
         started = list(pending)
-        answers: list[Answer] = []
+        answers: list[IdentifiedNode] = []
         failures: list[CallFailed] = []
         try:
             while pending:
@@ -423,7 +423,7 @@ class Cluster:
             await asyncio.gather(*started, return_exceptions=True)
         return answers, failures
 
-    async def _ident(self, node_client: NodeClient) -> Answer:
+    async def _ident(self, node_client: NodeClient) -> IdentifiedNode:
         try:
             ident = await self.call(node_client, NodeCtlSvc.GetIdent, Empty())
         except CallFailed as failure:
@@ -432,10 +432,13 @@ class Cluster:
             raise
         if ident.HasField("node_id"):
             self._client_of_node.setdefault(PlainNodeId(ident.node_id.id), node_client)
-        return Answer(node_client, ident)
+        return IdentifiedNode(node_client, ident)
 
     async def _newest(
-        self, answers: Sequence[Answer], kind: MetadataKind, decode: Callable[[bytes], Metadata]
+        self,
+        answers: Sequence[IdentifiedNode],
+        kind: MetadataKind,
+        decode: Callable[[bytes], Metadata],
     ) -> Metadata | None:
         """The newest object of all living nodes; None if no node has one."""
         found = await self._newest_blob([answer for answer in answers if answer.alive], kind)
@@ -448,7 +451,7 @@ class Cluster:
             raise CtlError(f"{address} sent an unreadable object: {error}") from None
 
     async def _newest_blob(
-        self, answers: Sequence[Answer], kind: MetadataKind
+        self, answers: Sequence[IdentifiedNode], kind: MetadataKind
     ) -> tuple[Address, bytes] | None:
         """Fetch an object from the node with the newest version. None if no node has one."""
         known = [answer for answer in answers if version_of(answer.ident, kind) > 0]
@@ -464,7 +467,7 @@ class Cluster:
             await first_success([answer.node_client for answer in known], fetch) if known else None
         )
 
-    def _no_cluster(self, answers: Sequence[Answer]) -> NodesConfiguration:
+    def _no_cluster(self, answers: Sequence[IdentifiedNode]) -> NodesConfiguration:
         """Nodes answer, but none is alive and has the nodes configuration."""
         awaiting = MetadataServerStatus.MS_AWAITING_PROVISIONING
         if any(answer.ident.metadata_server_status == awaiting for answer in answers):

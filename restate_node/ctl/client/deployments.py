@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.ctl.client.connection import CallsFailed, Cluster
+from restate_node.ctl.client.connection import CallsFailed, ClusterClient
 from restate_node.ctl.errors import CtlError
 from restate_node.types.messages.grpc_methods import Request, UnaryMethod
 from restate_node.types.nodes import Role
@@ -14,7 +14,9 @@ TIMEOUT_MS: Final = 10 * 60 * 1000
 """The node limits each replay and each request to a leader. A page may have many of them."""
 
 
-async def ask(cluster: Cluster, method: UnaryMethod[Request, Answer], request: Request) -> bytes:
+async def ask(
+    cluster: ClusterClient, method: UnaryMethod[Request, Answer], request: Request
+) -> bytes:
     """The JSON of the answer. Raises CtlError."""
     try:
         return (await cluster.try_each(method, request, Role.ADMIN, TIMEOUT_MS)).json

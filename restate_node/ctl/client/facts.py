@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from restate_node.ctl.client.connection import Cluster
+from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.protocol.diagnosis.documents import joined
@@ -30,7 +30,7 @@ UNSUPPORTED: Final = (
 )
 
 
-async def collect_facts(cluster: Cluster, *, with_details: bool = False) -> ClusterFacts:
+async def collect_facts(cluster: ClusterClient, *, with_details: bool = False) -> ClusterFacts:
     """One document. Without details, it takes at most the two timeouts."""
     cluster.forgive()
     request = CollectFactsRequest(with_details=with_details)
@@ -51,7 +51,7 @@ async def collect_facts(cluster: Cluster, *, with_details: bool = False) -> Clus
     return joined([facts, _of_the_same_cluster(direct, facts)])
 
 
-def _node_clients(cluster: Cluster, nodes: Iterable[Node]) -> dict[str, NodeClient]:
+def _node_clients(cluster: ClusterClient, nodes: Iterable[Node]) -> dict[str, NodeClient]:
     node_clients: dict[str, NodeClient] = {}
     for node in nodes:
         with suppress(CtlError):  # An address that only its peers can use.
@@ -66,7 +66,7 @@ def _of_the_same_cluster(direct: ClusterFacts, first: ClusterFacts) -> ClusterFa
 
 
 async def _ask_each(
-    cluster: Cluster,
+    cluster: ClusterClient,
     node_clients: dict[str, NodeClient],
     request: CollectFactsRequest,
     timeout_s: float,
@@ -84,7 +84,7 @@ async def _ask_each(
 
 
 async def _ask(
-    cluster: Cluster,
+    cluster: ClusterClient,
     name: str,
     node_client: NodeClient,
     request: CollectFactsRequest,

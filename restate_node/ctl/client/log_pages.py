@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from restate_node.ctl.arguments import LSN_MAX
-from restate_node.ctl.client.connection import CallsFailed, Cluster
+from restate_node.ctl.client.connection import CallsFailed, ClusterClient
 from restate_node.ctl.command import check_reader, emit
 from restate_node.ctl.errors import CtlError, one_line
 from restate_node.wire.pb.methods import OperatorSvc
@@ -17,7 +17,7 @@ IDLE_PAUSE_S: Final = 0.25
 RETRY_PAUSE_S: Final = 1.0
 
 
-async def read_page(cluster: Cluster, log: int, first: int, last: int) -> ReadLogResponse:
+async def read_page(cluster: ClusterClient, log: int, first: int, last: int) -> ReadLogResponse:
     """Read a page from the first node that can. Raises CtlError."""
     request = ReadLogRequest(log_id=log, from_lsn=first, to_lsn=last)
     try:
@@ -28,13 +28,13 @@ async def read_page(cluster: Cluster, log: int, first: int, last: int) -> ReadLo
         raise
 
 
-async def tail_of(cluster: Cluster, log: int) -> int:
+async def tail_of(cluster: ClusterClient, log: int) -> int:
     """The LSN that the next record will get."""
     return (await read_page(cluster, log, LSN_MAX, LSN_MAX)).tail_lsn
 
 
 async def pages(
-    cluster: Cluster, log: int, first: int, last: int
+    cluster: ClusterClient, log: int, first: int, last: int
 ) -> AsyncIterator[ReadLogResponse]:
     """Read at least one page, up to `last` or to the first tail that a node has found."""
     while True:
@@ -45,7 +45,7 @@ async def pages(
             return
 
 
-async def followed(cluster: Cluster, log: int, first: int) -> AsyncIterator[ReadLogResponse]:
+async def followed(cluster: ClusterClient, log: int, first: int) -> AsyncIterator[ReadLogResponse]:
     """Pages without end. While no node can read the log, this says so once, and keeps trying."""
     is_failing = False
     while True:

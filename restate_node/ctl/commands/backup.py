@@ -19,9 +19,9 @@ from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError, parsing
 from restate_node.ctl.output.backup_rows import (
     FULL,
-    Reports,
+    ProgressReceiver,
     Result,
-    Steps,
+    StepProgress,
     created_report,
     drill_report,
     expiry_report,
@@ -194,7 +194,7 @@ async def expire(
 async def _ask(
     session: Session, method: StreamMethod[Request, Any], request: Request, kind: type[Result]
 ) -> Result:
-    with Reports(kind) as reports:
+    with ProgressReceiver(kind) as reports:
         try:
             await session.cluster.follow_any(method, request, Role.WORKER, reports.take)
         except CallsFailed as failed:
@@ -215,7 +215,7 @@ def _reading(source: str) -> Generator[None]:
 
 
 async def _run_here(work: Callable[[str, Progress], Awaitable[Result]], source: str) -> Result:
-    progress, steps, loop = Progress(), Steps(), asyncio.get_running_loop()
+    progress, steps, loop = Progress(), StepProgress(), asyncio.get_running_loop()
 
     def show() -> None:
         nonlocal timer

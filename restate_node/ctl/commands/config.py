@@ -25,7 +25,7 @@ from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.edits.configuration import (
     PROVIDERS,
-    Wanted,
+    ConfigurationPatch,
     difference,
     edited,
     parse_replication,
@@ -98,7 +98,7 @@ async def set_configuration(
     if log_provider is not None and log_provider not in PROVIDERS:
         raise UsageError(f"--log-provider: use {' or '.join(PROVIDERS)}, not '{log_provider}'")
     both = parse_replication("--replication", replication)
-    wanted = Wanted(
+    wanted = ConfigurationPatch(
         num_partitions=num_partitions,
         partition_replication=parse_replication("--partition-replication", partition_replication)
         or both,

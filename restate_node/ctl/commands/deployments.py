@@ -13,7 +13,7 @@ from restate_node.ctl.client.deployments import ask
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import UsageError
 from restate_node.ctl.output.columns import Column, Columns
-from restate_node.ctl.output.misfit_lines import check_lines, move_lines, staying
+from restate_node.ctl.output.mismatch_report import check_lines, move_lines, staying
 from restate_node.ctl.output.progress import ProgressBar
 from restate_node.ctl.output.render import Json, Report
 from restate_node.runtime.service_addresses import without_credentials

@@ -10,13 +10,13 @@ from typing import Annotated, Final
 import msgspec
 import typer
 
-from restate_node.ctl.bundle import read_bundle, write_bundle
-from restate_node.ctl.client.connection import Cluster
+from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.client.facts import collect_facts
 from restate_node.ctl.command import Session, command, emit, single
 from restate_node.ctl.errors import CtlError, UsageError, one_line, parsing
 from restate_node.ctl.output.findings import diagnosis_lines, for_directory
 from restate_node.ctl.output.render import Report
+from restate_node.ctl.support_bundle import read_bundle, write_bundle
 from restate_node.protocol.diagnosis.catalog import PASSING
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.types.diagnosis.facts import ClusterFacts
@@ -84,7 +84,7 @@ async def doctor(
     return Report(document, tuple(lines), exit_code=EXIT_CODES[diagnosis.verdict])
 
 
-async def settled_facts(cluster: Cluster, wait_s: float = 0) -> ClusterFacts:
+async def settled_facts(cluster: ClusterClient, wait_s: float = 0) -> ClusterFacts:
     """The first facts that are healthy, or the last ones in that time."""
     loop = asyncio.get_running_loop()
     began_s, shown = loop.time(), None

@@ -16,7 +16,7 @@ from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.edits.json_patch import PatchError, apply_patch, parse_patch
 from restate_node.ctl.edits.metadata_store import put_blob, read_blob
 from restate_node.ctl.errors import CtlError, parsing
-from restate_node.ctl.output.header_secrets import hides_headers, without_headers
+from restate_node.ctl.output.header_redaction import hides_headers, without_headers
 from restate_node.ctl.output.render import Json, Report, render_json
 from restate_node.wire.logs import decode_logs
 from restate_node.wire.metadata_keys import (

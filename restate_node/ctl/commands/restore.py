@@ -18,7 +18,7 @@ from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, single
 from restate_node.ctl.edits.configuration import parse_replication
 from restate_node.ctl.errors import CallFailed, CtlError, parsing
-from restate_node.ctl.output.backup_rows import Reports, Steps, restore_report
+from restate_node.ctl.output.backup_rows import ProgressReceiver, StepProgress, restore_report
 from restate_node.ctl.output.render import Report
 from restate_node.types.archives.snapshots import parse_destination
 from restate_node.types.ids import PartitionId
@@ -96,7 +96,7 @@ async def restore(
     )
     node_client = await _founder(session)
     try:
-        with Reports(RestoreSummary) as reports:
+        with ProgressReceiver(RestoreSummary) as reports:
             await node_client.follow(BackupSvc.Restore, request, reports.take)
     except CallFailed as failure:
         raise CtlError(_failure_text(failure)) from None
@@ -132,7 +132,7 @@ def _failure_text(failure: CallFailed) -> str:
 
 async def _wait_for_replicas(node_client: NodeClient, summary: RestoreSummary) -> None:
     """Wait until the founder no longer has the only copy of any partition."""
-    wanted, steps = ReplicationProperty.parse(summary.replication), Steps()
+    wanted, steps = ReplicationProperty.parse(summary.replication), StepProgress()
     waiting = [PartitionId(number) for number in range(summary.partitions)]
     while waiting:
         try:

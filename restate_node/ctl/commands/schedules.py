@@ -12,7 +12,7 @@ import typer
 from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CtlError, UsageError
-from restate_node.ctl.output.columns import Column, Columns, Moment, via
+from restate_node.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.ctl.output.render import Report
 from restate_node.types.execution.schedule_models import (
     SchedulePage,
@@ -37,8 +37,8 @@ def _when(view: ScheduleView) -> str:
     return f"every {view.every}" if view.cron is None else f"{view.cron} ({view.time_zone})"
 
 
-def _moment(time: datetime) -> Moment:
-    return Moment(unix_ms_of(time), is_planned=True)
+def _moment(time: datetime) -> Instant:
+    return Instant(unix_ms_of(time), is_planned=True)
 
 
 def _option(metavar: str, text: str) -> Any:

@@ -22,9 +22,9 @@ from restate_node.ctl.output.render import Json, Report
 from restate_node.ctl.output.snapshot_rows import (
     KEPT,
     VERIFIED,
-    Listing,
+    SnapshotListing,
     VerificationResult,
-    Verified,
+    VerificationRow,
     list_report,
     problems_by_reason,
     verify_report,
@@ -147,7 +147,7 @@ async def _chosen(session: Session, ranges: Sequence[str]) -> list[PartitionId]:
     return await chosen_partitions(session, () if everything else ranges)
 
 
-async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list[Listing]:
+async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list[SnapshotListing]:
     """Ask a worker for the snapshots of each partition."""
 
     async def one(partition: PartitionId) -> ListSnapshotsResponse:
@@ -157,16 +157,16 @@ async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list
 
     answers = await session.cluster.each(partitions, one)
     return [
-        Listing(partition, (), str(answer))
+        SnapshotListing(partition, (), str(answer))
         if isinstance(answer, CtlError)
-        else Listing(partition, tuple(answer.snapshots))
+        else SnapshotListing(partition, tuple(answer.snapshots))
         for partition, answer in zip(partitions, answers, strict=True)
     ]
 
 
 async def _verify_all(
-    session: Session, listings: Sequence[Listing], only: Collection[str]
-) -> list[Verified]:
+    session: Session, listings: Sequence[SnapshotListing], only: Collection[str]
+) -> list[VerificationRow]:
     """One snapshot at a time: a worker reads several files of it at once already."""
     chosen = [
         (listing.partition, snapshot)
@@ -174,7 +174,7 @@ async def _verify_all(
         for snapshot in listing.snapshots
         if not only or snapshot.snapshot_id in only
     ]
-    verdicts: list[Verified] = []
+    verdicts: list[VerificationRow] = []
     for number, (partition, snapshot) in enumerate(chosen, start=1):
         label = f"[{number}/{len(chosen)}] partition {partition}, {snapshot.snapshot_id}"
         progress = Progress(label)
@@ -186,7 +186,7 @@ async def _verify_all(
 
 async def _verify(
     session: Session, partition: PartitionId, listed: RetainedSnapshot, progress: Progress
-) -> Verified:
+) -> VerificationRow:
     found: list[RetainedSnapshot] = []
     total = listed.size_bytes if listed.HasField("size_bytes") else None
 
@@ -202,14 +202,16 @@ async def _verify(
     except CallsFailed as failed:
         gone = failed.last_is("NOT_FOUND")
         result = VerificationResult.GONE if gone else VerificationResult.UNKNOWN
-        return Verified(partition, listed, result, None if gone else str(failed))
+        return VerificationRow(partition, listed, result, None if gone else str(failed))
     except CtlError as error:
-        return Verified(partition, listed, VerificationResult.UNKNOWN, str(error))
+        return VerificationRow(partition, listed, VerificationResult.UNKNOWN, str(error))
     if not found:
-        return Verified(partition, listed, VerificationResult.UNKNOWN, "the worker sent no result")
+        return VerificationRow(
+            partition, listed, VerificationResult.UNKNOWN, "the worker sent no result"
+        )
     if found[-1].HasField("problem"):
-        return Verified(partition, found[-1], VerificationResult.BAD, found[-1].problem)
-    return Verified(partition, found[-1], VerificationResult.OK, None)
+        return VerificationRow(partition, found[-1], VerificationResult.BAD, found[-1].problem)
+    return VerificationRow(partition, found[-1], VerificationResult.OK, None)
 
 
 def overdue_text(failed: CallsFailed, partition: PartitionId, trim_log: bool) -> str:

@@ -95,7 +95,7 @@ def _with_verdict(report: Report, diagnosis: Diagnosis) -> Report:
 
 
 @dataclass(frozen=True, slots=True)
-class Counts:
+class NodeLoad:
     """The partitions and logs of a node. `becoming` and `resigning` are changing their mode."""
 
     leader: int = 0
@@ -153,12 +153,12 @@ def _problems(state: AliveNode) -> dict[int, str]:
     }
 
 
-def count(node: Node, state: NodeState, logs: Logs) -> Counts:
+def count(node: Node, state: NodeState, logs: Logs) -> NodeLoad:
     """The partitions that run there, and the newest segments that name it."""
     generational = _generational(state.alive) if state.HasField("alive") else None
     tails = [c.tail.params for c in logs.chains.values() if isinstance(c.tail, ReplicatedSegment)]
     modes = [(p.effective_mode, p.planned_mode) for p in state.alive.partitions.values()]
-    return Counts(
+    return NodeLoad(
         leader=modes.count((RunMode.LEADER, RunMode.LEADER)),
         becoming=modes.count((RunMode.FOLLOWER, RunMode.LEADER)),
         follower=modes.count((RunMode.FOLLOWER, RunMode.FOLLOWER)),
@@ -169,7 +169,7 @@ def count(node: Node, state: NodeState, logs: Logs) -> Counts:
     )
 
 
-def _row(node: Node, state: NodeState, counts: Counts, metadata: str) -> tuple[CellLike, ...]:
+def _row(node: Node, state: NodeState, counts: NodeLoad, metadata: str) -> tuple[CellLike, ...]:
     roles = roles_text(role.value for role in node.roles)
     if not state.HasField("alive"):
         dead = Cell(plain_text(node.id), Style.BAD)
@@ -189,7 +189,7 @@ def _row(node: Node, state: NodeState, counts: Counts, metadata: str) -> tuple[C
     )
 
 
-def _document(node: Node, state: NodeState, counts: Counts, metadata: str | None) -> Json:
+def _document(node: Node, state: NodeState, counts: NodeLoad, metadata: str | None) -> Json:
     alive = state.HasField("alive")
     return {
         "id": _generational(state.alive) if alive else plain_text(node.id),
@@ -244,7 +244,7 @@ async def _metadata_states(
 
 
 async def _long_form(session: Session) -> Report:
-    from restate_node.ctl.commands.logs.reading import list_logs
+    from restate_node.ctl.commands.logs.inspection import list_logs
     from restate_node.ctl.commands.metadata_server.voters import list_servers
     from restate_node.ctl.commands.partitions.listing import list_partitions
 

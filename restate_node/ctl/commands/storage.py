@@ -23,7 +23,7 @@ COMPACTION_TIMEOUT_MS = 30 * 60 * 1000
 COLUMNS = ("NODE", "DATABASE", "STATUS", "COLUMN FAMILIES")
 
 
-class Database(Enum):
+class DatabaseKind(Enum):
     """Kinds of databases."""
 
     PARTITION_STORE = "partition-store"
@@ -38,7 +38,7 @@ app = noun("The databases on the disks of the nodes.")
 async def compact(
     session: Session,
     database: Annotated[
-        list[Database] | None,
+        list[DatabaseKind] | None,
         typer.Option("--database", "-d", help="Only this kind. Default: all."),
     ] = None,
     node: Annotated[

@@ -12,7 +12,7 @@ import typer
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.edits.token_file import edited_tokens, read_tokens
 from restate_node.ctl.errors import CtlError, UsageError, parsing
-from restate_node.ctl.output.columns import Column, Columns, Moment, via
+from restate_node.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.ctl.output.render import Report
 from restate_node.types.cluster.access import (
     TOKEN_PREFIX,
@@ -49,7 +49,7 @@ def _columns(now_ms: int) -> Columns[TokenEntry]:
         Column("NAME", "name", "name"),
         Column("ROLES", "roles", "role_texts", ",".join),
         Column("SERVICES", "services", lambda token: token.services or None, ",".join),
-        Column("EXPIRES", "expires", via("expires_at_ms", lambda at: Moment(at, is_planned=True))),
+        Column("EXPIRES", "expires", via("expires_at_ms", lambda at: Instant(at, is_planned=True))),
         Column("STATUS", "status", status),
         Column("APPLICATION", "application", "application"),
     )

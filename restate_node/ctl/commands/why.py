@@ -18,11 +18,11 @@ from restate_node.ctl.client.connection import CallsFailed
 from restate_node.ctl.command import Session, command, noun
 from restate_node.ctl.errors import CallFailed, CtlError, UsageError
 from restate_node.ctl.id_ranges import known_ids
-from restate_node.ctl.output.columns import Column, Columns, Moment, successes, via
+from restate_node.ctl.output.columns import Column, Columns, Instant, successes, via
 from restate_node.ctl.output.plan_rows import CHANGES, Plan
 from restate_node.ctl.output.render import Json, Report
-from restate_node.ctl.output.standing_lines import STANDINGS, WAITS, explanation, waits_text
 from restate_node.ctl.output.times import TimeStyle
+from restate_node.ctl.output.wait_reasons import STANDINGS, WAITS, explanation, waits_text
 from restate_node.runtime.terminal import visible
 from restate_node.types.ids import plain_text
 from restate_node.types.nodes import Role
@@ -49,7 +49,7 @@ Last = Annotated[
 ]
 
 EVENTS = Columns[Event](
-    Column("", "at", via("at_ms", Moment)),
+    Column("", "at", via("at_ms", Instant)),
     Column("", "node", "node"),
     Column("", "decision", "decision"),
     Column("", "reason", "reason"),

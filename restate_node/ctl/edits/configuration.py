@@ -24,7 +24,7 @@ _BRANCHES = (" Number of partitions", " Partition replication")
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ConfigurationPatch:
     """The values to replace. None keeps the current value."""
 
     num_partitions: int | None = None
@@ -35,7 +35,7 @@ class Wanted:
 
     @property
     def is_nothing(self) -> bool:
-        return self == Wanted()
+        return self == ConfigurationPatch()
 
 
 def parse_replication(option: str, text: str | None) -> ReplicationProperty | None:
@@ -46,7 +46,7 @@ def parse_replication(option: str, text: str | None) -> ReplicationProperty | No
         return ReplicationProperty.parse(text)
 
 
-def edited(current: ClusterConfiguration, wanted: Wanted) -> ClusterConfiguration:
+def edited(current: ClusterConfiguration, wanted: ConfigurationPatch) -> ClusterConfiguration:
     """The configuration with the wanted values. Raises CtlError if they are invalid."""
     result = ClusterConfiguration()
     result.CopyFrom(current)
@@ -88,7 +88,7 @@ def _check_partitions(present: int, wanted: int) -> None:
         )
 
 
-def _edit_provider(result: ClusterConfiguration, wanted: Wanted) -> None:
+def _edit_provider(result: ClusterConfiguration, wanted: ConfigurationPatch) -> None:
     provider = result.bifrost_provider
     if wanted.log_provider is not None:
         provider.provider = wanted.log_provider

@@ -16,7 +16,7 @@ from restate_node.ctl.command import Session
 from restate_node.ctl.edits.metadata_store import edit, epoch_metadata, read
 from restate_node.ctl.errors import CtlError
 from restate_node.ctl.id_ranges import checked_ids, known_ids
-from restate_node.ctl.output.columns import Columns, Reply
+from restate_node.ctl.output.columns import Columns, ResultRow
 from restate_node.ctl.output.render import Json, Report
 from restate_node.types.ids import PartitionId, Version
 from restate_node.types.partitions import EpochMetadata
@@ -27,7 +27,7 @@ NOT_NOTIFIED = "The controller could not be notified; it looks by itself within 
 
 UNPLACED = "MISSING"
 
-Epoch = Reply[PartitionId, EpochMetadata | None]
+Epoch = ResultRow[PartitionId, EpochMetadata | None]
 EpochRow = TypeVar("EpochRow", bound=Epoch)
 EpochChange = Callable[[EpochMetadata], EpochMetadata]
 
@@ -43,7 +43,7 @@ async def read_epochs(session: Session, ranges: Sequence[str] | None) -> list[Ep
     cluster = session.cluster
     partitions = await chosen_partitions(session, ranges)
     known = await cluster.each(partitions, lambda p: read(cluster, epoch_metadata(p)))
-    return [Reply(partition, one) for partition, one in zip(partitions, known, strict=True)]
+    return [ResultRow(partition, one) for partition, one in zip(partitions, known, strict=True)]
 
 
 def epochs_report(epochs: Sequence[EpochRow], columns: Columns[EpochRow]) -> Report:

@@ -9,7 +9,7 @@ from typing import Final
 
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.ctl.client.connection import Cluster
+from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.command import Session
 from restate_node.ctl.edits.metadata_store import NODES, edit
 from restate_node.ctl.errors import CtlError
@@ -73,7 +73,7 @@ def _refuse_earlier_releases(nodes: NodesConfiguration) -> None:
         )
 
 
-async def _unconfirmed(cluster: Cluster, nodes: NodesConfiguration) -> list[PlainNodeId]:
+async def _unconfirmed(cluster: ClusterClient, nodes: NodesConfiguration) -> list[PlainNodeId]:
     """The workers that do not answer, or do not get this version within a few seconds."""
     behind, silent = nodes.with_role(Role.WORKER), set[PlainNodeId]()
     for _ in range(POLLS_MAX):

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from restate_node.ctl.client.connection import CallsFailed, Cluster
+from restate_node.ctl.client.connection import CallsFailed, ClusterClient
 from restate_node.ctl.errors import CtlError
 from restate_node.types.ids import PartitionId
 from restate_node.types.nodes import NodesConfiguration
@@ -60,20 +60,20 @@ def epoch_metadata(partition: PartitionId) -> StoredObject[EpochMetadata]:
     )
 
 
-async def read(cluster: Cluster, stored: StoredObject[Value]) -> Value | None:
+async def read(cluster: ClusterClient, stored: StoredObject[Value]) -> Value | None:
     """The decoded object, or None if there is none. Raises CtlError."""
     found = await read_blob(cluster, stored.key)
     return None if found is None else _decoded(stored, found)
 
 
-async def read_blob(cluster: Cluster, key: str) -> bytes | None:
+async def read_blob(cluster: ClusterClient, key: str) -> bytes | None:
     """The stored bytes, or None if there are none. Raises CtlError."""
     response = await cluster.try_each(MetadataProxySvc.Get, GetRequest(key=key))
     return response.value.bytes if response.HasField("value") else None
 
 
 async def edit(
-    cluster: Cluster,
+    cluster: ClusterClient,
     stored: StoredObject[Value],
     change: Callable[[Value | None], Value | None],
 ) -> bool:
@@ -94,7 +94,7 @@ async def edit(
     raise CtlError(f"{stored.key} keeps changing: nothing was written, try again")
 
 
-async def put_blob(cluster: Cluster, key: str, before: bytes | None, after: bytes) -> bool:
+async def put_blob(cluster: ClusterClient, key: str, before: bytes | None, after: bytes) -> bool:
     """Replace the object if it is still what was read; False if it is not."""
     request = PutRequest(key=key)
     request.value.version.value = decode_version(after)

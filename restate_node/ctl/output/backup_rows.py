@@ -57,7 +57,7 @@ AFTER_RESTORE: Final = (
 )
 
 
-class Steps:
+class StepProgress:
     """Shows the progress of an operation, with one line for each of its steps."""
 
     def __init__(self) -> None:
@@ -75,15 +75,15 @@ class Steps:
         self._current = None
 
 
-class Reports(Generic[Result]):
+class ProgressReceiver(Generic[Result]):
     """Takes the messages of one call to `BackupSvc`. Use it in a `with` block."""
 
     def __init__(self, kind: type[Result]) -> None:
         self._kind = kind
-        self._steps = Steps()
+        self._steps = StepProgress()
         self._result: str | None = None
 
-    def __enter__(self) -> Reports[Result]:
+    def __enter__(self) -> ProgressReceiver[Result]:
         return self
 
     def __exit__(self, failure: object, *_: object) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from restate_node.ctl.output.columns import Column, Columns, Moment, bracketed, via
+from restate_node.ctl.output.columns import Column, Columns, Instant, bracketed, via
 from restate_node.ctl.output.render import Cell, CellLike, Json, Style
 from restate_node.types.ids import LogId, PlainNodeId, loglet_text, plain_text
 from restate_node.types.log.chains import (
@@ -59,17 +59,17 @@ class LogSegment:
         return str(self.segment.loglet_id) if isinstance(self.segment, InMemorySegment) else None
 
     @property
-    def created(self) -> Moment | None:
+    def created(self) -> Instant | None:
         created = hlc_unix_ms(self.segment.created_at)
-        return Moment(created) if created else None
+        return Instant(created) if created else None
 
     @property
-    def created_cell(self) -> Moment | str:
+    def created_cell(self) -> Instant | str:
         """When it was made, or when and why the log was sealed."""
         if not isinstance(self.segment, SealMarker):
             return self.created or UNKNOWN_MOMENT
         context = ", ".join(f"{key}={value}" for key, value in sorted(self.segment.context.items()))
-        return Moment(self.segment.sealed_at, "Sealed ", f" {context}" if context else "")
+        return Instant(self.segment.sealed_at, "Sealed ", f" {context}" if context else "")
 
     @property
     def index_cell(self) -> CellLike:

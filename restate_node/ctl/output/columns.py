@@ -30,7 +30,7 @@ RowIn = TypeVar("RowIn", contravariant=True)
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class Instant:
     """A point in time. Tables print it as `--time-format` says, JSON has ISO 8601."""
 
     unix_ms: int
@@ -49,7 +49,7 @@ class Column(Generic[RowIn]):
     name: str
     value: str | Callable[[RowIn], Any]
     """A path of attributes, such as `snapshot.files`, or a function. None: the row has no value."""
-    cell: str | Callable[[Any], CellLike | Moment] = "{}"
+    cell: str | Callable[[Any], CellLike | Instant] = "{}"
     """How tables show the value: a format such as `v{}`, or a function."""
     extra: bool = False
     """Only in the table of `--extra`."""
@@ -84,11 +84,11 @@ class Columns(Generic[Row]):
         value = value_of(column, row)
         if value is None:
             return self._absent
-        if not isinstance(value, Cell | Moment):
+        if not isinstance(value, Cell | Instant):
             value = (
                 column.cell.format(value) if isinstance(column.cell, str) else column.cell(value)
             )
-        if not isinstance(value, Moment):
+        if not isinstance(value, Instant):
             return value
         assert times is not None, f"{column.title} needs the format of moments"
         text = times.moment(value.unix_ms, is_planned=value.is_planned, is_precise=value.is_precise)
@@ -96,7 +96,7 @@ class Columns(Generic[Row]):
 
 
 @dataclass(frozen=True, slots=True)
-class Reply(Generic[Subject, Found]):
+class ResultRow(Generic[Subject, Found]):
     """A row for each node, log or partition that a command asked about."""
 
     subject: Subject
@@ -128,7 +128,7 @@ def at(row: Any, path: str) -> Any:
         if found is None or (isinstance(found, Message) and _is_absent(found, name)):
             return None
         found = getattr(found, name)
-    return Moment(found.ToMilliseconds()) if isinstance(found, Timestamp) else found
+    return Instant(found.ToMilliseconds()) if isinstance(found, Timestamp) else found
 
 
 def via(path: str, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -136,7 +136,7 @@ def via(path: str, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return lambda row: None if (found := at(row, path)) is None else convert(found)
 
 
-def precisely(moment: Moment) -> Moment:
+def precisely(moment: Instant) -> Instant:
     """The same moment, which tables show to the millisecond."""
     return replace(moment, is_precise=True)
 
@@ -151,4 +151,4 @@ def _is_absent(message: Message, name: str) -> bool:
 
 
 def _json(value: Any) -> Json:
-    return iso8601(value.unix_ms) if isinstance(value, Moment) else value
+    return iso8601(value.unix_ms) if isinstance(value, Instant) else value

@@ -20,7 +20,7 @@ from itertools import pairwise
 from operator import attrgetter
 
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.output.columns import Column, Columns, Reply, successes
+from restate_node.ctl.output.columns import Column, Columns, ResultRow, successes
 from restate_node.ctl.output.render import Cell, CellLike, Json, Style, Table
 from restate_node.types.ids import PlainNodeId, loglet_text, nodes_text, plain_text
 from restate_node.types.log.chains import Logs, ReplicatedParams, ReplicatedSegment
@@ -43,7 +43,7 @@ Infos = Mapping[PlainNodeId, "LogletInfo | CtlError"]
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class LogletLocation:
     """A loglet and where the chains use it."""
 
     params: ReplicatedParams
@@ -52,7 +52,7 @@ class Found:
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class OffsetRange:
     """Consecutive offsets that have the same status on each log server."""
 
     first: int
@@ -73,17 +73,17 @@ class Run:
         return f"under-replicated: {there} of {copies} copies" if there else "missing"
 
 
-def find_loglet(loglet: int, logs: Logs) -> Found:
+def find_loglet(loglet: int, logs: Logs) -> LogletLocation:
     """The segment that is this loglet; CtlError if there is none."""
     for log, chain in sorted(logs.chains.items()):
         for segment in chain.segments:
             if isinstance(segment, ReplicatedSegment) and segment.params.loglet_id == loglet:
-                return Found(segment.params, log, segment.index)
+                return LogletLocation(segment.params, log, segment.index)
     shown = f"{loglet >> 32}_{loglet & 0xFFFF_FFFF}"
     raise CtlError(f"loglet {shown} not found: see `restatectl logs describe`")
 
 
-def loglet_lines(found: Found, observed_tail: int | None = None) -> tuple[str, ...]:
+def loglet_lines(found: LogletLocation, observed_tail: int | None = None) -> tuple[str, ...]:
     """The parameters of a loglet, one per line."""
     params = found.params
     values = {
@@ -99,7 +99,7 @@ def loglet_lines(found: Found, observed_tail: int | None = None) -> tuple[str, .
     return tuple(f"{name + ':':<{width}}  {value}" for name, value in values.items())
 
 
-def loglet_document(found: Found) -> dict[str, Json]:
+def loglet_document(found: LogletLocation) -> dict[str, Json]:
     """The parameters of a loglet as JSON."""
     params = found.params
     return {
@@ -113,7 +113,7 @@ def loglet_document(found: Found) -> dict[str, Json]:
     }
 
 
-SERVERS = Columns[Reply[PlainNodeId, LogletInfo]](
+SERVERS = Columns[ResultRow[PlainNodeId, LogletInfo]](
     Column("NODE", "node", lambda row: plain_text(row.subject)),
     Column("LOCAL-TAIL", "local_tail", "found.header.local_tail"),
     Column("GLOBAL-TAIL", "global_tail", "found.header.known_global_tail"),
@@ -124,9 +124,9 @@ SERVERS = Columns[Reply[PlainNodeId, LogletInfo]](
 )
 
 
-def replies(infos: Infos) -> list[Reply[PlainNodeId, LogletInfo]]:
+def replies(infos: Infos) -> list[ResultRow[PlainNodeId, LogletInfo]]:
     """A row per node of the nodeset."""
-    return [Reply(node, answer) for node, answer in sorted(infos.items())]
+    return [ResultRow(node, answer) for node, answer in sorted(infos.items())]
 
 
 def checked_info(info: LogletInfo) -> LogletInfo:
@@ -146,25 +146,25 @@ def offset_range(infos: Infos, first: int | None, last: int | None) -> range:
     return range(max(lowest, first or 0), min(highest, last or highest) + 1)
 
 
-def runs_of(digests: Sequence[Digest | None], offsets: range) -> list[Run]:
+def runs_of(digests: Sequence[Digest | None], offsets: range) -> list[OffsetRange]:
     """Divide the offsets into runs. A digest is None if its log server did not answer."""
     stored = [None if one is None else sorted(one.entries, key=_first_offset) for one in digests]
     starts = {offsets.start}
     for entries in filter(None, stored):
         starts |= {entry.from_offset for entry in entries}
         starts |= {entry.to_offset + 1 for entry in entries}
-    runs: list[Run] = []
+    runs: list[OffsetRange] = []
     for first, after in pairwise([*sorted(at for at in starts if at in offsets), offsets.stop]):
         symbols = tuple(_symbol(entries, first) for entries in stored)
         if runs and runs[-1].symbols == symbols:
-            runs[-1] = Run(runs[-1].first, after - 1, symbols)
+            runs[-1] = OffsetRange(runs[-1].first, after - 1, symbols)
         else:
-            runs.append(Run(first, after - 1, symbols))
+            runs.append(OffsetRange(first, after - 1, symbols))
     return runs
 
 
 def digest_table(
-    runs: Sequence[Run], infos: Infos, copies: int, *, only_issues: bool = False
+    runs: Sequence[OffsetRange], infos: Infos, copies: int, *, only_issues: bool = False
 ) -> Table:
     """The runs, then the tails of each node."""
     nodes = sorted(infos)
@@ -181,7 +181,9 @@ def digest_table(
     return Table(columns, tuple(rows))
 
 
-def run_documents(runs: Sequence[Run], nodes: Sequence[PlainNodeId], copies: int) -> list[Json]:
+def run_documents(
+    runs: Sequence[OffsetRange], nodes: Sequence[PlainNodeId], copies: int
+) -> list[Json]:
     """The runs as JSON."""
     names = {"X": "exists", "A": "archived", "T": "trimmed", UNKNOWN: None, MISSING: "missing"}
     return [

@@ -63,7 +63,7 @@ class Payload(dict[str, Any]):
 
 
 @dataclass(frozen=True, slots=True)
-class RecordDocuments:
+class RecordFormatter:
     """Makes the documents of records."""
 
     with_payloads: bool

@@ -36,7 +36,7 @@ class RecordStream:
             emit("\n]}\n")
 
     def print(self, documents: Iterable[Document]) -> None:
-        """Print a page, which may be empty. Raises ReaderLeft."""
+        """Print a page, which may be empty. Raises StdoutClosed."""
         times = machine_times(self._time_format)
         parts = [] if self._is_open else [self._opening]
         for document in documents:

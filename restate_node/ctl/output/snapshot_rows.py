@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from restate_node.ctl.id_ranges import ranges_text
-from restate_node.ctl.output.columns import Column, Columns, Moment
+from restate_node.ctl.output.columns import Column, Columns, Instant
 from restate_node.ctl.output.render import Cell, Report, Style, size_text
 from restate_node.ctl.output.times import TimeStyle
 from restate_node.types.ids import PartitionId
@@ -15,7 +15,7 @@ from restate_node.wire.pb.operator_pb2 import RetainedSnapshot
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class SnapshotListing:
     """The snapshots of a partition in the repository, newest first; or the error."""
 
     partition: PartitionId
@@ -35,7 +35,7 @@ class VerificationResult(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class SnapshotRow:
     """A snapshot in the repository."""
 
     partition: PartitionId
@@ -43,7 +43,7 @@ class Kept:
 
 
 @dataclass(frozen=True, slots=True)
-class Verified(Kept):
+class VerificationRow(SnapshotRow):
     """The result of verifying one snapshot."""
 
     result: VerificationResult
@@ -62,25 +62,25 @@ def _status(is_bad: bool) -> Cell:
     return Cell("BAD", Style.BAD) if is_bad else Cell("COMPLETE", Style.GOOD)
 
 
-_PARTITION: Column[Kept] = Column("P-ID", "partition", "partition")
-_SNAPSHOT: Column[Kept] = Column("SNAPSHOT", "snapshot_id", "snapshot.snapshot_id")
-_MIN_LSN: Column[Kept] = Column("MIN-LSN", "min_applied_lsn", "snapshot.min_applied_lsn")
-_SIZE: Column[Kept] = Column("SIZE", "size_bytes", "snapshot.size_bytes", size_text)
-_FILES: Column[Kept] = Column("FILES", "files", "snapshot.files")
+_PARTITION: Column[SnapshotRow] = Column("P-ID", "partition", "partition")
+_SNAPSHOT: Column[SnapshotRow] = Column("SNAPSHOT", "snapshot_id", "snapshot.snapshot_id")
+_MIN_LSN: Column[SnapshotRow] = Column("MIN-LSN", "min_applied_lsn", "snapshot.min_applied_lsn")
+_SIZE: Column[SnapshotRow] = Column("SIZE", "size_bytes", "snapshot.size_bytes", size_text)
+_FILES: Column[SnapshotRow] = Column("FILES", "files", "snapshot.files")
 
-KEPT = Columns[Kept](
+KEPT = Columns[SnapshotRow](
     _PARTITION,
     _SNAPSHOT,
     Column("LOG", "log", "snapshot.log_id"),
     _MIN_LSN,
-    Column("CREATED", "created_at_ms", "snapshot.created_at_ms", Moment),
+    Column("CREATED", "created_at_ms", "snapshot.created_at_ms", Instant),
     _SIZE,
     _FILES,
     Column("NODE", "node", "snapshot.node_name"),
     Column("", "error", "snapshot.problem"),
     Column("STATUS", "", lambda row: row.snapshot.HasField("problem"), _status),
 )
-VERIFIED = Columns[Verified](
+VERIFIED = Columns[VerificationRow](
     _PARTITION,
     _SNAPSHOT,
     _MIN_LSN,
@@ -92,9 +92,9 @@ VERIFIED = Columns[Verified](
 )
 
 
-def list_report(listings: Sequence[Listing], times: TimeStyle) -> Report:
+def list_report(listings: Sequence[SnapshotListing], times: TimeStyle) -> Report:
     """A row per snapshot, a line for partitions without one, a problem for each bad one."""
-    rows = [Kept(one.partition, snapshot) for one in listings for snapshot in one.snapshots]
+    rows = [SnapshotRow(one.partition, snapshot) for one in listings for snapshot in one.snapshots]
     empty = [str(one.partition) for one in listings if not one.snapshots and one.error is None]
     lines = (f"No snapshot yet of partition(s) {', '.join(empty)}.",) if empty else ()
     tables = (KEPT.table(rows, times),) if rows else ()
@@ -108,7 +108,9 @@ def list_report(listings: Sequence[Listing], times: TimeStyle) -> Report:
 
 
 def verify_report(
-    listings: Sequence[Listing], verdicts: Sequence[Verified], wanted: Collection[str]
+    listings: Sequence[SnapshotListing],
+    verdicts: Sequence[VerificationRow],
+    wanted: Collection[str],
 ) -> Report:
     """A row per snapshot that was read, a problem for each that is not good."""
     listed = {snapshot.snapshot_id for listing in listings for snapshot in listing.snapshots}
@@ -139,6 +141,6 @@ def problems_by_reason(doing: str, errors: Mapping[PartitionId, str]) -> list[st
     ]
 
 
-def _unlisted(listings: Sequence[Listing]) -> list[str]:
+def _unlisted(listings: Sequence[SnapshotListing]) -> list[str]:
     errors = {listing.partition: listing.error for listing in listings if listing.error is not None}
     return problems_by_reason("list the snapshots of", errors)

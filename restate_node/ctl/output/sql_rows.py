@@ -21,7 +21,7 @@ _pa: Any = _pyarrow
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ResultSet:
     """The columns and rows of a query's result, as JSON values."""
 
     columns: tuple[str, ...]
@@ -40,18 +40,18 @@ class Answer:
         ]
 
 
-def read_answer(pieces: Iterable[bytes]) -> Answer:
+def read_answer(pieces: Iterable[bytes]) -> ResultSet:
     """Decode the pieces of an Arrow stream. Raises CtlError."""
     stream = b"".join(pieces)
     if not stream:
-        return Answer((), ())
+        return ResultSet((), ())
     try:
         table = _pa.ipc.open_stream(stream).read_all()
         columns = [[_json(value) for value in column.to_pylist()] for column in table.columns]
     except (_pa.ArrowException, ValueError) as error:
         raise CtlError(f"the answer is no readable Arrow stream: {error}") from None
     rows = tuple(zip(*columns, strict=True)) if columns else ()
-    return Answer(tuple(table.schema.names), rows)
+    return ResultSet(tuple(table.schema.names), rows)
 
 
 def _json(value: Any) -> Json:

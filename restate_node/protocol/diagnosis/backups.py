@@ -1,7 +1,7 @@
 """Rules about the backup: what the loss of all machines would cost now.
 
 Without a finding of `uploads`, a restore returns all calls that were confirmed an upload interval
-and `UPLOAD_MS_MAX` ago. `sim.restoring.proving` checks that.
+and `UPLOAD_MS_MAX` ago. `sim.restoring.verification` checks that.
 """
 
 from __future__ import annotations

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import ChainSeen, History, SegmentSeen
+from restate_node.sim.history.events import ChainObserved, History, SegmentObserved
 
 
 def find(history: History) -> Iterator[str]:
-    bases: dict[tuple[int, int], tuple[int, ChainSeen]] = {}
-    versions: dict[tuple[int, int], ChainSeen] = {}
-    for seen in history.of(ChainSeen):
+    bases: dict[tuple[int, int], tuple[int, ChainObserved]] = {}
+    versions: dict[tuple[int, int], ChainObserved] = {}
+    for seen in history.of(ChainObserved):
         same = versions.setdefault((seen.log, seen.version), seen)
         if same.segments != seen.segments:
             yield (
@@ -30,12 +30,12 @@ def find(history: History) -> Iterator[str]:
                 )
 
 
-def _records(seen: ChainSeen) -> list[SegmentSeen]:
+def _records(seen: ChainObserved) -> list[SegmentObserved]:
     """The segments without markers: the next segment may begin at a marker's LSN."""
     return [segment for segment in seen.segments if not segment.is_marker]
 
 
-def _gaps(seen: ChainSeen) -> Iterator[str]:
+def _gaps(seen: ChainObserved) -> Iterator[str]:
     for former, latter in pairwise(seen.segments):
         # A marker has the index of the segment that it closes.
         behind = latter.index < former.index if latter.is_marker else latter.index <= former.index

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.cluster import DisksSeen
+from restate_node.sim.history.cluster import DisksObserved
 from restate_node.sim.history.events import DurabilityRule, History
 
 SECONDS_MAX = 30.0
@@ -20,10 +20,10 @@ TEMPORARY = ("db-", "pp-")
 
 
 def find(history: History) -> Iterator[str]:
-    seen, rule = history.last(DisksSeen), history.last(DurabilityRule)
+    seen, rule = history.last(DisksObserved), history.last(DurabilityRule)
     if seen is None or rule is None:
         return
-    first = next(history.of(DisksSeen))
+    first = next(history.of(DisksObserved))
     old = {(disk.host, directory) for disk in first.disks for directory in disk.directories}
     for disk in seen.disks:
         for directory in disk.directories:

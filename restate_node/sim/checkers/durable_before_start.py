@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import History
-from restate_node.sim.history.invocations import StageReached, StepSeen
+from restate_node.sim.history.invocations import StageReached, StepObserved
 
 
 def find(history: History) -> Iterator[str]:
@@ -19,7 +19,7 @@ def find(history: History) -> Iterator[str]:
     for event in history.events:
         if isinstance(event, StageReached) and event.stage == "INVOKED":
             durable.add(event.invocation)
-        elif isinstance(event, StepSeen) and event.invocation not in durable:
+        elif isinstance(event, StepObserved) and event.invocation not in durable:
             yield f"{event.invocation} ran at {event.at:.3f}s, before any replica had invoked it"
 
 

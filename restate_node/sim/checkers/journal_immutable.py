@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import History
-from restate_node.sim.history.invocations import EntryForgotten, EntryWritten, ReplayBroken
+from restate_node.sim.history.invocations import EntryDeleted, EntryWritten, ReplayDiverged
 
 Position = tuple[int, str, int]
 """Partition, invocation, index."""
@@ -27,10 +27,10 @@ def find(history: History) -> Iterator[str]:
             case EntryWritten():
                 position = (event.partition, event.invocation, event.index)
                 written.setdefault(position, {}).setdefault(event.lsn, []).append(event)
-            case EntryForgotten():
+            case EntryDeleted():
                 position = (event.partition, event.invocation, event.index)
                 forgotten.setdefault(position, set()).add(event.lsn)
-            case ReplayBroken():
+            case ReplayDiverged():
                 yield f"{event.invocation} at {event.at:.3f}s: {event.text}"
             case _:
                 pass

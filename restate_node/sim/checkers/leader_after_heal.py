@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import Healed, History, Observed, ReplicaProgress
+from restate_node.sim.history.events import FaultsHealed, History, ObservationEnded, ReplicaProgress
 
 LEADER_SECONDS_MAX = 10.0
 
 
 def find(history: History) -> Iterator[str]:
     """Before the deadline, a replica of every known partition must have reported that it leads."""
-    healed, observed = history.last(Healed), history.last(Observed)
+    healed, observed = history.last(FaultsHealed), history.last(ObservationEnded)
     if healed is None or observed is None or observed.at < healed.at + LEADER_SECONDS_MAX:
         return
     deadline = healed.at + LEADER_SECONDS_MAX

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import EpochBegan, History, Leading
+from restate_node.sim.history.events import EpochStarted, History, LeaderObserved
 
 
 def find(history: History) -> Iterator[str]:
@@ -15,8 +15,8 @@ def find(history: History) -> Iterator[str]:
 
 
 def _two_leaders(history: History) -> Iterator[str]:
-    leaders: dict[tuple[int, int], Leading] = {}
-    for seen in history.of(Leading):
+    leaders: dict[tuple[int, int], LeaderObserved] = {}
+    for seen in history.of(LeaderObserved):
         first = leaders.setdefault((seen.partition, seen.epoch), seen)
         if first.node != seen.node:
             yield (
@@ -27,7 +27,7 @@ def _two_leaders(history: History) -> Iterator[str]:
 
 def _returns(history: History) -> Iterator[str]:
     """The epochs in the order of the log must increase, whichever replica read them."""
-    began = {(seen.partition, seen.lsn, seen.epoch): seen for seen in history.of(EpochBegan)}
+    began = {(seen.partition, seen.lsn, seen.epoch): seen for seen in history.of(EpochStarted)}
     for former, latter in pairwise(began[key] for key in sorted(began)):
         if former.partition == latter.partition and latter.epoch <= former.epoch:
             yield (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import Acknowledged, History, ReadStarted, RecordRead
+from restate_node.sim.history.events import AppendAcknowledged, History, ReadStarted, RecordRead
 from restate_node.sim.history.events import TrimGapRead as TrimGap
 
 
@@ -18,7 +18,7 @@ def _different_values(history: History) -> Iterator[str]:
     first: dict[tuple[int, int], tuple[bytes, str]] = {}
     for event in history.events:
         match event:
-            case Acknowledged():
+            case AppendAcknowledged():
                 seen = f"acknowledged to {event.node} at {event.at:.3f}s"
             case RecordRead():
                 seen = f"read by {event.node} at {event.at:.3f}s"

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from restate_node.sim.checkers.checker import Checker
 from restate_node.sim.history.events import History
 from restate_node.sim.history.invocations import (
-    InvocationAnswered,
     InvocationCalled,
+    InvocationReturned,
     ObjectWritten,
     RegisterPatched,
 )
@@ -61,7 +61,7 @@ def _operations(history: History) -> list[Operation]:
         for event in history.of(InvocationCalled)
         if event.handler.startswith("Register/")
     }
-    answered = {event.call: event for event in history.of(InvocationAnswered)}
+    answered = {event.call: event for event in history.of(InvocationReturned)}
     operations = [
         Operation(event.key, Write(event.value), event.at) for event in history.of(RegisterPatched)
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import History, RegisterCalled, RegisterUsed
+from restate_node.sim.history.events import History, RegisterCalled, RegisterReturned
 from restate_node.sim.linearizability import Operation, check, violations
 
 
@@ -21,9 +21,9 @@ def _operations(history: History) -> list[Operation]:
         match event:
             case RegisterCalled():
                 operations[event.call] = event.operation
-            case RegisterUsed(operation=None):
+            case RegisterReturned(operation=None):
                 del operations[event.call]
-            case RegisterUsed(operation=Operation() as done):
+            case RegisterReturned(operation=Operation() as done):
                 operations[event.call] = done
             case _:
                 pass

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.events import ChainSeen, History, SegmentAcknowledged, TailFound
+from restate_node.sim.history.events import ChainObserved, History, SegmentAcknowledged, TailFound
 
 Segment = tuple[int, int]
 """Log and index."""
@@ -16,7 +16,7 @@ def find(history: History) -> Iterator[str]:
     sealed one.
     """
     ends: dict[Segment, tuple[int, str]] = {}
-    for chain in history.of(ChainSeen):
+    for chain in history.of(ChainObserved):
         for former, latter in zip(chain.segments, chain.segments[1:], strict=False):
             source = f"chain version {chain.version} on {chain.node}"
             ends.setdefault((chain.log, former.index), (latter.base, source))

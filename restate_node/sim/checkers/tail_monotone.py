@@ -23,7 +23,7 @@ Segment = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class TailLowerBound:
     """From `at` on, the tail of the segment must not be below `lsn`."""
 
     at: float
@@ -32,7 +32,7 @@ class Known:
 
 
 def find(history: History) -> Iterator[str]:
-    facts: dict[Segment, list[Known]] = {}
+    facts: dict[Segment, list[TailLowerBound]] = {}
     for ack in history.of(SegmentAcknowledged):
         facts.setdefault((ack.log, ack.segment), []).append(_known(ack))
     for segment, known in facts.items():
@@ -40,14 +40,14 @@ def find(history: History) -> Iterator[str]:
         yield from _falls(known, tails)
 
 
-def _known(ack: SegmentAcknowledged) -> Known:
+def _known(ack: SegmentAcknowledged) -> TailLowerBound:
     end = ack.lsn + ack.count
-    return Known(ack.at, end, f"LSN {end - 1} was acknowledged to {ack.node}")
+    return TailLowerBound(ack.at, end, f"LSN {end - 1} was acknowledged to {ack.node}")
 
 
-def _falls(known: list[Known], tails: list[TailFound]) -> Iterator[str]:
+def _falls(known: list[TailLowerBound], tails: list[TailFound]) -> Iterator[str]:
     """An acknowledgement counts for every request that started after it."""
-    position, best = 0, Known(0.0, 0, "nothing")
+    position, best = 0, TailLowerBound(0.0, 0, "nothing")
     for tail in sorted(tails, key=lambda tail: tail.called_at):
         while position < len(known) and known[position].at < tail.called_at:
             best = max(best, known[position], key=lambda fact: fact.lsn)

@@ -7,12 +7,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.checkers.orders import orders_in
+from restate_node.sim.checkers.operator_requests import orders_in
 from restate_node.sim.history.events import History
 from restate_node.sim.history.invocations import (
     InvocationCalled,
     InvocationsSettled,
-    TimerRang,
+    TimerFired,
     TimerSet,
 )
 
@@ -20,7 +20,7 @@ ROUNDING_SECONDS = 0.002
 
 
 def find_early(history: History) -> Iterator[str]:
-    for rang in history.of(TimerRang):
+    for rang in history.of(TimerFired):
         if rang.at < rang.due - rang.skew - ROUNDING_SECONDS:
             yield (
                 f"{rang.timer} fired at {rang.at:.3f}s and was due at {rang.due:.3f}s; clocks "
@@ -33,7 +33,7 @@ def find_silent(history: History) -> Iterator[str]:
     settled = history.last(InvocationsSettled)
     if settled is None:
         return
-    rang = {event.timer for event in history.of(TimerRang)}
+    rang = {event.timer for event in history.of(TimerFired)}
     reported = _stopped(history)
     for event in history.of(TimerSet):
         is_due = event.due < settled.at

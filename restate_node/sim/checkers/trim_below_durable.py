@@ -19,13 +19,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from restate_node.sim.checkers.checker import Checker
-from restate_node.sim.history.cluster import ReplicasOrdered, SnapshotTrimOrdered, TrimOrdered
+from restate_node.sim.history.cluster import (
+    ReplicationRequested,
+    SnapshotTrimRequested,
+    TrimRequested,
+)
 from restate_node.sim.history.events import (
     DurabilityRule,
     History,
-    SnapshotsKept,
+    SnapshotsRetained,
     StoreFlushed,
-    Trimming,
+    TrimStarted,
 )
 
 PARTITION_LOGS_MAX = 100
@@ -33,7 +37,7 @@ PARTITION_LOGS_MAX = 100
 NEED_SNAPSHOTS = ("snapshot-only", "snapshot-and-replica-set", "balanced")
 
 
-class Facts:
+class DurableState:
     """What is stored safely at a point in time, by partition."""
 
     def __init__(self) -> None:
@@ -74,31 +78,31 @@ class Facts:
 
 
 def find(history: History) -> Iterator[str]:
-    facts = Facts()
+    facts = DurableState()
     for event in history.events:
         match event:
             case DurabilityRule():
                 facts.mode, facts.replicas = event.mode, event.replicas
-            case ReplicasOrdered():
+            case ReplicationRequested():
                 facts.replicas = min(facts.replicas, event.copies)
             case StoreFlushed():
                 facts.flush(event)
-            case TrimOrdered():
+            case TrimRequested():
                 facts.ordered[event.log] = max(event.lsn, facts.ordered.get(event.log, 0))
-            case SnapshotTrimOrdered():
+            case SnapshotTrimRequested():
                 facts.trims_with_snapshots.add(event.log)
-            case SnapshotsKept():
+            case SnapshotsRetained():
                 yield from _forgotten(facts, event)
                 known = facts.archived.get(event.partition, 0)
                 facts.archived[event.partition] = max(known, min(event.lsns))
                 facts.newest[event.partition] = max(event.lsns)
-            case Trimming() if event.log < PARTITION_LOGS_MAX:
+            case TrimStarted() if event.log < PARTITION_LOGS_MAX:
                 yield from _too_far(facts, event)
             case _:
                 pass
 
 
-def _too_far(facts: Facts, trim: Trimming) -> Iterator[str]:
+def _too_far(facts: DurableState, trim: TrimStarted) -> Iterator[str]:
     if trim.lsn <= facts.ordered.get(trim.log, 0):
         return
     durable = facts.durable(trim.log)
@@ -114,7 +118,7 @@ def _too_far(facts: Facts, trim: Trimming) -> Iterator[str]:
     facts.trimmed[trim.log] = max(trim.lsn, facts.trimmed.get(trim.log, 0))
 
 
-def _forgotten(facts: Facts, kept: SnapshotsKept) -> Iterator[str]:
+def _forgotten(facts: DurableState, kept: SnapshotsRetained) -> Iterator[str]:
     """Check that the repository still includes the trim point."""
     trimmed = facts.trimmed.get(kept.partition, 0)
     if facts.mode in NEED_SNAPSHOTS and max(kept.lsns) < trimmed:

@@ -15,10 +15,10 @@ from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.sim.faults.injection import carry_out
 from restate_node.sim.faults.links import CutLink
 from restate_node.sim.faults.nemesis import Crash, Direction, Fault, Isolation, Pause, Stall
-from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectTrouble, StoreLoss
-from restate_node.sim.faults.strain import WrongClock
-from restate_node.sim.operating.commands import read_configuration, write_configuration
-from restate_node.sim.operating.console import Console
+from restate_node.sim.faults.storage import FullDisk, ObjectFault, ObjectStoreFailure, StoreLoss
+from restate_node.sim.faults.timing import ClockSkew
+from restate_node.sim.operators.commands import read_configuration, write_configuration
+from restate_node.sim.operators.console import Console
 from restate_node.sim.workloads.registration import OBJECTS
 from restate_node.types.ids import PartitionId
 
@@ -26,7 +26,7 @@ ALWAYS_SECONDS: Final = 3600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Scene:
+class FaultContext:
     """What a fault acts on. The hosts are in random order, and the first ones are the victims."""
 
     console: Console
@@ -34,52 +34,54 @@ class Scene:
     rng: Random
 
 
-class Cause(NamedTuple):
+class RootCause(NamedTuple):
     """A fault, and the finding that must name it. `strike` may run until it is cancelled."""
 
     name: str
     code: Code
     victims: int
     """How many hosts the finding must name."""
-    strike: Callable[[Scene], Awaitable[None]]
+    strike: Callable[[FaultContext], Awaitable[None]]
 
 
-def _faults(make: Callable[[Scene], Sequence[Fault]]) -> Callable[[Scene], Awaitable[None]]:
+def _faults(
+    make: Callable[[FaultContext], Sequence[Fault]],
+) -> Callable[[FaultContext], Awaitable[None]]:
     return lambda scene: carry_out(make(scene), scene.console.world, scene.console.world.recorder)
 
 
-def _crashes(count: int) -> Callable[[Scene], Awaitable[None]]:
+def _crashes(count: int) -> Callable[[FaultContext], Awaitable[None]]:
     return _faults(
         lambda s: [Crash(0, h, CrashKind.KILLED, ALWAYS_SECONDS) for h in s.hosts[:count]]
     )
 
 
-def _isolation(scene: Scene) -> list[Fault]:
+def _isolation(scene: FaultContext) -> list[Fault]:
     return [Isolation(0, scene.hosts[0], scene.rng.choice(list(Direction)), None, ALWAYS_SECONDS)]
 
 
-def _cut(scene: Scene) -> list[Fault]:
+def _cut(scene: FaultContext) -> list[Fault]:
     return [CutLink(0, (scene.hosts[0], scene.hosts[1]), scene.rng.random() < 0.5, ALWAYS_SECONDS)]
 
 
-def _wrong_clock(scene: Scene) -> list[Fault]:
+def _wrong_clock(scene: FaultContext) -> list[Fault]:
     ahead_ms = scene.rng.choice((-3_600_000, -5_000, 5_000, 3_600_000))
-    return [WrongClock(at=0, host=scene.hosts[0], ahead_ms=ahead_ms, seconds=ALWAYS_SECONDS)]
+    return [ClockSkew(at=0, host=scene.hosts[0], ahead_ms=ahead_ms, seconds=ALWAYS_SECONDS)]
 
 
-def _repository(scene: Scene) -> list[Fault]:
+def _repository(scene: FaultContext) -> list[Fault]:
     kind = scene.rng.choice((ObjectFault.OUTAGE, ObjectFault.REFUSED))
-    return [ObjectTrouble(0, kind, 1.0, ALWAYS_SECONDS)]
+    return [ObjectStoreFailure(0, kind, 1.0, ALWAYS_SECONDS)]
 
 
-async def _lose_vote(scene: Scene) -> None:
+async def _lose_vote(scene: FaultContext) -> None:
     world, host = scene.console.world, scene.hosts[0]
     world.crash(host, CrashKind.KILLED)
     world.medium(host).lose(METADATA_STORE)
     world.start(host)
 
 
-async def _raise_replication(scene: Scene) -> None:
+async def _raise_replication(scene: FaultContext) -> None:
     world = scene.console.world
     wanted = await read_configuration(scene.console)
     wanted.bifrost_provider.replication_property.replication_property = str(len(world.hosts))
@@ -88,50 +90,52 @@ async def _raise_replication(scene: Scene) -> None:
     world.crash(scene.hosts[0], CrashKind.KILLED)
 
 
-async def _damage_all_replicas(scene: Scene) -> None:
+async def _damage_all_replicas(scene: FaultContext) -> None:
     world = scene.console.world
     for host in world.hosts:
         if store := world.medium(host).stores.get(store_path(PartitionId(0))):
             store.is_damaged = True
 
 
-async def _stop_service(scene: Scene) -> None:
+async def _stop_service(scene: FaultContext) -> None:
     scene.console.world.services.stop(OBJECTS)
 
 
 CAUSES: Final = (
-    Cause("a node is killed", Code.NODE_DOWN, 1, _crashes(1)),
-    Cause("two nodes are killed", Code.NODE_DOWN, 2, _crashes(2)),
-    Cause(
+    RootCause("a node is killed", Code.NODE_DOWN, 1, _crashes(1)),
+    RootCause("two nodes are killed", Code.NODE_DOWN, 2, _crashes(2)),
+    RootCause(
         "a node is paused",
         Code.NODE_UNRESPONSIVE,
         1,
         _faults(lambda scene: [Pause(0, scene.hosts[0], ALWAYS_SECONDS)]),
     ),
-    Cause("a node is cut off", Code.NODE_CUT_OFF, 1, _faults(_isolation)),
-    Cause("a link is cut", Code.LINK_BROKEN, 2, _faults(_cut)),
-    Cause(
+    RootCause("a node is cut off", Code.NODE_CUT_OFF, 1, _faults(_isolation)),
+    RootCause("a link is cut", Code.LINK_BROKEN, 2, _faults(_cut)),
+    RootCause(
         "a disk is full",
         Code.DISK_FULL,
         1,
         _faults(lambda scene: [FullDisk(0, scene.hosts[0], 0, ALWAYS_SECONDS)]),
     ),
-    Cause(
+    RootCause(
         "a disk hangs",
         Code.LOG_STORE_FAILED,
         1,
         _faults(lambda scene: [Stall(0, scene.hosts[0], ALWAYS_SECONDS)]),
     ),
-    Cause(
+    RootCause(
         "a log store is lost",
         Code.LOG_DATA_LOST,
         1,
         _faults(lambda scene: [StoreLoss(0, scene.hosts[0], 0.5)]),
     ),
-    Cause("a metadata store is lost", Code.MEMBER_DOES_NOT_VOTE, 1, _lose_vote),
-    Cause("logs need all nodes, and one dies", Code.REPLICATION_TOO_HIGH, 1, _raise_replication),
-    Cause("all replicas are damaged", Code.REPLICA_DAMAGED, 0, _damage_all_replicas),
-    Cause("a clock is wrong", Code.CLOCK_WRONG, 1, _faults(_wrong_clock)),
-    Cause("the repository fails", Code.REPOSITORY_FAILS, 0, _faults(_repository)),
-    Cause("a service is down", Code.DEPLOYMENT_FAILS, 0, _stop_service),
+    RootCause("a metadata store is lost", Code.MEMBER_DOES_NOT_VOTE, 1, _lose_vote),
+    RootCause(
+        "logs need all nodes, and one dies", Code.REPLICATION_TOO_HIGH, 1, _raise_replication
+    ),
+    RootCause("all replicas are damaged", Code.REPLICA_DAMAGED, 0, _damage_all_replicas),
+    RootCause("a clock is wrong", Code.CLOCK_WRONG, 1, _faults(_wrong_clock)),
+    RootCause("the repository fails", Code.REPOSITORY_FAILS, 0, _faults(_repository)),
+    RootCause("a service is down", Code.DEPLOYMENT_FAILS, 0, _stop_service),
 )

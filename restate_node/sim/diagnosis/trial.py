@@ -21,24 +21,24 @@ from restate_node.protocol.diagnosis.judge import judge
 from restate_node.runtime.simulated.hosts import ProcessState, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed
 from restate_node.runtime.simulated.patching import Patch
-from restate_node.sim.checkers import nodesets_satisfy, outage_ends, redundancy_returns
+from restate_node.sim.checkers import nodeset_replication, outage_recovery, redundancy_recovery
 from restate_node.sim.checkers.checker import violations
-from restate_node.sim.diagnosis.causes import CAUSES, Cause, Scene
-from restate_node.sim.faults.service_trouble import ServicePark
+from restate_node.sim.diagnosis.causes import CAUSES, FaultContext, RootCause
+from restate_node.sim.faults.service_faults import ServiceFleet
 from restate_node.sim.formation_run import form_cluster
-from restate_node.sim.history.cluster import ClusterSeen
-from restate_node.sim.history.events import Healed, History, PatchAcknowledged
+from restate_node.sim.history.cluster import ClusterObserved
+from restate_node.sim.history.events import FaultsHealed, History, PatchAcknowledged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
-from restate_node.sim.load import Kind, Load
-from restate_node.sim.operating.console import Console
-from restate_node.sim.operating.survey import survey
-from restate_node.sim.running import run_to_end
+from restate_node.sim.load import CallKind, Load
+from restate_node.sim.operators.cluster_observer import survey
+from restate_node.sim.operators.console import Console
+from restate_node.sim.runner import run_to_end
 from restate_node.sim.scenario import Scenario, SnapshotPolicy
 from restate_node.sim.workloads import invocations, registration, state_writes
 from restate_node.sim.workloads.handlers import Handlers
-from restate_node.sim.workloads.workload import Stage
-from restate_node.sim.world import NodeLife, World, WorldOptions
+from restate_node.sim.workloads.workload import WorkloadContext
+from restate_node.sim.world import NodeIncarnation, World, WorldOptions
 from restate_node.types.diagnosis.findings import Diagnosis, Verdict
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
@@ -50,8 +50,12 @@ POLLS: Final = 2
 POLL_SECONDS: Final = 1.0
 WRITE_SECONDS: Final = 0.5
 KEYS: Final = 12
-LOAD: Final = Load((Kind.COUNTER, Kind.PROGRAM), pause_seconds=1.5)
-CHECKERS: Final = (outage_ends.CHECKER, nodesets_satisfy.CHECKER, redundancy_returns.CHECKER)
+LOAD: Final = Load((CallKind.COUNTER, CallKind.PROGRAM), pause_seconds=1.5)
+CHECKERS: Final = (
+    outage_recovery.CHECKER,
+    nodeset_replication.CHECKER,
+    redundancy_recovery.CHECKER,
+)
 
 
 @dataclass(slots=True)
@@ -67,11 +71,11 @@ class TrialResult:
 
 
 class _Trial:
-    def __init__(self, loop: SimLoop, seed: int, cause: Cause, sink: Sink | None) -> None:
+    def __init__(self, loop: SimLoop, seed: int, cause: RootCause, sink: Sink | None) -> None:
         self.outcome = TrialResult(seed, cause.name)
         self._loop, self._cause = loop, cause
         self._rng = rng = loop.streams.stream("trial")
-        self._stage = Stage(load=LOAD)
+        self._stage = WorkloadContext(load=LOAD)
         self._tasks: list[asyncio.Task[Any]] = []
         # Without a repository, damage to all replicas lasts.
         has_repository = cause.code is Code.REPOSITORY_FAILS or (
@@ -87,15 +91,15 @@ class _Trial:
         self._console = Console(self._world, rng, self.outcome.false_alarms.append)
         now_ms = SimClock(loop).unix_ms
         handlers = Handlers(recorder, self._stage.book, rng, now_ms, 1.0, may_pause=False)
-        ServicePark(self._world.services, handlers.service(), registration.ADDRESSES)
+        ServiceFleet(self._world.services, handlers.service(), registration.ADDRESSES)
 
-    def _serve(self, life: NodeLife) -> None:
+    def _serve(self, life: NodeIncarnation) -> None:
         self._spawn(life, life.node.doctor.watch())
         self._spawn(life, registration.run(life, self._stage))
         self._spawn(life, _write(life))
         self._spawn(life, invocations.run(life, self._stage))
 
-    def _spawn(self, life: NodeLife, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def _spawn(self, life: NodeIncarnation, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         self._tasks.append(self._loop.spawn(life.incarnation, work, "trial"))
         return self._tasks[-1]
 
@@ -119,7 +123,9 @@ class _Trial:
         hosts = self._rng.sample(world.hosts, len(world.hosts))
         ids = {life.host: f"N{me.id}" for life in world.lives if (me := life.node.cache.me)}
         victims = {ids[host] for host in hosts[: self._cause.victims]}
-        fault = asyncio.ensure_future(self._cause.strike(Scene(self._console, hosts, self._rng)))
+        fault = asyncio.ensure_future(
+            self._cause.strike(FaultContext(self._console, hosts, self._rng))
+        )
         await asyncio.sleep(NOTICE_SECONDS)
         for _ in range(POLLS):
             await asyncio.sleep(POLL_SECONDS)
@@ -154,15 +160,15 @@ class _Trial:
         """What the checkers say, as if all faults had ended a while ago."""
         now, recorded = self._recorder.now(), self._recorder.history
         await survey(self._console)
-        if (seen := recorded.last(ClusterSeen)) is None or seen.at < now:
+        if (seen := recorded.last(ClusterObserved)) is None or seen.at < now:
             return ["the metadata store does not answer"]
         history = History()
-        for event in (*recorded.of(PatchAcknowledged), Healed(now - NOTICE_SECONDS), seen):
+        for event in (*recorded.of(PatchAcknowledged), FaultsHealed(now - NOTICE_SECONDS), seen):
             history.add(event)
         return [str(violation) for violation in violations(CHECKERS, history)]
 
 
-async def _write(life: NodeLife) -> None:
+async def _write(life: NodeIncarnation) -> None:
     """Write to each partition in turn, so that V4 sees which ones accept writes."""
     for number in count():
         await asyncio.sleep(WRITE_SECONDS)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Budget:
+class FaultBudget:
     """Limits of one schedule. Times are seconds of the simulation."""
 
     seconds: float = 14.0
@@ -33,5 +33,5 @@ class Budget:
         assert 0 < self.down_seconds_max <= self.seconds
 
 
-QUIET = Budget(faults_min=0, faults_max=0)
+QUIET = FaultBudget(faults_min=0, faults_max=0)
 """No faults at all: every failure is a bug in normal operation."""

@@ -20,34 +20,34 @@ from restate_node.runtime.simulated.volume import DiskFaults, SimVolume
 from restate_node.sim.faults.disks import HungDisk, SlowDisk, hang, slow_down
 from restate_node.sim.faults.links import CutLink, cut_link
 from restate_node.sim.faults.nemesis import (
-    BadLink,
-    Blackout,
     BusyDisk,
+    ConnectionResets,
     Crash,
     Direction,
     DiskError,
     DiskOperation,
     Fault,
     Isolation,
+    LossyLink,
     Pause,
-    Resets,
+    PowerOutage,
     Stall,
 )
 from restate_node.sim.faults.rollback import roll_back
 from restate_node.sim.faults.storage import (
+    BitRot,
     FullDisk,
     HostLoss,
     ObjectFault,
-    ObjectTrouble,
-    ReplicaDamage,
+    ObjectStoreFailure,
+    ReplicaCorruption,
     Rollback,
-    Rot,
     StoreLoss,
 )
-from restate_node.sim.faults.strain import SlowProcessor, WrongClock
-from restate_node.sim.history.events import CopyDamaged, FaultBegan, FaultEnded
+from restate_node.sim.faults.timing import ClockSkew, SlowCpu
+from restate_node.sim.history.events import CopyCorrupted, FaultEnded, FaultStarted
 from restate_node.sim.history.recorder import Recorder
-from restate_node.sim.operating.survey import working_replicas
+from restate_node.sim.operators.cluster_observer import working_replicas
 from restate_node.sim.world import World
 from restate_node.types.ids import PartitionId
 
@@ -67,7 +67,7 @@ async def carry_out(schedule: Sequence[Fault], world: World, recorder: Recorder)
 
 async def _one(fault: Fault, world: World, recorder: Recorder) -> None:
     await asyncio.sleep(fault.at)
-    recorder.add(FaultBegan(recorder.now(), str(fault)))
+    recorder.add(FaultStarted(recorder.now(), str(fault)))
     await _strike(fault, world)
     recorder.add(FaultEnded(recorder.now(), str(fault)))
 
@@ -78,7 +78,7 @@ async def _strike(fault: Fault, world: World) -> None:
             world.crash(fault.host, fault.death)
             await asyncio.sleep(fault.seconds)
             world.start(fault.host)
-        case Blackout():
+        case PowerOutage():
             await _black_out(fault, world)
         case Pause():
             world.pause(fault.host)
@@ -88,9 +88,9 @@ async def _strike(fault: Fault, world: World) -> None:
             await _isolate(fault, world)
         case CutLink():
             await cut_link(fault, world.network)
-        case BadLink():
+        case LossyLink():
             await _degrade(fault, world.network)
-        case Resets():
+        case ConnectionResets():
             one, other = fault.hosts
             world.network.reset(one, other)
             world.network.reset(other, one)
@@ -108,21 +108,21 @@ async def _strike(fault: Fault, world: World) -> None:
             medium.faults = DiskFaults(busy_probability=fault.probability)
             await asyncio.sleep(fault.seconds)
             medium.faults = DiskFaults()
-        case WrongClock():
+        case ClockSkew():
             world.turn_clock(fault.host, fault.ahead_ms)
             await asyncio.sleep(fault.seconds)
             world.turn_clock(fault.host, -fault.ahead_ms)
-        case SlowProcessor():
+        case SlowCpu():
             world.slow_down(fault.host, fault.step_seconds)
             await asyncio.sleep(fault.seconds)
             world.slow_down(fault.host, 0.0)
-        case ObjectTrouble():
+        case ObjectStoreFailure():
             await _trouble_objects(fault, world.bucket)
         case FullDisk():
             await _fill_disk(fault, world.medium(fault.host))
-        case Rot():
+        case BitRot():
             world.rot(fault.host)
-        case ReplicaDamage():
+        case ReplicaCorruption():
             _damage_replica(fault, world)
         case Rollback():
             await roll_back(fault, world)
@@ -136,16 +136,16 @@ async def _strike(fault: Fault, world: World) -> None:
             assert_never(fault)
 
 
-def _damage_replica(fault: ReplicaDamage, world: World) -> None:
+def _damage_replica(fault: ReplicaCorruption, world: World) -> None:
     """Nothing happens unless another replica works."""
     store = world.medium(fault.host).stores.get(path := store_path(PartitionId(fault.partition)))
     working = working_replicas(world, fault.partition).values()
     if store is not None and any(other is not store for other in working):
         store.is_damaged = True
-        world.recorder.add(CopyDamaged(world.recorder.now(), fault.host, path))
+        world.recorder.add(CopyCorrupted(world.recorder.now(), fault.host, path))
 
 
-async def _trouble_objects(fault: ObjectTrouble, bucket: SimBucket) -> None:
+async def _trouble_objects(fault: ObjectStoreFailure, bucket: SimBucket) -> None:
     p = fault.probability
     if fault.kind is ObjectFault.OUTAGE:
         bucket.outage = True
@@ -170,7 +170,7 @@ async def _fill_disk(fault: FullDisk, medium: SimVolume) -> None:
     medium.capacity_bytes = None
 
 
-async def _black_out(fault: Blackout, world: World) -> None:
+async def _black_out(fault: PowerOutage, world: World) -> None:
     for host in fault.hosts:
         world.crash(host, CrashKind.POWER_LOST)
     passed = 0.0
@@ -197,7 +197,7 @@ async def _isolate(fault: Isolation, world: World) -> None:
         world.network.uncut(source, target, fault.lane, both_ways=False)
 
 
-async def _degrade(fault: BadLink, network: SimNetwork) -> None:
+async def _degrade(fault: LossyLink, network: SimNetwork) -> None:
     link = replace(
         network.links.default,
         delay_seconds_mean=fault.delay_seconds_mean,

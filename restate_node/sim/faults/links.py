@@ -14,7 +14,7 @@ from random import Random
 from typing import Final
 
 from restate_node.runtime.simulated.network import SimNetwork
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 
 PROBABILITY: Final = 0.25
 BOTH_WAYS_PROBABILITY: Final = 0.7
@@ -34,7 +34,7 @@ class CutLink:
         return f"link {self.hosts[0]} {arrow} {self.hosts[1]} cut, for {self.seconds:.3f}s"
 
 
-def plan_cut(rng: Random, hosts: Sequence[str], budget: Budget) -> tuple[CutLink, ...]:
+def plan_cut(rng: Random, hosts: Sequence[str], budget: FaultBudget) -> tuple[CutLink, ...]:
     """Plan, in some runs, a cut that lasts for a third of the time or more."""
     seconds = round(rng.uniform(budget.seconds / 3, budget.seconds), 3)
     at = round(rng.uniform(0, budget.seconds - seconds), 3)

@@ -3,7 +3,7 @@
 So the schedule can be printed before the run and together with its failure, and shortened by hand.
 And a changed product meets the same faults.
 
-    seed, hosts, Budget ─▶ plan ─▶ (Fault, Fault, …) by time ─▶ `injection`, one task each
+    seed, hosts, FaultBudget ─▶ plan ─▶ (Fault, Fault, …) by time ─▶ `injection`, one task each
 
     crash      kill -9, or the power goes; the host is started again later
     blackout   the power of all hosts goes at once; they return one by one
@@ -17,7 +17,7 @@ And a changed product meets the same faults.
     busy disk  compaction is behind: writes are refused now and then
     full disk  writes do not fit; the host is restarted when they do
 
-`storage` plans faults of stored copies and of the object store, `strain` wrong
+`storage` plans faults of stored copies and of the object store, `timing` wrong
 clocks and slow processors, `links` a long cut of one link,
 `disks` a disk that hangs or is slow for long.
 
@@ -34,12 +34,12 @@ from typing import Final, TypeAlias
 
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.random_streams import RandomStreams
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.faults.disks import FailingDisk, HungDisk, SlowDisk, draw_failing_disk
 from restate_node.sim.faults.links import CutLink, plan_cut
 from restate_node.sim.faults.storage import FullDisk, StorageFault, StoreLoss, plan_storage
-from restate_node.sim.faults.strain import Strain, plan_strain
-from restate_node.sim.scenario import Losses, Scenario
+from restate_node.sim.faults.timing import Strain, plan_strain
+from restate_node.sim.scenario import DataLossKind, Scenario
 from restate_node.types.messages.fabric import Swimlane
 
 
@@ -71,7 +71,7 @@ class Crash:
 
 
 @dataclass(frozen=True, slots=True)
-class Blackout:
+class PowerOutage:
     """`seconds` is how long each host stays away, in the order of `hosts`."""
 
     at: float
@@ -114,7 +114,7 @@ class Isolation:
 
 
 @dataclass(frozen=True, slots=True)
-class BadLink:
+class LossyLink:
     at: float
     hosts: tuple[str, str]
     delay_seconds_mean: float
@@ -132,7 +132,7 @@ class BadLink:
 
 
 @dataclass(frozen=True, slots=True)
-class Resets:
+class ConnectionResets:
     at: float
     hosts: tuple[str, str]
     seconds: float = 0.0
@@ -176,11 +176,11 @@ class BusyDisk:
 
 Fault: TypeAlias = (
     Crash
-    | Blackout
+    | PowerOutage
     | Pause
     | Isolation
-    | BadLink
-    | Resets
+    | LossyLink
+    | ConnectionResets
     | Stall
     | DiskError
     | BusyDisk
@@ -208,7 +208,7 @@ def end(fault: Fault) -> float:
 
 
 def plan(
-    randomness: Random, hosts: Sequence[str], budget: Budget, given: Sequence[Fault] = ()
+    randomness: Random, hosts: Sequence[str], budget: FaultBudget, given: Sequence[Fault] = ()
 ) -> tuple[Fault, ...]:
     """A schedule within the budget, by time; times count from the start of the trouble. `given`
     faults are in it.
@@ -226,7 +226,7 @@ def plan(
 
 
 def plan_all(
-    streams: RandomStreams, hosts: Sequence[str], budget: Budget, scenario: Scenario
+    streams: RandomStreams, hosts: Sequence[str], budget: FaultBudget, scenario: Scenario
 ) -> tuple[Fault, ...]:
     """The schedule of a run. Each kind has its own random stream, so it does not affect others."""
     given = _long_fault(streams.stream("nemesis/long cut"), hosts, budget, scenario)
@@ -243,7 +243,7 @@ def plan_all(
 
 
 def _long_fault(
-    rng: Random, hosts: Sequence[str], budget: Budget, scenario: Scenario
+    rng: Random, hosts: Sequence[str], budget: FaultBudget, scenario: Scenario
 ) -> tuple[Fault, ...]:
     """In some runs, cut off a host for longer than a status may be outdated (H1). In others,
     fail a disk for so long that leaders leave it. Skip runs that also lose a store: the cluster
@@ -253,7 +253,7 @@ def _long_fault(
     host, draw = rng.choice(list(hosts)), rng.random()
     chosen = draw < LONG_CUT_PROBABILITY + FAILING_DISK_PROBABILITY
     has_room = budget.impaired_hosts_max > 0 and budget.faults_max > 0
-    is_tolerated = scenario.losses in (Losses.NONE, Losses.ROT, Losses.REPLICA)
+    is_tolerated = scenario.losses in (DataLossKind.NONE, DataLossKind.ROT, DataLossKind.REPLICA)
     if not (chosen and has_room and is_tolerated and seconds < budget.seconds):
         return ()
     at = round(rng.uniform(0, budget.seconds - seconds), 3)
@@ -262,7 +262,7 @@ def _long_fault(
     return (Isolation(at, host, Direction.BOTH, None, seconds),)
 
 
-def _companion(rng: Random, loss: StoreLoss, hosts: Sequence[str], budget: Budget) -> Fault:
+def _companion(rng: Random, loss: StoreLoss, hosts: Sequence[str], budget: FaultBudget) -> Fault:
     """Another host is down, with all that it has stored, from before the loss until after it is
     detected: the remaining log server must not decide alone which records were lost.
     """
@@ -272,17 +272,17 @@ def _companion(rng: Random, loss: StoreLoss, hosts: Sequence[str], budget: Budge
     return Crash(round(at, 3), other, CrashKind.POWER_LOST, round(seconds, 3))
 
 
-def _fits(fault: Fault, others: list[Fault], budget: Budget, recovery: float) -> bool:
+def _fits(fault: Fault, others: list[Fault], budget: FaultBudget, recovery: float) -> bool:
     if end(fault) > budget.seconds:
         return False
-    away = [other for other in others if isinstance(other, (*IMPAIRING, Blackout))]
+    away = [other for other in others if isinstance(other, (*IMPAIRING, PowerOutage))]
     near = [o for o in away if o.at < end(fault) + recovery and fault.at < end(o) + recovery]
-    if isinstance(fault, Blackout):
-        former = [other for other in others if isinstance(other, Blackout)]
+    if isinstance(fault, PowerOutage):
+        former = [other for other in others if isinstance(other, PowerOutage)]
         return len(former) < budget.blackouts_max and not near
     if not isinstance(fault, IMPAIRING):
         return True
-    if any(isinstance(other, Blackout) for other in near):
+    if any(isinstance(other, PowerOutage) for other in near):
         return False
     return len(near) < budget.impaired_hosts_max and fault.host not in map(_host, near)
 
@@ -292,7 +292,7 @@ def _host(fault: Fault) -> str:
 
 
 def _kinds(
-    rng: Random, hosts: Sequence[str], budget: Budget
+    rng: Random, hosts: Sequence[str], budget: FaultBudget
 ) -> list[tuple[Callable[[], Fault], int]]:
     """For each kind of fault, a function that draws one, and its weight."""
 
@@ -314,11 +314,13 @@ def _kinds(
 
     def blackout() -> Fault:
         seconds = tuple(down() for _ in hosts)
-        return Blackout(at(), tuple(hosts), seconds)
+        return PowerOutage(at(), tuple(hosts), seconds)
 
     def bad_link() -> Fault:
         delay, loss, reset = (0.0005, 0.005, 0.03), (0.0, 0.01, 0.1), (0.0, 0.0, 0.002, 0.01)
-        return BadLink(at(), pair(), rng.choice(delay), rng.choice(loss), rng.choice(reset), down())
+        return LossyLink(
+            at(), pair(), rng.choice(delay), rng.choice(loss), rng.choice(reset), down()
+        )
 
     return [
         (lambda: on_host(Crash, list(CrashKind)), 6),
@@ -326,7 +328,7 @@ def _kinds(
         (lambda: on_host(Pause), 3),
         (lambda: on_host(Isolation, [Direction.BOTH, *Direction], [None, None, *Swimlane]), 4),
         (bad_link, 2),
-        (lambda: Resets(at(), pair()), 2),
+        (lambda: ConnectionResets(at(), pair()), 2),
         (lambda: on_host(Stall), 1),
         (lambda: on_host(DiskError, list(DiskOperation)), 1),
         (lambda: on_host(BusyDisk, [0.1, 0.5]), 1),

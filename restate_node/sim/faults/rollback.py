@@ -15,8 +15,8 @@ from typing import Final
 
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.sim.faults.storage import Rollback
-from restate_node.sim.history.events import CopyDamaged
-from restate_node.sim.world import LOG_STORE, NodeLife, World
+from restate_node.sim.history.events import CopyCorrupted
+from restate_node.sim.world import LOG_STORE, NodeIncarnation, World
 
 POLL_SECONDS: Final = 0.1
 POLLS_MAX: Final = 30
@@ -38,7 +38,7 @@ async def roll_back(fault: Rollback, world: World) -> None:
         world.crash(name, CrashKind.POWER_LOST)
     medium.restore(copy, None if fault.is_whole else LOG_STORE)
     world.machines[host].has_lost_store = True
-    world.recorder.add(CopyDamaged(world.recorder.now(), host, LOG_STORE))
+    world.recorder.add(CopyCorrupted(world.recorder.now(), host, LOG_STORE))
     world.start(host)
     world.start(absent)
     await asyncio.sleep(fault.seconds)
@@ -61,7 +61,7 @@ def _all_vote(world: World) -> bool:
     return [len(voters) for voters in groups] == [len(world.hosts)] * len(world.hosts)
 
 
-def _knows(life: NodeLife, restarted: NodeLife) -> bool:
+def _knows(life: NodeIncarnation, restarted: NodeIncarnation) -> bool:
     server, me = life.node.metadata_server, restarted.node.cache.me
     assert server is not None and me is not None, "`World.lives` has only nodes that are ready"
     voter = server.stored_nodes().node(me.id)

@@ -23,8 +23,8 @@ from enum import Enum
 from random import Random
 from typing import Final, TypeAlias
 
-from restate_node.sim.faults.budget import Budget
-from restate_node.sim.scenario import Losses, Scenario
+from restate_node.sim.faults.budget import FaultBudget
+from restate_node.sim.scenario import DataLossKind, Scenario
 
 ROTTEN_RECORDS_MAX: Final = 4
 DAMAGED_STORES_MAX: Final = 6
@@ -46,7 +46,7 @@ class ObjectFault(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectTrouble:
+class ObjectStoreFailure:
     at: float
     kind: ObjectFault
     probability: float
@@ -69,7 +69,7 @@ class FullDisk:
 
 
 @dataclass(frozen=True, slots=True)
-class Rot:
+class BitRot:
     at: float
     host: str
     seconds: float = 0.0
@@ -79,7 +79,7 @@ class Rot:
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicaDamage:
+class ReplicaCorruption:
     at: float
     host: str
     partition: int
@@ -117,11 +117,11 @@ class Rollback(StoreLoss):
         return f"{self.host} restarts, and later returns with its former {what}"
 
 
-StorageFault: TypeAlias = ObjectTrouble | FullDisk | Rot | ReplicaDamage | StoreLoss
+StorageFault: TypeAlias = ObjectStoreFailure | FullDisk | BitRot | ReplicaCorruption | StoreLoss
 
 
 def plan_storage(
-    objects: Random, losses: Random, hosts: Sequence[str], budget: Budget, scenario: Scenario
+    objects: Random, losses: Random, hosts: Sequence[str], budget: FaultBudget, scenario: Scenario
 ) -> list[StorageFault]:
     """Plan the storage faults that the scenario allows, in addition to all other faults."""
     faults: list[StorageFault] = []
@@ -130,25 +130,25 @@ def plan_storage(
     if scenario.snapshots is not None:
         faults += _object_troubles(objects, budget)
     match scenario.losses:
-        case Losses.NONE:
+        case DataLossKind.NONE:
             pass
-        case Losses.ROT:
+        case DataLossKind.ROT:
             host = losses.choice(list(hosts))
             for _ in range(losses.randint(1, ROTTEN_RECORDS_MAX)):
-                faults.append(Rot(round(losses.uniform(1, budget.seconds), 3), host))
-        case Losses.REPLICA:
+                faults.append(BitRot(round(losses.uniform(1, budget.seconds), 3), host))
+        case DataLossKind.REPLICA:
             host = losses.choice(list(hosts))
             for _ in range(losses.randint(2, DAMAGED_STORES_MAX)):
                 at = round(losses.uniform(0, budget.seconds), 3)
-                faults.append(ReplicaDamage(at, host, losses.randrange(scenario.partitions)))
-        case Losses.HOST:
+                faults.append(ReplicaCorruption(at, host, losses.randrange(scenario.partitions)))
+        case DataLossKind.HOST:
             at = losses.uniform(0.2, 0.8) * budget.seconds
             faults.append(HostLoss(round(at, 3), losses.choice(list(hosts)), 0.0))
-        case Losses.BEYOND:
+        case DataLossKind.BEYOND:
             for host in losses.sample(list(hosts), 2):
                 at = losses.uniform(0.2, 0.8) * budget.seconds
                 faults.append(StoreLoss(round(at, 3), host, round(losses.uniform(0.1, 2.0), 3)))
-        case Losses.STORE:
+        case DataLossKind.STORE:
             at = losses.uniform(0.2, 0.8) * budget.seconds
             away = losses.uniform(0.1, 0.2) * budget.seconds
             loss = round(at, 3), losses.choice(list(hosts)), round(away, 3)
@@ -159,12 +159,12 @@ def plan_storage(
     return faults
 
 
-def _object_troubles(rng: Random, budget: Budget) -> list[StorageFault]:
+def _object_troubles(rng: Random, budget: FaultBudget) -> list[StorageFault]:
     """Plan faults one after the other, because the object store can have only one at a time."""
     count = rng.randint(0, OBJECT_TROUBLES_MAX)
     span = budget.seconds / max(1, count)
     return [
-        ObjectTrouble(
+        ObjectStoreFailure(
             round(span * number + rng.uniform(0, span / 3), 3),
             rng.choices(list(ObjectFault), OBJECT_WEIGHTS)[0],
             rng.choice((0.1, 0.3, 0.7)),

@@ -15,7 +15,7 @@ class TripCharged(Event, frozen=True):
         return "service", "charge", f"{self.invocation} charges {self.trip}"
 
 
-class UndoBegan(Event, frozen=True):
+class CompensationStarted(Event, frozen=True):
     """The booking of a trip was cancelled, and its handler begins to undo it."""
 
     invocation: str

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from restate_node.sim.history.events import Event, Line
 
 
-class OperatorSaid(Event, frozen=True):
+class CommandResult(Event, frozen=True):
     """A command succeeded or was refused, with the text that the operator reads."""
 
     text: str
@@ -18,13 +18,13 @@ class OperatorSaid(Event, frozen=True):
         return "operator", "operator", self.text
 
 
-class ReplicasOrdered(Event, frozen=True):
+class ReplicationRequested(Event, frozen=True):
     """An operator orders so many replicas of each partition."""
 
     copies: int
 
 
-class TrimOrdered(Event, frozen=True):
+class TrimRequested(Event, frozen=True):
     """An operator ordered that a log be trimmed up to the LSN, whatever the mode says."""
 
     log: int
@@ -34,13 +34,13 @@ class TrimOrdered(Event, frozen=True):
         return "operator", "trim", f"log {self.log} up to LSN {self.lsn}, by order"
 
 
-class SnapshotTrimOrdered(Event, frozen=True):
+class SnapshotTrimRequested(Event, frozen=True):
     """An operator ordered a snapshot, and that the log be trimmed as far as it reaches."""
 
     log: int
 
 
-class StatusSaid(Event, frozen=True):
+class StatusReported(Event, frozen=True):
     """A node was asked for the status of the cluster: all nodes there, all partitions led, all
     replicas caught up; or not."""
 
@@ -51,7 +51,7 @@ class StatusSaid(Event, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class NodeSeen:
+class NodeObserved:
     """A node, by the metadata; `is_there` by the world."""
 
     id: int
@@ -67,7 +67,7 @@ class NodeSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class LogSeen:
+class LogObserved:
     """The open segment of a log."""
 
     log: int
@@ -77,7 +77,7 @@ class LogSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class PartitionSeen:
+class PartitionObserved:
     """The replicas of a partition, the node that reports to lead it, and the appointed leader.
     `is_bound`: pinned or frozen."""
 
@@ -92,13 +92,13 @@ class PartitionSeen:
     is_moving: bool = False
 
 
-class ClusterSeen(Event, frozen=True):
+class ClusterObserved(Event, frozen=True):
     """The cluster at one moment; the configuration demands `copies` of logs, and `replicas` of
     partitions. `voters` are those of the metadata store."""
 
-    nodes: tuple[NodeSeen, ...]
-    logs: tuple[LogSeen, ...]
-    partitions: tuple[PartitionSeen, ...]
+    nodes: tuple[NodeObserved, ...]
+    logs: tuple[LogObserved, ...]
+    partitions: tuple[PartitionObserved, ...]
     copies: int
     replicas: int = 0
     voters: tuple[int, ...] = ()
@@ -111,7 +111,7 @@ class ClusterSeen(Event, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class DiskSeen:
+class DiskObserved:
     """The disk of a host: for each log the number of stored batches, and the directories."""
 
     host: str
@@ -119,10 +119,10 @@ class DiskSeen:
     directories: tuple[str, ...] = ()
 
 
-class DisksSeen(Event, frozen=True):
+class DisksObserved(Event, frozen=True):
     """The disks of all living nodes, after the last write of a client."""
 
-    disks: tuple[DiskSeen, ...]
+    disks: tuple[DiskObserved, ...]
 
     def line(self) -> Line:
         held = " ".join(f"{disk.host}:{dict(disk.batches)}" for disk in self.disks)
@@ -139,17 +139,17 @@ class StoreDeleted(Event, frozen=True):
         return self.node, "store", f"of partition {self.partition} deleted"
 
 
-class QuietBegan(Event, frozen=True):
+class QuiescenceStarted(Event, frozen=True):
     """From now on nothing happens from outside: no faults, no operators, no writers."""
 
 
-class QuietEnded(Event, frozen=True):
+class QuiescenceEnded(Event, frozen=True):
     """The end of that."""
 
 
-class StrainBegan(Event, frozen=True):
+class TimingFaultsStarted(Event, frozen=True):
     """From here on clocks may be wrong and nodes slow, but all of them live and are connected."""
 
 
-class StrainEnded(Event, frozen=True):
+class TimingFaultsEnded(Event, frozen=True):
     """The end of that."""

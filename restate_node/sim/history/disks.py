@@ -5,13 +5,13 @@ from __future__ import annotations
 from restate_node.sim.history.events import Event
 
 
-class DiskFailureBegan(Event, frozen=True):
+class DiskFailureStarted(Event, frozen=True):
     """The last part of a run begins."""
 
     process: str
 
 
-class FailingDiskSeen(Event, frozen=True):
+class FailingDiskObserved(Event, frozen=True):
     """The node of the disk, when the cluster has had time to leave it."""
 
     process: str
@@ -22,7 +22,7 @@ class FailingDiskSeen(Event, frozen=True):
     """The partitions that have not taken a write through another node."""
 
 
-class RecoveredDiskSeen(Event, frozen=True):
+class RecoveredDiskObserved(Event, frozen=True):
     """The same node, when its disk has worked again for a while."""
 
     process: str

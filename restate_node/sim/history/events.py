@@ -40,7 +40,7 @@ class Event(msgspec.Struct, frozen=True):
 # ---------------------------------------------------------------- the log, as clients see it
 
 
-class Appending(Event, frozen=True):
+class AppendStarted(Event, frozen=True):
     """A client has given a record to an appender."""
 
     node: str
@@ -51,7 +51,7 @@ class Appending(Event, frozen=True):
         return self.node, "append", f"log {self.log}, record {_text(self.payload)}"
 
 
-class Acknowledged(Event, frozen=True):
+class AppendAcknowledged(Event, frozen=True):
     """The log has acknowledged the record: it stays at this LSN until it is trimmed."""
 
     node: str
@@ -151,7 +151,7 @@ class TailFound(Event, frozen=True):
         return self.node, "tail", f"log {self.log}, {state} tail {self.lsn}"
 
 
-class Trimming(Event, frozen=True):
+class TrimStarted(Event, frozen=True):
     """A node is about to trim the log up to and including the LSN. The trim may fail."""
 
     node: str
@@ -163,7 +163,7 @@ class Trimming(Event, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class SegmentSeen:
+class SegmentObserved:
     """One segment of a chain."""
 
     index: int
@@ -171,13 +171,13 @@ class SegmentSeen:
     is_marker: bool = False
 
 
-class ChainSeen(Event, frozen=True):
+class ChainObserved(Event, frozen=True):
     """A node has this version of a log's chain."""
 
     node: str
     version: int
     log: int
-    segments: tuple[SegmentSeen, ...]
+    segments: tuple[SegmentObserved, ...]
 
     def line(self) -> Line:
         chain = " ".join(f"[{'seal' if s.is_marker else s.index}@{s.base}]" for s in self.segments)
@@ -199,7 +199,7 @@ class RegisterCalled(Event, frozen=True):
         return self.node, "register", f"call {self.call}: {called.key} {called.request}"
 
 
-class RegisterUsed(Event, frozen=True):
+class RegisterReturned(Event, frozen=True):
     """The client is done with it. None: it certainly had no effect.
 
     A call that is never followed by this may have taken effect, or may yet.
@@ -265,7 +265,7 @@ class PartitionEvent(Event, frozen=True):
         return self.node, what, f"partition {self.partition}, LSN {self.lsn}: {details}"
 
 
-class Leading(Event, frozen=True):
+class LeaderObserved(Event, frozen=True):
     """A processor acts as the leader of its partition in that epoch."""
 
     node: str
@@ -276,7 +276,7 @@ class Leading(Event, frozen=True):
         return self.node, "lead", f"partition {self.partition}, epoch {self.epoch}"
 
 
-class EpochBegan(PartitionEvent, frozen=True):
+class EpochStarted(PartitionEvent, frozen=True):
     """A replica read the announcement of a leader in the log, and accepted it."""
 
     epoch: int
@@ -286,7 +286,7 @@ class EpochBegan(PartitionEvent, frozen=True):
         return self._line("epoch", f"epoch {self.epoch} of {self.leader} begins")
 
 
-class StateSeen(PartitionEvent, frozen=True):
+class StateObserved(PartitionEvent, frozen=True):
     """A replica's state, by a hash, at an applied LSN."""
 
     digest: str
@@ -371,7 +371,7 @@ class StoreFlushed(PartitionEvent, frozen=True):
         return self.node, "flushed", f"partition {self.partition} up to LSN {self.lsn}"
 
 
-class SnapshotsKept(Event, frozen=True):
+class SnapshotsRetained(Event, frozen=True):
     """From now on the repository names these snapshots of a partition, newest first."""
 
     partition: int
@@ -411,7 +411,7 @@ class NodeEnded(Event, frozen=True):
         return self.node, "end", self.reason
 
 
-class CopyDamaged(Event, frozen=True):
+class CopyCorrupted(Event, frozen=True):
     """A fault has damaged stored data: a copy of a record, or a whole store."""
 
     host: str
@@ -421,7 +421,7 @@ class CopyDamaged(Event, frozen=True):
         return "nemesis", "damage", f"{self.host} {self.what}"
 
 
-class FaultBegan(Event, frozen=True):
+class FaultStarted(Event, frozen=True):
     fault: str
 
     def line(self) -> Line:
@@ -435,14 +435,14 @@ class FaultEnded(Event, frozen=True):
         return "nemesis", "over", self.fault
 
 
-class Healed(Event, frozen=True):
+class FaultsHealed(Event, frozen=True):
     """All faults are over and all nodes were started: from now on, liveness is checked."""
 
     def line(self) -> Line:
         return "world", "healed", "no fault is left; liveness is checked from now on"
 
 
-class Observed(Event, frozen=True):
+class ObservationEnded(Event, frozen=True):
     """The end of the time in which liveness was checked."""
 
     def line(self) -> Line:

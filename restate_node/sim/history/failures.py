@@ -33,7 +33,7 @@ class HookCalled(Event, frozen=True):
         return "service", "hook", f"{self.hook} learns that {self.invocation} has {self.status}"
 
 
-class RestartAnswered(Event, frozen=True):
+class RestartResult(Event, frozen=True):
     """An operator has asked to continue a workflow under this key."""
 
     node: str

@@ -28,7 +28,7 @@ class RuleApplied(Event, frozen=True):
         return f"partition {self.partition}", "rule", what
 
 
-class StandingChanged(Event, frozen=True):
+class QueueStateChanged(Event, frozen=True):
     """An invocation in a scope begins to wait for slots, gets them, or does neither any more."""
 
     partition: int

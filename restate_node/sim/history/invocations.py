@@ -43,7 +43,7 @@ class InvocationAcknowledged(Event, frozen=True):
         return self.node, "promised", f"call {self.call}"
 
 
-class InvocationAnswered(Event, frozen=True):
+class InvocationReturned(Event, frozen=True):
     """The client got the outcome of its call."""
 
     node: str
@@ -90,7 +90,7 @@ class RegisterPatched(Event, frozen=True):
         return self.node, "patch", f"Register {self.key} becomes {self.value}"
 
 
-class ControlOrdered(Event, frozen=True):
+class ControlRequested(Event, frozen=True):
     """An operator requests an operation on an invocation: cancel, kill, pause, resume, purge, or
     restart. Or a handler cancels another invocation, and gets no answer."""
 
@@ -103,7 +103,7 @@ class ControlOrdered(Event, frozen=True):
         return self.node, "order", f"order {self.order}: {self.control.lower()} {self.invocation}"
 
 
-class ControlSaid(Event, frozen=True):
+class ControlReturned(Event, frozen=True):
     """The answer to the operation: done, done before, accepted, or the reason of a refusal."""
 
     node: str
@@ -117,7 +117,7 @@ class ControlSaid(Event, frozen=True):
 # ---------------------------------------------------------------- handlers
 
 
-class StepSeen(Event, frozen=True):
+class StepObserved(Event, frozen=True):
     """A handler got the result of one of its steps, from the journal or as an answer. `expected` is
     the only correct value, if the handler knows it."""
 
@@ -140,7 +140,7 @@ class TimerSet(Event, frozen=True):
         return "service", "timer", f"{self.timer} is due at {self.due:.3f}s"
 
 
-class TimerRang(Event, frozen=True):
+class TimerFired(Event, frozen=True):
     """The timer fired. The clocks of hosts may be ahead of the time of the run by `skew`."""
 
     timer: str
@@ -151,7 +151,7 @@ class TimerRang(Event, frozen=True):
         return "service", "timer", f"{self.timer}, due at {self.due:.3f}s, rang"
 
 
-class ReplayBroken(Event, frozen=True):
+class ReplayDiverged(Event, frozen=True):
     """A handler got a journal that differs from the one that it wrote, or a notification twice."""
 
     invocation: str
@@ -171,7 +171,7 @@ class HandlerReturned(Event, frozen=True):
         return "service", "return", f"{self.invocation}: {self.value[:TEXT_MAX]}"
 
 
-class OutcomeSeen(Event, frozen=True):
+class OutcomeObserved(Event, frozen=True):
     """A handler has asked for the outcome of another invocation, and got it. `other` is its id, or
     the key with only one result (`InvocationCalled.single`)."""
 
@@ -215,7 +215,7 @@ class EntryWritten(PartitionEvent, frozen=True):
         return self._line("journal", f"entry {self.index} of {self.invocation} is {self.digest}")
 
 
-class EntryForgotten(PartitionEvent, frozen=True):
+class EntryDeleted(PartitionEvent, frozen=True):
     """A replica removed an entry from a journal."""
 
     invocation: str

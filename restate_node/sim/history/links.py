@@ -5,7 +5,7 @@ from __future__ import annotations
 from restate_node.sim.history.events import Event
 
 
-class CalledBesideCut(Event, frozen=True):
+class CutLinkCallStarted(Event, frozen=True):
     """A client at one end of the link calls a partition. The nodes have had time to notice."""
 
     process: str
@@ -13,7 +13,7 @@ class CalledBesideCut(Event, frozen=True):
     partition: int
 
 
-class AnsweredBesideCut(Event, frozen=True):
+class CutLinkCallCommitted(Event, frozen=True):
     """The write of that call is committed."""
 
     process: str

@@ -15,7 +15,7 @@ class ScheduleConfirmed(Event, frozen=True):
     owed: range
 
 
-class MomentInvoked(Event, frozen=True):
+class ScheduleFired(Event, frozen=True):
     """A replica has applied the call for a moment, even if an idempotency key made it harmless."""
 
     partition: int

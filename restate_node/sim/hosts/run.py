@@ -25,9 +25,9 @@ from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.patching import Patch
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import Bank, idle_stores
-from restate_node.sim.restoring.site import NodeDied, NotReached, Site, SiteOptions, until
-from restate_node.sim.restoring.stage import StagedRun
-from restate_node.sim.running import run_to_end
+from restate_node.sim.restoring.harness import HarnessRun
+from restate_node.sim.restoring.site import ConditionTimeout, NodeDied, Site, SiteOptions, until
+from restate_node.sim.runner import run_to_end
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.grpc_status import GrpcError
 from restate_node.types.options.backup import BackupOptions
@@ -43,7 +43,7 @@ STEPS_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class HostsResult:
     """The result of a run. Without findings, all invariants hold."""
 
     findings: tuple[str, ...]
@@ -51,7 +51,7 @@ class Outcome:
     transfers: int
 
 
-class _HostsRun(StagedRun):
+class _HostsRun(HarnessRun):
     """A machine of the world is a member here: `a`, `a2` and `a3` share the host `a`."""
 
     progress_code = "W3"
@@ -141,7 +141,7 @@ class _HostsRun(StagedRun):
                     self.machines = [one for one in self.machines if one not in leaving]
                     return
             await asyncio.sleep(STEP_SECONDS)
-        raise NotReached(f"{machine} does not retire: {answer}")
+        raise ConditionTimeout(f"{machine} does not retire: {answer}")
 
     def _admin(self) -> str:
         return next(life.host for life in self._world.lives if life.host in HOSTS)
@@ -174,10 +174,10 @@ class _HostsRun(StagedRun):
         for _ in range(STEPS_MAX):
             with suppress(MetadataError):
                 return await self._site.ask(self._admin(), poll)
-        raise NotReached("the metadata store does not answer")
+        raise ConditionTimeout("the metadata store does not answer")
 
 
-def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> Outcome:
+def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> HostsResult:
     """A whole run."""
     run = run_to_end(lambda loop: _HostsRun(loop, sink), seed, bug)
-    return Outcome(run.first_findings(), run.member_count, len(run.bank.transfers))
+    return HostsResult(run.first_findings(), run.member_count, len(run.bank.transfers))

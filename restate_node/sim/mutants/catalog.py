@@ -16,18 +16,18 @@ from restate_node.sim.mutants import (
     control,
     disks,
     failures,
-    forming,
+    formation,
     hosts,
     ingestion,
     invocations,
     limits,
     links,
-    moves,
+    migrations,
     operators,
     replication,
     schedules,
     storage,
-    strain,
+    timing,
 )
 
 _MODULES: Final = (
@@ -35,18 +35,18 @@ _MODULES: Final = (
     control,
     disks,
     failures,
-    forming,
+    formation,
     hosts,
     ingestion,
     invocations,
     limits,
     links,
-    moves,
+    migrations,
     operators,
     replication,
     schedules,
     storage,
-    strain,
+    timing,
 )
 MUTANTS: Final = {
     bug.name: bug for module in _MODULES for bug in vars(module).values() if isinstance(bug, Mutant)

@@ -78,7 +78,7 @@ def drained_worker_is_eligible(inner: Original, view: ClusterView) -> tuple[Node
     return (*inner(view), *drained)
 
 
-class Uncounted(Counter[PlainNodeId]):
+class ZeroLeaderCounts(Counter[PlainNodeId]):
     """Says that no node leads anything."""
 
     def __setitem__(self, node: PlainNodeId, count: int) -> None:
@@ -86,9 +86,9 @@ class Uncounted(Counter[PlainNodeId]):
 
 
 @mutant(leaders, "Counter")
-def leaders_uncounted(*_: object) -> Uncounted:
+def leaders_uncounted(*_: object) -> ZeroLeaderCounts:
     """Leaders are chosen without a look at how many partitions a node leads already (C4)."""
-    return Uncounted()
+    return ZeroLeaderCounts()
 
 
 lowering_is_ignored = Mutant(

@@ -81,7 +81,7 @@ def timer_early(
     return inner(store, term, FastClock(clock), *others)
 
 
-class CarelessAppender:
+class EarlyAckAppender:
     """Reports a message as committed as soon as it was sent."""
 
     def __init__(self, appender: Any) -> None:
@@ -114,7 +114,7 @@ async def lost_outbox_message(
     """Messages leave the outbox when they were sent, before they are in the log that they are
     for: a leader that dies takes them along (V3, P7).
     """
-    return CarelessAppender(await inner(outbox, group, partition_key))
+    return EarlyAckAppender(await inner(outbox, group, partition_key))
 
 
 @mutant(progress, "stop")

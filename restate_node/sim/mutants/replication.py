@@ -33,7 +33,7 @@ from restate_node.types.raft import Index, Voters
 LATE_SYNC_SECONDS: Final = 0.3
 
 
-class LateSync:
+class DelayedSyncStore:
     """A store whose `sync` returns at once; the disk has it a third of a second later."""
 
     def __init__(self, store: KeyValueStore) -> None:
@@ -60,10 +60,10 @@ def ack_before_fsync(inner: Original, store: KeyValueStore, *others: object) -> 
     """A log server acknowledges records before the disk has them; power loss of two of them
     takes acknowledged records away (L2, L4).
     """
-    return inner(LateSync(store), *others)
+    return inner(DelayedSyncStore(store), *others)
 
 
-class HastySequencer(Sequencer[Any]):
+class EarlyAckSequencer(Sequencer[Any]):
     """Answers what is under way along with the first group that is committed."""
 
     def __init__(self, options: SequencerOptions, tail: LogletOffset = OLDEST_OFFSET) -> None:
@@ -100,7 +100,7 @@ release_out_of_order = Mutant(
     "release-out-of-order",
     "With one group committed, the sequencer releases all that are under way, before "
     "their turn: what was acknowledged may never be stored (L2, L4).",
-    (replaced(local_sequencer, "Sequencer", HastySequencer),),
+    (replaced(local_sequencer, "Sequencer", EarlyAckSequencer),),
 )
 
 

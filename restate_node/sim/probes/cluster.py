@@ -37,15 +37,15 @@ from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.sim.history.cluster import StoreDeleted
 from restate_node.sim.history.events import (
     CommandApplied,
-    EpochBegan,
+    EpochStarted,
     RaftApplied,
     RaftEntry,
     RaftLeader,
     RecordApplied,
     StateDumped,
-    StateSeen,
+    StateObserved,
     StoreFlushed,
-    Trimming,
+    TrimStarted,
 )
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.state_hash import StateHash, state_hash
@@ -130,7 +130,7 @@ class Probes:
 
     def _record_effect(self, where: Where, envelope: Envelope, effect: Effect) -> None:
         if isinstance(effect, LeaderAnnounced):
-            self._recorder.add(EpochBegan(*where, effect.epoch, str(effect.node)))
+            self._recorder.add(EpochStarted(*where, effect.epoch, str(effect.node)))
         elif isinstance(effect, StatePatched | PatchRejected) and effect.service == SERVICE:
             command = envelope.command
             assert isinstance(command, PatchState), "no handler holds these keys"
@@ -156,7 +156,7 @@ class Probes:
             assert str(after) == state_hash(store), "the store has other rows than were written"
             _check_holders(store)
         digest = str(after)[:12]
-        self._recorder.add(StateSeen(*self._here(), store.partition, store.applied, digest))
+        self._recorder.add(StateObserved(*self._here(), store.partition, store.applied, digest))
 
     async def _flush(self, inner: Original, store: PartitionStore) -> None:
         applied = store.applied
@@ -174,7 +174,7 @@ class Probes:
         await inner(cleanup, partition)
 
     async def _trim(self, inner: Original, bifrost: Bifrost, log: LogId, trim_point: Lsn) -> Lsn:
-        self._recorder.add(Trimming(*self._here(), log, trim_point))
+        self._recorder.add(TrimStarted(*self._here(), log, trim_point))
         return await inner(bifrost, log, trim_point)
 
 

@@ -6,18 +6,18 @@ from collections import Counter
 from posixpath import dirname
 
 from restate_node.runtime.simulated.volume import SimVolume
-from restate_node.sim.history.cluster import DiskSeen, DisksSeen
+from restate_node.sim.history.cluster import DiskObserved, DisksObserved
 from restate_node.sim.world import LOG_STORE, RECORDS, World
 
 
 def survey_disks(world: World) -> None:
     """Record all of them at one moment."""
     disks = tuple(_disk(world.medium(life.host)) for life in world.lives)
-    world.recorder.add(DisksSeen(world.recorder.now(), disks))
+    world.recorder.add(DisksObserved(world.recorder.now(), disks))
 
 
-def _disk(medium: SimVolume) -> DiskSeen:
+def _disk(medium: SimVolume) -> DiskObserved:
     rows = medium.stores[LOG_STORE].families[RECORDS]
     logs = Counter(int.from_bytes(rows.key_at(index)[:4]) for index in range(len(rows)))
     directories = {*map(dirname, medium.files), *medium.stores}
-    return DiskSeen(medium.host, tuple(sorted(logs.items())), tuple(sorted(directories)))
+    return DiskObserved(medium.host, tuple(sorted(logs.items())), tuple(sorted(directories)))

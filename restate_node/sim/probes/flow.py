@@ -8,7 +8,7 @@ from restate_node.protocol.partition.flow.rule_table import RULE
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, decode_invocation
 from restate_node.protocol.partition.rows.tables import KIND_BYTES
-from restate_node.sim.history.flow import RuleApplied, Standing, StandingChanged
+from restate_node.sim.history.flow import QueueStateChanged, RuleApplied, Standing
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.cluster import AppliedRecord
 from restate_node.types.execution.invocations import RawInvocationId, id_text
@@ -52,7 +52,7 @@ class FlowProbe:
         self._stages[invocation] = record.stage
         path = (record.target.scope, *levels_of(record.limit_key))
         what = id_text(invocation), path, _standing(former, record.stage)
-        self._recorder.add(StandingChanged(self._recorder.now(), partition, record_ms, *what))
+        self._recorder.add(QueueStateChanged(self._recorder.now(), partition, record_ms, *what))
 
 
 def _standing(former: Stage | None, stage: Stage) -> Standing:

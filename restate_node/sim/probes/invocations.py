@@ -14,7 +14,7 @@ from restate_node.protocol.partition.rows.tables import KIND_BYTES, Mutation, ow
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.protocol.partition.rows.value_table import whole
 from restate_node.sim.history.invocations import (
-    EntryForgotten,
+    EntryDeleted,
     EntryWritten,
     ObjectWritten,
     StageReached,
@@ -89,7 +89,7 @@ class JournalProbe:
         if row.value is None:
             invocation = RawInvocationId(row.key[KIND_BYTES : KIND_BYTES + RAW_ID_BYTES])
             index = int.from_bytes(row.key[KIND_BYTES + RAW_ID_BYTES :], "big")
-            self._recorder.add(EntryForgotten(*where, id_text(invocation), index))
+            self._recorder.add(EntryDeleted(*where, id_text(invocation), index))
         else:
             invocation, entry = decode_entry(row.key, row.value)
             written = entry.entry

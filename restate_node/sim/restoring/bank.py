@@ -28,8 +28,8 @@ from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.sim.restoring.site import POLL_SECONDS, NodeDied, Site, until
+from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
 from restate_node.sim.workloads.registration import EXCLUSIVE, PLAIN, deployment_of
-from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.rules import Limits, Rule, RuleBook
 from restate_node.types.execution.schema import Schema
@@ -73,7 +73,7 @@ class Bank:
 
     # ------------------------------------------------------------ handlers
 
-    async def _transfer(self, ctx: Conversation) -> bytes:
+    async def _transfer(self, ctx: SdkContext) -> bytes:
         self.attempts += 1
         name, source, target, sleep_ms = json.loads(ctx.argument)
         await ctx.call("Account", "book", source, f"-{name}".encode())
@@ -82,7 +82,7 @@ class Bank:
         ctx.send("Account", "book", target, f"+{name}".encode())
         return b""
 
-    async def _book(self, ctx: Conversation) -> bytes:
+    async def _book(self, ctx: SdkContext) -> bytes:
         self.attempts += 1
         booking = ctx.argument.decode()
         ctx.set(booking, (await ctx.get(booking) or b"") + b"|")
@@ -91,7 +91,7 @@ class Bank:
     # ------------------------------------------------------------ clients
 
     async def open(self, site: Site) -> None:
-        """Register the services and the limit. Raises NotReached."""
+        """Register the services and the limit. Raises ConditionTimeout."""
         services = {"Bank": {"transfer": PLAIN}, "Account": {"book": EXCLUSIVE}}
         schema = Schema(Version(1), {"dp_bank": deployment_of("dp_bank", ADDRESS, 7, services)})
         book = RuleBook(1, (Rule("*", Limits(concurrency=1), False, 1, 0),))
@@ -169,7 +169,7 @@ class Bank:
 
 
 async def idle_stores(site: Site) -> Sequence[TableReader]:
-    """The leaders' stores, once all invocations have ended. Raises NotReached.
+    """The leaders' stores, once all invocations have ended. Raises ConditionTimeout.
 
     A message may be in a log, and in no store. So each leader must have applied its whole log, and
     no log may have grown while the stores were examined.

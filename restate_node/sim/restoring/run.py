@@ -31,19 +31,19 @@ from restate_node.runtime.simulated.objects import ObjectFaults
 from restate_node.runtime.simulated.patching import Patch, replaced
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import Bank, idle_stores
+from restate_node.sim.restoring.harness import HarnessRun
 from restate_node.sim.restoring.messages import wrong_messages
-from restate_node.sim.restoring.proving import ProvingRun
 from restate_node.sim.restoring.site import (
     BACKUP,
     URL,
+    ConditionTimeout,
     NodeDied,
-    NotReached,
     Site,
     SiteOptions,
     until,
 )
-from restate_node.sim.restoring.stage import StagedRun
-from restate_node.sim.running import run_to_end
+from restate_node.sim.restoring.verification import VerificationRun
+from restate_node.sim.runner import run_to_end
 from restate_node.sim.world import CLOCK_SKEW_MS_MAX
 from restate_node.types.messages.backups import RestoreSpec, RestoreSummary
 from restate_node.wire import value_splitter
@@ -61,7 +61,7 @@ READ_FAULTS: Final = ObjectFaults(cut_probability=0.03, short_probability=0.03)
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RestoreRunResult:
     """The result of a run. Without findings, all invariants hold."""
 
     findings: tuple[str, ...]
@@ -70,7 +70,7 @@ class Outcome:
     trace_hash: str
 
 
-class _RestoringRun(StagedRun):
+class _RestoreRun(HarnessRun):
     summary: RestoreSummary | None = None
     transfers = 0
 
@@ -159,7 +159,7 @@ class _RestoringRun(StagedRun):
                 reason = f"{type(error).__name__}: {error}"
                 self.timeline.add(self.loop.time(), "operator", "refused", reason)
                 await asyncio.sleep(0.3)
-        raise NotReached(f"the restore fails: {reason}")
+        raise ConditionTimeout(f"the restore fails: {reason}")
 
     async def _check_hold(self, site: Site, bank: Bank) -> None:
         attempts, copies = bank.attempts, min(2, len(site.world.hosts))
@@ -182,7 +182,7 @@ class _RestoringRun(StagedRun):
         await self._check(site, bank, inf, inf)
 
 
-def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> Outcome:
+def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> RestoreRunResult:
     """A run that loses its cluster. Every third seed cuts all values into pieces. In every
     second one, the leaders upload even the smallest round.
     """
@@ -194,13 +194,13 @@ def run_seed(seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None) -> 
         bug = [*pieces, *bug]
     if seed % 2 == 0:
         bug = [replaced(distributed_upload, "ALONE_BYTES_MAX", 0), *bug]
-    run = run_to_end(lambda loop: _RestoringRun(loop, sink), seed, bug)
-    return Outcome(run.first_findings(), run.summary, run.transfers, run.loop.log.digest())
+    run = run_to_end(lambda loop: _RestoreRun(loop, sink), seed, bug)
+    return RestoreRunResult(run.first_findings(), run.summary, run.transfers, run.loop.log.digest())
 
 
 def prove_seed(
     seed: int, bug: Sequence[Patch] = (), sink: Sink | None = None
 ) -> tuple[int, tuple[str, ...]]:
-    """A run of `proving`. Returns the number of its restores, and its findings."""
-    run = run_to_end(lambda loop: ProvingRun(loop, sink), seed, bug)
+    """A run of `verification`. Returns the number of its restores, and its findings."""
+    run = run_to_end(lambda loop: VerificationRun(loop, sink), seed, bug)
     return run.restores, run.first_findings()

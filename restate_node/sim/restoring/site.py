@@ -33,7 +33,7 @@ POLL_SECONDS: Final = 0.05
 PATIENCE_SECONDS: Final = 40.0
 
 
-class NotReached(Exception):
+class ConditionTimeout(Exception):
     """A cluster did not get somewhere in time."""
 
 
@@ -122,7 +122,7 @@ class Site:
         await self.update(NODES_CONFIGURATION_KEY, edit)
 
     async def update(self, key: str, edit: Callable[[bytes | None], bytes | None]) -> None:
-        """Edit an object of the metadata store, until that succeeds. Raises NotReached."""
+        """Edit an object of the metadata store, until that succeeds. Raises ConditionTimeout."""
 
         async def write(node: Node) -> None:
             await node.client.update(key, edit)
@@ -133,7 +133,7 @@ class Site:
                 return await self.ask(life.host, write)
             except (MetadataError, NodeDied):
                 continue
-        raise NotReached(f"{key} was not written")
+        raise ConditionTimeout(f"{key} was not written")
 
     @property
     def agent(self) -> BackupAgent:
@@ -172,9 +172,9 @@ class Site:
 
 
 async def until(condition: Callable[[], object], what: str) -> None:
-    """Wait for the condition. Raises NotReached."""
+    """Wait for the condition. Raises ConditionTimeout."""
     for _ in range(int(PATIENCE_SECONDS / POLL_SECONDS)):
         if condition():
             return
         await asyncio.sleep(POLL_SECONDS)
-    raise NotReached(f"not within {PATIENCE_SECONDS:.0f} s: {what}")
+    raise ConditionTimeout(f"not within {PATIENCE_SECONDS:.0f} s: {what}")

@@ -1,6 +1,6 @@
 """Clusters whose handlers run in workers that dial in. `run` is one seed.
 
-    dialing      the workers' port and a dialer, on the simulated network
+    dialer       the workers' port and a dialer, on the simulated network
     processes    a worker or a caller
     shop         the handlers, their calls, and what both observe
     rollouts     rolling updates under load, and how long calls wait

@@ -12,7 +12,7 @@ from restate_node.application.client import LinkedIngress
 from restate_node.application.errors import EmbeddingError
 from restate_node.application.kept_link import KeptLink
 from restate_node.runtime.link.connection import LinkConnection
-from restate_node.sim.workers.dialing import SimDialer
+from restate_node.sim.workers.dialer import SimDialer
 from restate_node.sim.workers.shop import Shop
 from restate_node.sim.world import World
 from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, Offer

@@ -23,8 +23,8 @@ from restate_node.runtime.simulated.hosts import CrashKind, SimClock
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.sim.restoring.site import until
 from restate_node.sim.workers.application import application_of
-from restate_node.sim.workers.dialing import SimDialer
-from restate_node.sim.workloads.tiny_sdk import Conversation, served
+from restate_node.sim.workers.dialer import SimDialer
+from restate_node.sim.workloads.fake_sdk import SdkContext, served
 from restate_node.sim.world import World
 from restate_node.types.workers.link import Offer
 
@@ -42,7 +42,7 @@ _SERVICES: Final = ({"name": "Quotes", "ty": "SERVICE", "handlers": [{"name": "g
 
 
 @dataclass(slots=True)
-class _Quote:
+class _QuoteService:
     """A step, and often a sleep."""
 
     sleep_s: float
@@ -72,7 +72,7 @@ class _Pod:
         finally:
             self.attempts -= 1
 
-    async def _get(self, ctx: Conversation) -> bytes:
+    async def _get(self, ctx: SdkContext) -> bytes:
         call = self._run.calls[int(ctx.argument)]
 
         async def step() -> bytes:
@@ -95,7 +95,7 @@ class Rollouts:
         self.world = world
         self.clock = clock
         self.rng = world.loop.streams.stream("rollouts")
-        self.calls: list[_Quote] = []
+        self.calls: list[_QuoteService] = []
         self._healthy: list[_Pod] = []
         self._pod_count = 0
 
@@ -151,7 +151,7 @@ class Rollouts:
                 self.world.on_finding(f"K7 violated: quote {number} has ended with {answer.text}")
 
         while True:
-            self.calls.append(_Quote(self.rng.choice(SLEEP_SECONDS), self.world.loop.time()))
+            self.calls.append(_QuoteService(self.rng.choice(SLEEP_SECONDS), self.world.loop.time()))
             caller.link.spawn(ask(len(self.calls) - 1))
             await asyncio.sleep(CALL_PAUSE_SECONDS)
 
@@ -168,7 +168,7 @@ class Rollouts:
                     )
                     return
 
-    def _has_room_for(self, call: _Quote) -> bool:
+    def _has_room_for(self, call: _QuoteService) -> bool:
         pods = self._healthy
         if call.pod is not None:
             versions = {pod.version or "" for pod in pods}

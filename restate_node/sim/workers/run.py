@@ -22,20 +22,20 @@ from typing import Final
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.patching import Patch
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.faults.injection import carry_out
 from restate_node.sim.faults.links import plan_cut
 from restate_node.sim.faults.nemesis import plan
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.restoring.bank import idle_stores
-from restate_node.sim.restoring.site import NotReached, Site, SiteOptions, until
-from restate_node.sim.restoring.stage import StagedRun
-from restate_node.sim.running import run_to_end
-from restate_node.sim.workers.dialing import open_port
+from restate_node.sim.restoring.harness import HarnessRun
+from restate_node.sim.restoring.site import ConditionTimeout, Site, SiteOptions, until
+from restate_node.sim.runner import run_to_end
+from restate_node.sim.workers.dialer import open_port
 from restate_node.sim.workers.processes import ShopProcess
 from restate_node.sim.workers.rollouts import Rollouts
 from restate_node.sim.workers.shop import FRAGILE, ORDERS, Shop
-from restate_node.sim.world import NodeLife
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.options.backup import BackupOptions
 from restate_node.types.options.workers import WorkersOptions
 
@@ -44,7 +44,7 @@ WORKERS: Final = ("w1", "w2", "w3", "w4")
 CALLERS: Final = ("c1", "c2")
 COPIES: Final = 2
 PARTITIONS: Final = 4
-BUDGET: Final = Budget(seconds=20.0, down_seconds_max=15.0)
+BUDGET: Final = FaultBudget(seconds=20.0, down_seconds_max=15.0)
 OPTIONS: Final = WorkersOptions(move_after_ms=3000)
 ABSENT_SECONDS: Final = (0.1, 1.0, 4.0, 14.0)
 """The longest outlasts the silence that a link may have."""
@@ -65,7 +65,7 @@ class WorkersOutcome:
     trace_hash: str
 
 
-class _WorkersRun(StagedRun):
+class _WorkersRun(HarnessRun):
     """Each machine of the application has one task that strikes it, so its faults never overlap."""
 
     progress_code = "K5"
@@ -112,7 +112,7 @@ class _WorkersRun(StagedRun):
         self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
         await Rollouts(self._world, self.clock).play()
 
-    def _open_port(self, life: NodeLife) -> None:
+    def _open_port(self, life: NodeIncarnation) -> None:
         open_port(life.node, life.incarnation, self._world.network)
 
     def _start(self, host: str, version: str | None = None) -> None:
@@ -243,7 +243,7 @@ class _WorkersRun(StagedRun):
         def is_settled() -> bool:
             return not self.shop.has_open_calls and self._versions() == [1] * len(NODES)
 
-        with suppress(NotReached):
+        with suppress(ConditionTimeout):
             await until(lambda: is_settled() or self._has_unproven, "")
         if self._has_unproven:
             self._start("old", "v1")

@@ -27,8 +27,8 @@ from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
 from restate_node.runtime.step_host import STEP_HOST, StepCall
 from restate_node.sim.workers.application import application_of
-from restate_node.sim.workers.step_ledger import StepLedger
-from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
+from restate_node.sim.workers.step_checker import StepChecker
+from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
 from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER
 
 ORDERS: Final = "Orders"
@@ -63,7 +63,7 @@ class Shop:
         self._rng = rng
         self._found = found
         self.orders: dict[str, Order] = {}
-        self.steps = StepLedger(found)
+        self.steps = StepChecker(found)
 
     # ------------------------------------------------------------ workers
 
@@ -92,7 +92,7 @@ class Shop:
 
         return application_of(_SERVICES, invoke)
 
-    async def _run(self, ctx: Conversation, *, is_check: bool) -> bytes:
+    async def _run(self, ctx: SdkContext, *, is_check: bool) -> bytes:
         name, ledger, step_seconds, sleep_ms = json.loads(ctx.argument)
 
         async def step() -> bytes:
@@ -109,7 +109,7 @@ class Shop:
             await ctx.sleep(self._clock.unix_ms() + sleep_ms)
         return name.encode()
 
-    async def _book(self, ctx: Conversation) -> bytes:
+    async def _book(self, ctx: SdkContext) -> bytes:
         name = ctx.argument.decode()
         ctx.set(name, (await ctx.get(name) or b"") + b"|")
         return b""
@@ -155,7 +155,7 @@ class Shop:
                 yield f"K2 violated: {name} is booked {booked[name]} times"
 
 
-async def _run_hosted(ctx: Conversation, work: Callable[[], Awaitable[bytes]]) -> None:
+async def _run_hosted(ctx: SdkContext, work: Callable[[], Awaitable[bytes]]) -> None:
     """Run the handler's only step as `runtime.sdk_hooks` would."""
     if (host := STEP_HOST.get()) is None:
         await ctx.run(work)

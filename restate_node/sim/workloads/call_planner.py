@@ -6,8 +6,8 @@ import json
 from random import Random
 from typing import Final, assert_never
 
-from restate_node.sim.load import Kind, Load
-from restate_node.sim.workloads.book import Book, PlannedCall
+from restate_node.sim.load import CallKind, Load
+from restate_node.sim.workloads.call_tracker import CallTracker, PlannedCall
 
 STEPS_MAX: Final = 5
 DEPTH_MAX: Final = 2
@@ -23,7 +23,7 @@ SAME_PROBABILITY: Final = 0.6
 class CallPlanner:
     """The random calls of one client. `name` makes its tokens and values unique."""
 
-    def __init__(self, load: Load, book: Book, rng: Random, name: str) -> None:
+    def __init__(self, load: Load, book: CallTracker, rng: Random, name: str) -> None:
         self._load = load
         self._book = book
         self._rng = rng
@@ -34,20 +34,20 @@ class CallPlanner:
         """The next call. None if there should be no call now."""
         kind = self._rng.choice(self._load.kinds)
         match kind:
-            case Kind.PROGRAM:
+            case CallKind.PROGRAM:
                 return PlannedCall("Program", "run", argument=json.dumps(self._program(0)))
-            case Kind.REGISTER:
+            case CallKind.REGISTER:
                 return self._register()
-            case Kind.COUNTER:
+            case CallKind.COUNTER:
                 waits = self._rng.random() < 0.7
                 return PlannedCall("Counter", "add", self._counter(), self._token(), waits=waits)
-            case Kind.WORKFLOW:
+            case CallKind.WORKFLOW:
                 return self._workflow()
-            case Kind.ONCE:
+            case CallKind.ONCE:
                 key = f"i{self._rng.randrange(self._load.keys_max * 3)}"
                 single = f"Program/draw {key}"
                 return PlannedCall("Program", "draw", single=single, idempotency_key=key)
-            case Kind.DELAYED:
+            case CallKind.DELAYED:
                 ms = self._rng.choice((0, 100, 800, 2500))
                 key = self._counter()
                 return PlannedCall("Counter", "add", key, self._token(), delay_ms=ms, waits=False)

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.sim.workloads import (
-    batching,
-    chain_watch,
-    failing,
+    batch_operations,
+    chain_observer,
+    failing_workflows,
+    invocation_control,
     limits,
     log_appends,
     log_reads,
     log_tails,
     log_trims,
-    meddling,
-    moving,
-    partition_watch,
+    migrations,
+    partition_observer,
     register_patches,
     registers,
     registration,
@@ -24,8 +24,8 @@ from restate_node.sim.workloads import (
 from restate_node.sim.workloads.workload import Client
 
 CLIENTS: Final[tuple[Client, ...]] = (
-    chain_watch.run,
-    partition_watch.run,
+    chain_observer.run,
+    partition_observer.run,
     log_appends.run,
     log_reads.run,
     log_tails.run,
@@ -36,11 +36,11 @@ CLIENTS: Final[tuple[Client, ...]] = (
 
 INVOKING: Final[tuple[Client, ...]] = (
     registration.run,
-    failing.run,
-    meddling.run,
+    failing_workflows.run,
+    invocation_control.run,
     limits.run,
     register_patches.run,
-    moving.run,
-    batching.run,
+    migrations.run,
+    batch_operations.run,
 )
 """Clients in runs with invocations."""

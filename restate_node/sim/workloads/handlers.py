@@ -20,18 +20,18 @@ from typing import Any, Final
 
 from restate_node.runtime.simulated.services import Service
 from restate_node.sim.history.invocations import (
-    ControlOrdered,
+    ControlRequested,
     HandlerReturned,
-    OutcomeSeen,
-    ReplayBroken,
-    StepSeen,
-    TimerRang,
+    OutcomeObserved,
+    ReplayDiverged,
+    StepObserved,
+    TimerFired,
     TimerSet,
 )
 from restate_node.sim.history.recorder import Recorder
-from restate_node.sim.workloads.attempt_ends import Cancelled, Hangs, Stumbles
-from restate_node.sim.workloads.book import Book
-from restate_node.sim.workloads.tiny_sdk import Conversation, Handler, served
+from restate_node.sim.workloads.attempt_errors import Cancelled, HungStepError, RetryableError
+from restate_node.sim.workloads.call_tracker import CallTracker
+from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
 from restate_node.types.execution.invocations import Outcome, Success
 from restate_node.wire.pb import service_protocol_pb2 as pb
 
@@ -65,7 +65,7 @@ class Handlers:
     def __init__(
         self,
         recorder: Recorder,
-        book: Book,
+        book: CallTracker,
         rng: Random,
         now_ms: Callable[[], int],
         skew_seconds: float,
@@ -101,10 +101,10 @@ class Handlers:
     def _noted(self, path: str, handler: Handler) -> Handler:
         """Record the start and the result of a handler."""
 
-        async def noted(ctx: Conversation) -> bytes:
+        async def noted(ctx: SdkContext) -> bytes:
             self._book.met(ctx.id, path)
             again = f"version {ctx.version}, seed {ctx.seed}, in {ctx.scope} {ctx.limit_key}"
-            self._recorder.add(StepSeen(self._recorder.now(), ctx.invocation, ALWAYS, again))
+            self._recorder.add(StepObserved(self._recorder.now(), ctx.invocation, ALWAYS, again))
             value = await handler(ctx)
             now = self._recorder.now()
             self._recorder.add(HandlerReturned(now, ctx.invocation, value.decode()))
@@ -115,7 +115,7 @@ class Handlers:
 
     # ------------------------------------------------------------ programs
 
-    async def _program(self, ctx: Conversation) -> bytes:
+    async def _program(self, ctx: SdkContext) -> bytes:
         """Returns the values of its steps as a JSON list."""
         try:
             return await self._steps(ctx)
@@ -124,7 +124,7 @@ class Handlers:
             self._stumble()
             raise
 
-    async def _steps(self, ctx: Conversation) -> bytes:
+    async def _steps(self, ctx: SdkContext) -> bytes:
         values: list[str] = []
         for number, step in enumerate(json.loads(ctx.argument)):
             self._stumble()
@@ -134,11 +134,11 @@ class Handlers:
             if name in self._late_stops:
                 expected = ""
             now = self._recorder.now()
-            self._recorder.add(StepSeen(now, ctx.invocation, number, value, expected))
+            self._recorder.add(StepObserved(now, ctx.invocation, number, value, expected))
             values.append(value)
         return json.dumps(values).encode()
 
-    async def _step(self, ctx: Conversation, name: str, step: list[Any]) -> bytes:
+    async def _step(self, ctx: SdkContext, name: str, step: list[Any]) -> bytes:
         match step:
             case ["draw"]:
                 return await ctx.run(self._draw)
@@ -173,7 +173,7 @@ class Handlers:
             case _:
                 raise ValueError(f"unknown step: {step}")
 
-    async def _attach_to_child(self, ctx: Conversation, name: str, steps: list[Any]) -> bytes:
+    async def _attach_to_child(self, ctx: SdkContext, name: str, steps: list[Any]) -> bytes:
         """Ask for the child's output, wait for it, and ask again: by its id and by its idempotency
         key. With version 7 the child may be in a scope.
         """
@@ -194,7 +194,7 @@ class Handlers:
         self._observed(ctx, child, await ctx.output(child))
         return value
 
-    async def _stop_child(self, ctx: Conversation, name: str, ms: int) -> bytes:
+    async def _stop_child(self, ctx: SdkContext, name: str, ms: int) -> bytes:
         """Cancel a child that sleeps for long. It is suspended after a while, and must still
         receive the signal.
         """
@@ -209,23 +209,23 @@ class Handlers:
         ended = self._observed(ctx, child, await ctx.attach(message))
         return STOPPED.encode() if ended.startswith(b"409 ") else ended
 
-    def _cancels(self, ctx: Conversation, other: str) -> None:
+    def _cancels(self, ctx: SdkContext, other: str) -> None:
         now, order = self._recorder.now(), self._recorder.next_number()
-        self._recorder.add(ControlOrdered(now, ctx.invocation, order, other, "CANCEL"))
+        self._recorder.add(ControlRequested(now, ctx.invocation, order, other, "CANCEL"))
         ctx.cancel(other)
 
-    def _observed(self, ctx: Conversation, other: str, outcome: Outcome | None) -> bytes:
+    def _observed(self, ctx: SdkContext, other: str, outcome: Outcome | None) -> bytes:
         """Record the outcome of another invocation."""
         text = "nothing" if outcome is None else outcome_text(outcome)
-        self._recorder.add(OutcomeSeen(self._recorder.now(), ctx.invocation, other, text))
+        self._recorder.add(OutcomeObserved(self._recorder.now(), ctx.invocation, other, text))
         return text.encode()
 
-    async def _sleep(self, ctx: Conversation, name: str, ms: int) -> bytes:
+    async def _sleep(self, ctx: SdkContext, name: str, ms: int) -> bytes:
         due_ms = await ctx.sleep(self._now_ms() + ms)
         self._rang(name, due_ms)
         return b"slept"
 
-    async def _send_later(self, ctx: Conversation, name: str, key: str, ms: int) -> bytes:
+    async def _send_later(self, ctx: SdkContext, name: str, key: str, ms: int) -> bytes:
         """A separate step determines the time, so that every attempt uses the same."""
         due_ms = int(await ctx.run(lambda: str(self._now_ms() + ms).encode()))
         now = self._recorder.now()
@@ -234,25 +234,25 @@ class Handlers:
         ctx.send("Counter", "add", key, token.encode(), due_ms)
         return b"sent"
 
-    async def _wait_for_signal(self, ctx: Conversation, name: str) -> bytes:
+    async def _wait_for_signal(self, ctx: SdkContext, name: str) -> bytes:
         awakeable, signal = ctx.awakeable()
         ctx.send("Resolver", "resolve", "", f"{awakeable} {name}".encode())
         return _value(await ctx.result(signal))
 
-    async def _resolve(self, ctx: Conversation) -> bytes:
+    async def _resolve(self, ctx: SdkContext) -> bytes:
         awakeable, _, value = ctx.argument.decode().partition(" ")
         self._stumble()
         ctx.resolve(awakeable, value.encode())
         return b""
 
-    async def _signal(self, ctx: Conversation) -> bytes:
+    async def _signal(self, ctx: SdkContext) -> bytes:
         """Send a signal whose value is its name."""
         invocation, _, name = ctx.argument.decode().partition(" ")
         self._stumble()
         ctx.send_signal(invocation, name, name.encode())
         return b""
 
-    async def _draw_once(self, ctx: Conversation) -> bytes:
+    async def _draw_once(self, ctx: SdkContext) -> bytes:
         self._stumble()
         number = await ctx.run(self._draw)
         self._stumble()
@@ -260,7 +260,7 @@ class Handlers:
 
     # ------------------------------------------------------------ objects
 
-    async def _add(self, ctx: Conversation) -> bytes:
+    async def _add(self, ctx: SdkContext) -> bytes:
         """Returns the number of tokens. A step between the read and the write gives other calls
         time.
         """
@@ -283,20 +283,20 @@ class Handlers:
         ctx.set("tokens", b" ".join(tokens))
         return str(len(tokens)).encode()
 
-    async def _tokens(self, ctx: Conversation) -> bytes:
+    async def _tokens(self, ctx: SdkContext) -> bytes:
         return await ctx.get("tokens") or b""
 
-    async def _set(self, ctx: Conversation) -> bytes:
+    async def _set(self, ctx: SdkContext) -> bytes:
         ctx.set("last", ctx.argument)
         await ctx.run(self._draw)
         self._stumble()
         ctx.set("value", ctx.argument)
         return b""
 
-    async def _get(self, ctx: Conversation) -> bytes:
+    async def _get(self, ctx: SdkContext) -> bytes:
         return await ctx.get("value") or b""
 
-    async def _swap(self, ctx: Conversation) -> bytes:
+    async def _swap(self, ctx: SdkContext) -> bytes:
         """`expected>new`. During its sleep it may be suspended while it holds the key."""
         expected, _, new = ctx.argument.decode().partition(">")
         found = (await ctx.get("value") or b"").decode()
@@ -309,14 +309,14 @@ class Handlers:
 
     # ------------------------------------------------------------ a workflow
 
-    async def _sign_up(self, ctx: Conversation) -> bytes:
+    async def _sign_up(self, ctx: SdkContext) -> bytes:
         number = await ctx.run(self._draw)
         self._stumble()
         confirmed = _value(await ctx.promise("confirmed"))
         ctx.set("number", number)
         return number + b" " + confirmed
 
-    async def _confirm(self, ctx: Conversation) -> bytes:
+    async def _confirm(self, ctx: SdkContext) -> bytes:
         failure = await ctx.complete_promise("confirmed", ctx.argument)
         return b"confirmed" if failure is None else b"again"
 
@@ -325,24 +325,24 @@ class Handlers:
     def _draw(self) -> bytes:
         """Return a unique number. Now and then the step hangs."""
         if self._rng.random() < HANG_PROBABILITY:
-            raise Hangs
+            raise HungStepError
         return f"#{self._recorder.next_number()}".encode()
 
     def _stumble(self) -> None:
         if self._rng.random() < STUMBLE_PROBABILITY:
             pauses = self._may_pause and self._rng.random() < PAUSING_PROBABILITY
-            raise Stumbles("stumbled", pauses=pauses)
+            raise RetryableError("stumbled", pauses=pauses)
 
     def _rang(self, timer: str, due_ms: int) -> None:
         now = self._recorder.now()
-        self._recorder.add(TimerRang(now, timer, self._seconds(due_ms), self._skew_seconds))
+        self._recorder.add(TimerFired(now, timer, self._seconds(due_ms), self._skew_seconds))
 
     def _seconds(self, unix_ms: int) -> float:
         """A Unix time in seconds of the run."""
         return self._recorder.now() + (unix_ms - self._now_ms()) / 1000
 
     def _broken(self, invocation: str, text: str) -> None:
-        self._recorder.add(ReplayBroken(self._recorder.now(), invocation, text))
+        self._recorder.add(ReplayDiverged(self._recorder.now(), invocation, text))
 
 
 def outcome_text(outcome: Outcome) -> str:

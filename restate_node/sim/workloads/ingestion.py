@@ -18,8 +18,8 @@ from restate_node.protocol.partition.commands import ingest
 from restate_node.roles.worker.leader import ingestion
 from restate_node.runtime.simulated.patching import replaced
 from restate_node.sim.history.ingestion import OffsetsCommitted
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.wire.ingestion import HEAD_BYTES, PATH, frame
 from restate_node.wire.pb import ingestion_pb2 as pb
 
@@ -48,7 +48,7 @@ class Topic:
     committed_count: int = 0
 
 
-async def produce(shared: Topic, life: NodeLife, stage: Stage) -> None:
+async def produce(shared: Topic, life: NodeIncarnation, stage: WorkloadContext) -> None:
     """The client of one node: one stream after the other."""
     ingress = ingress_api(life.node)
     while stage.writing:
@@ -65,13 +65,13 @@ async def produce(shared: Topic, life: NodeLife, stage: Stage) -> None:
 class _ProducerCall:
     """The producer's side of one stream, in messages of ASGI."""
 
-    def __init__(self, topic: Topic, life: NodeLife) -> None:
+    def __init__(self, topic: Topic, life: NodeIncarnation) -> None:
         self._topic = topic
         self._rng = life.rng
         self._recorder = life.recorder
         self.input: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
 
-    async def send(self, stage: Stage) -> None:
+    async def send(self, stage: WorkloadContext) -> None:
         """Send a few batches, which fit into the first window. Then half-close or disconnect."""
         rng = self._rng
         self._write(_start(self._topic))

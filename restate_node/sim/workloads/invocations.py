@@ -15,16 +15,16 @@ from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.roles.http_ingress.submission import CallRequest, InvocationClient
 from restate_node.sim.history.invocations import (
     InvocationAcknowledged,
-    InvocationAnswered,
     InvocationCalled,
+    InvocationReturned,
     InvocationUnknown,
     TimerSet,
 )
-from restate_node.sim.workloads.book import OpenCall, PlannedCall
 from restate_node.sim.workloads.call_planner import CallPlanner
+from restate_node.sim.workloads.call_tracker import PendingCall, PlannedCall
 from restate_node.sim.workloads.handlers import DUE, outcome_text
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.execution.invocations import Outcome, Success, id_text
 from restate_node.types.messages.invocations import AttachStatus
 
@@ -41,7 +41,7 @@ IN_PIECES_EVERY: Final = 4
 
 
 @dataclass
-class _Rest:
+class _RemainingPieces:
     """The pieces that follow the first one."""
 
     pieces: list[bytes]
@@ -58,7 +58,7 @@ def _cut(argument: bytes) -> list[bytes]:
 class Caller:
     """The client of one node process."""
 
-    def __init__(self, life: NodeLife, stage: Stage) -> None:
+    def __init__(self, life: NodeIncarnation, stage: WorkloadContext) -> None:
         assert stage.load is not None, "a caller needs a load"
         node = life.node
         self._life = life
@@ -100,7 +100,7 @@ class Caller:
     def _has_room(self) -> bool:
         return len(self._under_way) - self._wondering < self._load.under_way_max
 
-    def _follow(self, call: OpenCall) -> None:
+    def _follow(self, call: PendingCall) -> None:
         call.owner = self._life.incarnation
         self._spawn(self._to_its_end(call))
 
@@ -109,7 +109,7 @@ class Caller:
         self._under_way[task] = None
         task.add_done_callback(lambda done: self._under_way.pop(done, None))
 
-    def _call(self, planned: PlannedCall) -> OpenCall:
+    def _call(self, planned: PlannedCall) -> PendingCall:
         handler = self._life.node.cache.schema.value.handler(planned.service, planned.handler)
         assert handler is not None, f"{planned.service}/{planned.handler} is registered"
         request = CallRequest(
@@ -126,7 +126,7 @@ class Caller:
             argument = f"{DUE}/{invocation.start_at_ms}/{planned.argument}".encode()
             invocation = msgspec.structs.replace(invocation, argument=argument)
         number, me = self._life.recorder.next_number(), self._life.incarnation
-        call = OpenCall(number, invocation, planned.waits, me, is_single=bool(planned.single))
+        call = PendingCall(number, invocation, planned.waits, me, is_single=bool(planned.single))
         self._book.open[call.number] = call
         what = (
             f"{planned.service}/{planned.handler}",
@@ -139,7 +139,7 @@ class Caller:
 
     # ------------------------------------------------------------ one call
 
-    async def _to_its_end(self, call: OpenCall) -> None:
+    async def _to_its_end(self, call: PendingCall) -> None:
         """Handle a call until it is answered, or until this client stops waiting."""
         try:
             if not call.is_acknowledged:
@@ -150,18 +150,18 @@ class Caller:
             pass
         call.owner = None
 
-    async def _submit(self, call: OpenCall) -> None:
+    async def _submit(self, call: PendingCall) -> None:
         invocation = call.invocation
         if call.number % IN_PIECES_EVERY == 0 and invocation.argument:
             first, *rest = _cut(invocation.argument)
             beginning = msgspec.structs.replace(invocation, argument=first)
-            invocation = await self._client.send_argument(beginning, _Rest(rest))
+            invocation = await self._client.send_argument(beginning, _RemainingPieces(rest))
         submitted = await self._client.submit(invocation, wait=call.waits)
         self._acknowledged(call)
         if submitted.outcome is not None:
             self._answered(call, submitted.outcome)
 
-    async def _attach(self, call: OpenCall) -> None:
+    async def _attach(self, call: PendingCall) -> None:
         attached = await self._client.attach(call.invocation.id, wait=True)
         if attached.status is AttachStatus.ENDED and attached.outcome is not None:
             self._answered(call, attached.outcome)
@@ -172,7 +172,7 @@ class Caller:
             self._life.record(InvocationUnknown, call.number)
             del self._book.open[call.number]
 
-    async def _inspect(self, call: OpenCall) -> None:
+    async def _inspect(self, call: PendingCall) -> None:
         """Check that the call is known. Another client may get its outcome meanwhile."""
         self._wondering += 1
         try:
@@ -186,7 +186,7 @@ class Caller:
 
     # ------------------------------------------------------------ answers
 
-    def _acknowledged(self, call: OpenCall) -> None:
+    def _acknowledged(self, call: PendingCall) -> None:
         recorder = self._life.recorder
         call.is_acknowledged, call.acknowledged_at = True, recorder.now()
         recorder.add(InvocationAcknowledged(recorder.now(), self._life.name, call.number))
@@ -196,16 +196,16 @@ class Caller:
             due = recorder.now() + (due_ms - self._life.node.clock.unix_ms()) / 1000
             recorder.add(TimerSet(recorder.now(), name, due))
 
-    def _answered(self, call: OpenCall, outcome: Outcome) -> None:
+    def _answered(self, call: PendingCall, outcome: Outcome) -> None:
         text = outcome_text(outcome)
-        self._life.record(InvocationAnswered, call.number, text, not isinstance(outcome, Success))
+        self._life.record(InvocationReturned, call.number, text, not isinstance(outcome, Success))
         self._book.answered(call)
         target = call.invocation.target
         if (target.service, target.handler) == ("Register", "get"):
             self._book.values[target.key] = text
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     """Handle calls until the node ends. Open calls are completed even when no new ones start."""
     if stage.load is None:
         return

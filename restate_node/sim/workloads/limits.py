@@ -11,9 +11,9 @@ from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.rule_book import DeleteRule, LimitsUpdate, PutRule
 from restate_node.roles.admin.flow_control import FlowControl
-from restate_node.sim.workloads.book import Book, PlannedCall
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.call_tracker import CallTracker, PlannedCall
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.execution.rules import Rate
 
 SCOPES: Final = ("s", "s", "s", "t")
@@ -25,7 +25,7 @@ CHANGE_PROBABILITY: Final = 0.1
 PAUSE_SECONDS: Final = 0.4
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     node, load = life.node, stage.load
     assert load is not None, "the run has invocations"
     if load.limits_seed is None:
@@ -41,7 +41,7 @@ async def run(life: NodeLife, stage: Stage) -> None:
         await pause(rng, PAUSE_SECONDS)
 
 
-def _has_room(book: Book) -> bool:
+def _has_room(book: CallTracker) -> bool:
     scoped = sum(call.invocation.target.scope is not None for call in book.open.values())
     return not book.planned_calls and scoped < OPEN_CALLS_MAX
 

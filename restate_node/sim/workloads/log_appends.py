@@ -10,11 +10,11 @@ from typing import Final
 
 from restate_node.bifrost.appender import Appender, OpenSegment
 from restate_node.bifrost.errors import AppendFailed
-from restate_node.sim.history.events import Acknowledged, AppendDropped, Appending
+from restate_node.sim.history.events import AppendAcknowledged, AppendDropped, AppendStarted
 from restate_node.sim.workloads.recording_loglet import recorded
 from restate_node.sim.workloads.sealing import seal_soon
-from restate_node.sim.workloads.workload import LOG, Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import LOG, WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import SegmentIndex
 from restate_node.types.log.offsets import Lsn
@@ -33,13 +33,13 @@ BACKOFF: Final = Backoff(0.01, 1.0)
 class LogWriter:
     """The log writer of one node process."""
 
-    def __init__(self, life: NodeLife) -> None:
+    def __init__(self, life: NodeIncarnation) -> None:
         self._life = life
         self._appender = Appender(LOG, self._reopen, life.rng, BACKOFF)
         self._under_way = 0
         self._written = 0
 
-    async def run(self, stage: Stage) -> None:
+    async def run(self, stage: WorkloadContext) -> None:
         running = asyncio.ensure_future(self._appender.run())
         while stage.writing:
             if self._life.rng.random() < SEAL_PROBABILITY:
@@ -68,7 +68,7 @@ class LogWriter:
         self._written += count
         self._under_way += 1
         for payload in payloads:
-            self._life.record(Appending, LOG, payload)
+            self._life.record(AppendStarted, LOG, payload)
         self._appender.submit(pack(payloads), lambda result: self._ended(payloads, result))
 
     def _ended(self, payloads: list[bytes], result: Lsn | AppendFailed) -> None:
@@ -77,8 +77,8 @@ class LogWriter:
             if isinstance(result, AppendFailed):
                 self._life.record(AppendDropped, LOG, payload, str(result))
             else:
-                self._life.record(Acknowledged, LOG, result + index, payload)
+                self._life.record(AppendAcknowledged, LOG, result + index, payload)
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     await LogWriter(life).run(stage)

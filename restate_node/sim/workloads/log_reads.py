@@ -10,8 +10,8 @@ from typing import Final
 from restate_node.bifrost.errors import LogError
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.sim.history.events import ReadEnded, ReadStarted, RecordRead, TrimGapRead
-from restate_node.sim.workloads.workload import LOG, Stage
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import LOG, WorkloadContext
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.log.offsets import OLDEST_LSN, Lsn
 from restate_node.types.log.records import iterate
 
@@ -23,7 +23,7 @@ RETRY_SECONDS: Final = 0.2
 class ReadingClient:
     """One reader, starting at LSN 1."""
 
-    def __init__(self, life: NodeLife) -> None:
+    def __init__(self, life: NodeIncarnation) -> None:
         self._life = life
         self._reader = life.bifrost.reader(LOG, OLDEST_LSN)
         self._number = life.recorder.next_number()
@@ -55,12 +55,12 @@ class ReadingClient:
         self._life.record(ReadEnded, self._number, LOG, tail, True)
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     client = ReadingClient(life)
     while stage.writing:
         await client.step()
 
 
-async def read_all(life: NodeLife) -> None:
+async def read_all(life: NodeIncarnation) -> None:
     """Run the last reader of a node."""
     await ReadingClient(life).read_to_tail()

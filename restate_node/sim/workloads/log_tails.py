@@ -7,14 +7,14 @@ from typing import Final
 
 from restate_node.bifrost.errors import LogError
 from restate_node.sim.history.events import TailFound
-from restate_node.sim.workloads.workload import LOG, Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import LOG, WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.log.offsets import TailState
 
 PAUSE_SECONDS: Final = 0.4
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)
         logs = sorted(life.node.cache.logs.value.chains)

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.bifrost.errors import LogError
-from restate_node.sim.workloads.workload import LOG, Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import LOG, WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.log.offsets import Lsn
 
 PAUSE_SECONDS: Final = 6.0
 LSN_WORTH_IT: Final = 100
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)
         try:

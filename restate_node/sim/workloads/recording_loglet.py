@@ -11,14 +11,14 @@ from typing import Any, cast
 from restate_node.bifrost.appender import OpenSegment
 from restate_node.bifrost.loglet import AppendResult, Loglet, OnAppended
 from restate_node.sim.history.events import SegmentAcknowledged
-from restate_node.sim.world import NodeLife
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.ids import LogId
 from restate_node.types.log.offsets import to_lsn
 from restate_node.types.log.records import RecordBatch
 from restate_node.types.messages.log import AppendStatus
 
 
-def recorded(life: NodeLife, log: LogId, segment: OpenSegment) -> OpenSegment:
+def recorded(life: NodeIncarnation, log: LogId, segment: OpenSegment) -> OpenSegment:
     """The same segment with a loglet that records acknowledgements."""
     loglet = cast(Loglet, RecordingLoglet(life, log, segment))
     return OpenSegment(segment.index, segment.base, loglet)
@@ -28,7 +28,7 @@ def recorded(life: NodeLife, log: LogId, segment: OpenSegment) -> OpenSegment:
 class RecordingLoglet:
     """Implements `bifrost.loglet.Loglet` by forwarding to the loglet of the segment."""
 
-    life: NodeLife
+    life: NodeIncarnation
     log: LogId
     segment: OpenSegment
 

@@ -7,9 +7,9 @@ from typing import Final
 from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
 from restate_node.roles.admin.state_patch import StatePatcher
 from restate_node.sim.history.invocations import RegisterPatched
-from restate_node.sim.load import Kind
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.load import CallKind
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 
 REGISTER: Final = "Register"
 PATCHES_MAX: Final = 6
@@ -19,9 +19,9 @@ check longer.
 PAUSE_SECONDS: Final = 0.8
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     load, node = stage.load, life.node
-    if load is None or Kind.REGISTER not in load.kinds:
+    if load is None or CallKind.REGISTER not in load.kinds:
         return
     patcher = StatePatcher(node.cache, node.parts.membership, node.fabric)
     while stage.writing:

@@ -16,10 +16,10 @@ from restate_node.cluster.metadata_errors import (
     MetadataUnavailable,
     PreconditionNotMet,
 )
-from restate_node.sim.history.events import RegisterCalled, RegisterUsed
+from restate_node.sim.history.events import RegisterCalled, RegisterReturned
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request, Value
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.cluster.metadata_kv import DoesNotExist, MatchesVersion, VersionedValue
 from restate_node.types.ids import Version
 
@@ -33,24 +33,24 @@ VERSION_STRIDE: Final = 1 << 20
 class Call:
     """One operation in progress. It stays open if the client dies or gives up."""
 
-    life: NodeLife
+    life: NodeIncarnation
     number: int
     operation: Operation
 
     def returned(self, result: Value) -> None:
         """Record the result that the client received."""
         done = replace(self.operation, returned_at=self.life.recorder.now(), result=result)
-        self.life.record(RegisterUsed, self.number, done)
+        self.life.record(RegisterReturned, self.number, done)
 
     def had_no_effect(self) -> None:
         """Record that the operation certainly had no effect."""
-        self.life.record(RegisterUsed, self.number, None)
+        self.life.record(RegisterReturned, self.number, None)
 
 
 class RegisterClient:
     """The client of all registers in one node process."""
 
-    def __init__(self, life: NodeLife) -> None:
+    def __init__(self, life: NodeIncarnation) -> None:
         self._life = life
         self._attempts = count(life.rng.randrange(VERSION_STRIDE // 2))
         self._seen: dict[str, int | None] = {}
@@ -105,7 +105,7 @@ class RegisterClient:
         return generation * VERSION_STRIDE + next(self._attempts) % VERSION_STRIDE
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     client = RegisterClient(life)
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)

@@ -11,8 +11,8 @@ from typing import Final
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.sim.history.invocations import JOURNAL_KEPT_SECONDS
 from restate_node.sim.load import Load
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.execution.hook_names import ON_FAILURE
 from restate_node.types.execution.schema import (
@@ -36,12 +36,12 @@ OBJECTS: Final = "http://objects:9080"
 PROGRAMS: Final = "http://programs:9080"
 ADDRESSES: Final = (OBJECTS, PROGRAMS)
 RELEASES: Final = {id_text(IdKind.DEPLOYMENT, n): f"http://release-{n}:9080" for n in (1, 2, 3)}
-"""The versions of the service in `moving`."""
+"""The versions of the service in `migrations`."""
 RETRY_SECONDS: Final = 0.5
 ORDERS, ORDERS_DEPLOYMENT = "http://orders:9080", "dp_orders"
-"""The services in `failing`."""
+"""The services in `failing_workflows`."""
 TRIPS: Final = "http://trips:9080"
-"""The service in `batching`."""
+"""The service in `batch_operations`."""
 STORIES: Final = "http://stories:9080"
 """The service in `streaming`."""
 STORIES_KEPT_MS: Final = 4_000
@@ -136,7 +136,7 @@ def _service(name: str, kinds: dict[str, TargetKind], overrides: Overrides) -> S
     return Service(name=name, type=kind, handlers=handlers, overrides=overrides)
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     """Try until this or another client has registered the services."""
     load = stage.load
     assert load is not None, "registration needs a load"

@@ -14,8 +14,8 @@ from restate_node.node.schedules import schedule_control
 from restate_node.roles.admin.schedules import ScheduleControl, ScheduleError
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.schedules import ScheduleConfirmed
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.execution.schedule_models import NewSchedule
 from restate_node.types.execution.schedules import CatchUp, Overlap, utc_of
 
@@ -41,7 +41,7 @@ class ScheduleLoad:
         self._schedules = [self._choose(*policy) for policy in POLICIES]
         self._confirmed: set[str] = set()
 
-    async def run(self, life: NodeLife, stage: Stage) -> None:
+    async def run(self, life: NodeIncarnation, stage: WorkloadContext) -> None:
         """The client of one node."""
         control = schedule_control(life.node, self._rng)
         while stage.writing:

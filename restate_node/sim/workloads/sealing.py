@@ -12,13 +12,13 @@ from typing import Final
 
 from restate_node.bifrost.errors import CannotReconfigure, LogError
 from restate_node.bifrost.log import ANY_SEGMENT
-from restate_node.sim.world import NodeLife
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.ids import LogId
 
 DELAY_SECONDS_MAX: Final = 0.006
 
 
-async def seal_soon(life: NodeLife, log: LogId) -> None:
+async def seal_soon(life: NodeIncarnation, log: LogId) -> None:
     """Seal the open segment and begin the next one. Does not retry."""
     await asyncio.sleep(life.rng.uniform(0, DELAY_SECONDS_MAX))
     chain = life.node.cache.logs.value.chain(log)

@@ -13,8 +13,8 @@ from typing import Final
 from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown, PartitionClient
 from restate_node.sim.history.events import PatchAcknowledged
 from restate_node.sim.workloads.sealing import seal_soon
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import PatchState, Proposed
@@ -34,7 +34,7 @@ BURST_SECONDS: Final = 0.008
 class StateWriter:
     """The state writer of one node process. It remembers the leaders of the partitions."""
 
-    def __init__(self, life: NodeLife) -> None:
+    def __init__(self, life: NodeIncarnation) -> None:
         self._life = life
         self._leaders: dict[PartitionId, PlainNodeId] = {}
         self._written = 0
@@ -79,7 +79,7 @@ class StateWriter:
 
 
 async def write_to(
-    life: NodeLife, calls: PartitionClient, partition: Partition, filling: bytes = b""
+    life: NodeIncarnation, calls: PartitionClient, partition: Partition, filling: bytes = b""
 ) -> bool:
     """Write a key of this partition, wherever its leader is. Returns whether that was confirmed."""
     table = life.node.cache.partition_table.value
@@ -94,7 +94,7 @@ async def write_to(
     return True
 
 
-async def run(life: NodeLife, stage: Stage) -> None:
+async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     writer = StateWriter(life)
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)

@@ -26,13 +26,13 @@ from restate_node.roles.http_ingress.submission import CallRequest, InvocationCl
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.services import ServiceCall
-from restate_node.sim.history.invocations import HandlerReturned, ReplayBroken
+from restate_node.sim.history.invocations import HandlerReturned, ReplayDiverged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.streams import StreamRead
-from restate_node.sim.workloads.attempt_ends import Stumbles
-from restate_node.sim.workloads.tiny_sdk import Conversation, served
-from restate_node.sim.workloads.workload import Stage, pause
-from restate_node.sim.world import NodeLife, World
+from restate_node.sim.workloads.attempt_errors import RetryableError
+from restate_node.sim.workloads.fake_sdk import SdkContext, served
+from restate_node.sim.workloads.workload import WorkloadContext, pause
+from restate_node.sim.world import NodeIncarnation, World
 from restate_node.types.execution.invocations import (
     RawInvocationId,
     Success,
@@ -67,7 +67,7 @@ class _Reader:
     at: Incarnation | None = None
 
 
-class Stories:
+class StreamWorkload:
     """The service, which runs outside of the nodes, and the readers of a run."""
 
     def __init__(
@@ -90,7 +90,7 @@ class Stories:
         address = dict(call.head.headers)[STREAM_HEADER]
         await served({"Story/tell": partial(self._tell, address)}, self._broken)(call)
 
-    async def _tell(self, address: str, ctx: Conversation) -> bytes:
+    async def _tell(self, address: str, ctx: SdkContext) -> bytes:
         output: list[tuple[str, str]] = []
         for parts in STAGES:
             texts = await self._side_by_side(address, ctx, parts, len(output))
@@ -102,7 +102,7 @@ class Stories:
         return result.encode()
 
     async def _side_by_side(
-        self, address: str, ctx: Conversation, parts: str, first: int
+        self, address: str, ctx: SdkContext, parts: str, first: int
     ) -> list[str]:
         """The texts of the steps with the numbers from `first` on."""
         steps = [CompletionId(ctx.next_completion()) for _ in parts]
@@ -130,11 +130,11 @@ class Stories:
         for sequence, chunks in enumerate([*batches, []] if batches else []):
             write = {"part": part, "writer": writer, "sequence": sequence, "chunks": chunks}
             if not await self._post(address, write | step | {"end": not chunks}):
-                raise Stumbles("the write has failed")
+                raise RetryableError("the write has failed")
             await pause(self._rng, WORD_SECONDS)
             if self._rng.random() < STUMBLE_PROBABILITY:
                 self._stale.append(asyncio.ensure_future(self._write_late(address, part, step)))
-                raise Stumbles("stumbled")
+                raise RetryableError("stumbled")
         return "".join(chunk for chunks in batches for chunk in chunks).encode()
 
     async def _write_late(self, address: str, part: str, step: Mapping[str, int]) -> bool:
@@ -155,11 +155,11 @@ class Stories:
         return False
 
     def _broken(self, invocation: str, text: str) -> None:
-        self._recorder.add(ReplayBroken(self._recorder.now(), invocation, text))
+        self._recorder.add(ReplayDiverged(self._recorder.now(), invocation, text))
 
     # ------------------------------------------------------------ readers
 
-    async def run(self, life: NodeLife, stage: Stage) -> None:
+    async def run(self, life: NodeIncarnation, stage: WorkloadContext) -> None:
         """Ask for stories, and serve the readers that have no node."""
         node = life.node
         client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
@@ -174,7 +174,7 @@ class Stories:
                         reader.at = life.incarnation
                         tasks.create_task(self._read(life, number, reader))
 
-    async def _ask(self, life: NodeLife, client: InvocationClient) -> None:
+    async def _ask(self, life: NodeIncarnation, client: InvocationClient) -> None:
         """One reader comes at once, and another one during the story or after it."""
         if (handler := life.node.cache.schema.value.handler("Story", "tell")) is None:
             return
@@ -185,7 +185,7 @@ class Stories:
                 self._readers[self._recorder.next_number()] = _Reader(call.id)
                 await pause(life.rng, 1.0)
 
-    async def _read(self, life: NodeLife, number: int, reader: _Reader) -> None:
+    async def _read(self, life: NodeIncarnation, number: int, reader: _Reader) -> None:
         try:
             await _read_a_while(life, reader)
         except StreamUnavailable as missing:
@@ -207,7 +207,7 @@ class Stories:
                 life.record(StreamRead, invocation, seen, output)
 
 
-async def _write_at(life: NodeLife, address: str, write: Mapping[str, object]) -> bool:
+async def _write_at(life: NodeIncarnation, address: str, write: Mapping[str, object]) -> bool:
     *_, invocation, secret = address.split("/")
     body = json.dumps(write).encode()
     try:
@@ -217,7 +217,7 @@ async def _write_at(life: NodeLife, address: str, write: Mapping[str, object]) -
     return True
 
 
-async def _read_a_while(life: NodeLife, reader: _Reader) -> None:
+async def _read_a_while(life: NodeIncarnation, reader: _Reader) -> None:
     last_id, parser = reader.events[-1].id if reader.events else "", EventParser()
     reading = StreamCursor(reader.invocation, life.node.cache.fingerprint, last_id)
     while not reading.has_ended:

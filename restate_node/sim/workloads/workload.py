@@ -13,8 +13,8 @@ from random import Random
 from typing import Any, Final
 
 from restate_node.sim.load import Load
-from restate_node.sim.workloads.book import Book
-from restate_node.sim.world import NodeLife
+from restate_node.sim.workloads.call_tracker import CallTracker
+from restate_node.sim.world import NodeIncarnation
 from restate_node.types.execution.batches import BatchAction
 from restate_node.types.ids import LogId
 
@@ -23,17 +23,17 @@ LOG: Final = LogId(900)
 
 
 @dataclass(slots=True)
-class Stage:
+class WorkloadContext:
     """The phase of the run. The runner changes it, and the clients read it."""
 
     writing: bool = True
     load: Load | None = None
-    book: Book = field(default_factory=Book)
+    book: CallTracker = field(default_factory=CallTracker)
     trips: list[tuple[str, BatchAction]] = field(default_factory=list[tuple[str, BatchAction]])
-    """The chains of calls in `batching`, each with the action for it."""
+    """The chains of calls in `batch_operations`, each with the action for it."""
 
 
-Client = Callable[[NodeLife, Stage], Coroutine[Any, Any, None]]
+Client = Callable[[NodeIncarnation, WorkloadContext], Coroutine[Any, Any, None]]
 """One kind of client. Each process of each node gets one."""
 
 

@@ -16,7 +16,7 @@ from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.client import connection
 from restate_node.ctl.client.address import parse_address, parse_addresses
-from restate_node.ctl.client.connection import NOT_PROVISIONED, CallsFailed, Cluster
+from restate_node.ctl.client.connection import NOT_PROVISIONED, CallsFailed, ClusterClient
 from restate_node.ctl.client.node_client import NOT_A_NODE, Timeouts
 from restate_node.ctl.errors import CallFailed, CtlError, NotProvisioned
 from restate_node.types.ids import PlainNodeId
@@ -37,9 +37,11 @@ def dead_address() -> str:
     return f"http://127.0.0.1:{free_ports(1)[0]}/"
 
 
-def cluster(*addresses: str, single: bool = False, timeouts: Timeouts = QUICK) -> Cluster:
+def cluster(*addresses: str, single: bool = False, timeouts: Timeouts = QUICK) -> ClusterClient:
     """A cluster with a fixed order of choices."""
-    return Cluster(parse_addresses(list(addresses)), timeouts, single=single, rng=random.Random(0))
+    return ClusterClient(
+        parse_addresses(list(addresses)), timeouts, single=single, rng=random.Random(0)
+    )
 
 
 @asynccontextmanager

@@ -13,7 +13,7 @@ from google.protobuf.empty_pb2 import Empty
 from restate_node.ctl.client.address import parse_address
 from restate_node.ctl.client.node_client import DEFAULT_TIMEOUTS, NodeClient
 from restate_node.ctl.errors import CtlError, UsageError
-from restate_node.ctl.settings import Credentials, GivenOptions, Settings
+from restate_node.ctl.settings import Credentials, RawOptions, Settings
 from restate_node.wire.pb.methods import NodeCtlSvc
 from restate_node.wire.pb.node_ctl_svc_pb2 import IdentResponse
 from tests.runtime.authority import Authority
@@ -109,8 +109,8 @@ async def test_files_from_windows(port: int, tmp_path: Path) -> None:
 def test_options_become_files() -> None:
     """Goal: options win over the variable. How: both, and half of a pair."""
     environment = {"RESTATECTL_TLS_CA": "env.pem"}
-    assert Settings.of(GivenOptions(), environment).tls == Credentials("env.pem")
-    given = GivenOptions(tls_ca="a", tls_cert="b", tls_key="c")
+    assert Settings.of(RawOptions(), environment).tls == Credentials("env.pem")
+    given = RawOptions(tls_ca="a", tls_cert="b", tls_key="c")
     assert Settings.of(given, environment).tls == Credentials("a", "b", "c")
     with pytest.raises(UsageError, match="--tls-key"):
-        Settings.of(GivenOptions(tls_cert="b"), environment)
+        Settings.of(RawOptions(tls_cert="b"), environment)

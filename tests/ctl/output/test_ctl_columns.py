@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restate_node.ctl.output.columns import Column, Columns, Moment, via
+from restate_node.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.ctl.output.render import Table
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
 from restate_node.wire.pb.operator_pb2 import RetainedSnapshot
@@ -11,7 +11,7 @@ SNAPSHOTS = Columns[RetainedSnapshot](
     Column("SNAPSHOT", "id", "snapshot_id"),
     Column("LOG", "log", "log_id", "L{}"),
     Column("", "name", via("node_name", str.upper)),
-    Column("CREATED", "created_at", via("created_at_ms", Moment)),
+    Column("CREATED", "created_at", via("created_at_ms", Instant)),
     Column("FILES", "", "files", extra=True),
 )
 ROWS = [

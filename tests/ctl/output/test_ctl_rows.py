@@ -7,7 +7,7 @@ import re
 from dataclasses import replace
 
 from restate_node.ctl.commands import config, status
-from restate_node.ctl.commands.logs import reading as logs
+from restate_node.ctl.commands.logs import inspection as logs
 from restate_node.ctl.commands.metadata_server import voters as metadata_server
 from restate_node.ctl.commands.nodes import configuration as nodes
 from restate_node.ctl.commands.partitions import listing as partitions
@@ -176,7 +176,7 @@ def test_logs_describe_shows_segments_and_marks_the_open_one() -> None:
     """Goal: a block per log with IDX and ▶. How: one log of two segments, with trim points."""
     chain = Chain((segment(1, 0, 1), segment(1, 1, 4)))
     some = logs_of(8, {1: chain})
-    report = logs.describe_report(some, [LogId(1)], logs.Window(), TIMES, overview=False)
+    report = logs.describe_report(some, [LogId(1)], logs.SegmentRange(), TIMES, overview=False)
     assert text_of(report)[4:] == [
         "",
         "Log Id: 1 (v8)",
@@ -187,7 +187,7 @@ def test_logs_describe_shows_segments_and_marks_the_open_one() -> None:
         "2/2 segments shown.",
     ]
     extra = logs.describe_report(
-        some, [LogId(1)], logs.Window(tail=1), TIMES, {LogId(1): 3}, overview=True
+        some, [LogId(1)], logs.SegmentRange(tail=1), TIMES, {LogId(1): 3}, overview=True
     )
     lines = text_of(extra)
     assert lines[5].startswith("1     4         Replicated")
@@ -203,7 +203,9 @@ def test_a_sealed_segment_says_when_and_why() -> None:
     first = ReplicatedSegment(Lsn(1), SegmentIndex(0), params, created_at=created)
     marker = SealMarker(Lsn(5), SegmentIndex(0), NOW_MS - 2_000, {"reason": "x"})
     some = logs_of(8, {0: Chain((first, marker))})
-    lines = text_of(logs.describe_report(some, [LogId(0)], logs.Window(), TIMES, overview=False))
+    lines = text_of(
+        logs.describe_report(some, [LogId(0)], logs.SegmentRange(), TIMES, overview=False)
+    )
     assert lines[-4].endswith("[N1, N2, N3]  5 s ago")
     assert lines[-3].endswith("Sealed 2 s ago reason=x")
     assert not any("▶" in line for line in lines)
@@ -213,11 +215,11 @@ def test_windows_cut_chains() -> None:
     """Goal: --skip, --head, --tail, --from-segment-id. How: five segments through windows."""
     segments = [segment(0, index, index + 1) for index in range(5)]
     shown = {
-        "all": logs.Window(),
-        "tail": logs.Window(tail=2),
-        "head": logs.Window(head=2, tail=25),
-        "skip": logs.Window(skip=3),
-        "from": logs.Window(from_segment=2, tail=25),
+        "all": logs.SegmentRange(),
+        "tail": logs.SegmentRange(tail=2),
+        "head": logs.SegmentRange(head=2, tail=25),
+        "skip": logs.SegmentRange(skip=3),
+        "from": logs.SegmentRange(from_segment=2, tail=25),
     }
     assert {name: [s.index for s in window.of(segments)] for name, window in shown.items()} == {
         "all": [0, 1, 2, 3, 4],
@@ -325,12 +327,12 @@ def test_partitions_list_extra_and_order() -> None:
             (row.partition, row.node.id)
             for row in sorted(partitions.processors(state), key=lambda p: p.key(sort))
         ]
-        for sort in partitions.Sort
+        for sort in partitions.SortOrder
     }
     assert orders == {
-        partitions.Sort.PARTITION: [(0, 1), (0, 2), (1, 1), (1, 2)],
-        partitions.Sort.NODE: [(0, 1), (1, 1), (0, 2), (1, 2)],
-        partitions.Sort.ACTIVE: [(0, 1), (1, 2), (0, 2), (1, 1)],
+        partitions.SortOrder.PARTITION: [(0, 1), (0, 2), (1, 1), (1, 2)],
+        partitions.SortOrder.NODE: [(0, 1), (1, 1), (0, 2), (1, 2)],
+        partitions.SortOrder.ACTIVE: [(0, 1), (1, 2), (0, 2), (1, 1)],
     }
 
 
@@ -351,7 +353,7 @@ def test_processors_in_trouble() -> None:
     assert partitions.lag(nothing) is None
     epoch_only = cluster_pb2.PartitionProcessorStatus(last_observed_leader_epoch={"value": 4})
     node = common_pb2.NodeId(id=1)
-    rows = [partitions.Processor(0, node, status) for status in (nothing, epoch_only)]
+    rows = [partitions.ProcessorRow(0, node, status) for status in (nothing, epoch_only)]
     table = partitions.PROCESSORS.table(rows)
     assert [row[table.columns.index("EPOCH")] for row in table.rows] == ["-", "e4"]
 

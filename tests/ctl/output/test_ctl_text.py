@@ -10,11 +10,11 @@ from restate_node.ctl.client.address import parse_address, parse_addresses
 from restate_node.ctl.client.node_client import reason_text
 from restate_node.ctl.errors import UsageError, one_line
 from restate_node.ctl.id_ranges import IDS_MAX, parse_ids, ranges_text, unknown_text
-from restate_node.ctl.names import UnknownName, resolve_name
-from restate_node.ctl.output.header_secrets import hides_headers, without_headers
+from restate_node.ctl.output.header_redaction import hides_headers, without_headers
 from restate_node.ctl.output.render import Cell, Style, Table, render, render_json
 from restate_node.ctl.output.times import TimeFormat, TimeStyle, compact, precise, rough
-from restate_node.ctl.settings import GivenOptions, Settings
+from restate_node.ctl.prefix_matching import UnknownName, resolve_name
+from restate_node.ctl.settings import RawOptions, Settings
 
 
 @pytest.mark.parametrize(
@@ -209,30 +209,30 @@ def test_times_read_as_people_say_them(duration_s: int, text: str) -> None:
 
 def test_inner_options_win_and_environment_is_last() -> None:
     """Goal: options may come anywhere. How: merge levels, with and without variables."""
-    outer = GivenOptions(address=("a",), json=True, connect_timeout=5)
-    merged = outer.then(GivenOptions(address=("b",), yes=True))
-    assert merged == GivenOptions(address=("b",), json=True, yes=True, connect_timeout=5)
+    outer = RawOptions(address=("a",), json=True, connect_timeout=5)
+    merged = outer.then(RawOptions(address=("b",), yes=True))
+    assert merged == RawOptions(address=("b",), json=True, yes=True, connect_timeout=5)
     settings = Settings.of(merged, {"RESTATECTL_ADDRESS": "c"})
     assert [str(address) for address in settings.addresses] == ["http://b:5122/"]
     assert settings.connect_timeout_ms == 5
     assert settings.request_timeout_ms == 13_000
-    silent = Settings.of(GivenOptions(), {"RESTATECTL_ADDRESS": "c,d", "CI": "true"})
+    silent = Settings.of(RawOptions(), {"RESTATECTL_ADDRESS": "c,d", "CI": "true"})
     assert [str(address) for address in silent.addresses] == ["http://c:5122/", "http://d:5122/"]
     assert silent.yes
-    default = Settings.of(GivenOptions(), {})
+    default = Settings.of(RawOptions(), {})
     assert [str(address) for address in default.addresses] == ["http://localhost:5122/"]
     assert not default.yes
 
 
 def test_one_address_or_a_list_but_not_both() -> None:
     """Goal: with -S only one node is asked. How: alone it is single, with -s it is refused."""
-    alone = Settings.of(GivenOptions(single_address="x"), {"RESTATECTL_ADDRESS": "c"})
+    alone = Settings.of(RawOptions(single_address="x"), {"RESTATECTL_ADDRESS": "c"})
     assert alone.single
     assert [str(address) for address in alone.addresses] == ["http://x:5122/"]
     with pytest.raises(UsageError, match="exclude each other"):
-        Settings.of(GivenOptions(address=("a",), single_address="x"), {})
+        Settings.of(RawOptions(address=("a",), single_address="x"), {})
     with pytest.raises(UsageError, match="--address: "):
-        Settings.of(GivenOptions(address=("a b",)), {})
+        Settings.of(RawOptions(address=("a b",)), {})
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.ctl.output.standing_lines import explanation
 from restate_node.ctl.output.times import TimeFormat, TimeStyle
+from restate_node.ctl.output.wait_reasons import explanation
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationResponse, Standing
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from restate_node.sim.history.batches import TripCharged, TripReleased, UndoBegan
+from restate_node.sim.history.batches import CompensationStarted, TripCharged, TripReleased
 from restate_node.sim.history.events import Event
 from restate_node.sim.history.invocations import InvocationsSettled
 
-CHARGED, UNDOING = TripCharged(1.0, "inv", "t1"), UndoBegan(1.0, "inv", "t1")
+CHARGED, UNDOING = TripCharged(1.0, "inv", "t1"), CompensationStarted(1.0, "inv", "t1")
 SETTLED = InvocationsSettled(9.0, ())
 
 GOOD: dict[str, list[list[Event]]] = {

@@ -5,40 +5,40 @@ from __future__ import annotations
 from dataclasses import replace
 
 from restate_node.sim.history.cluster import (
-    ClusterSeen,
-    DiskSeen,
-    DisksSeen,
-    LogSeen,
-    NodeSeen,
-    PartitionSeen,
-    QuietBegan,
-    QuietEnded,
-    ReplicasOrdered,
-    SnapshotTrimOrdered,
-    StatusSaid,
+    ClusterObserved,
+    DiskObserved,
+    DisksObserved,
+    LogObserved,
+    NodeObserved,
+    PartitionObserved,
+    QuiescenceEnded,
+    QuiescenceStarted,
+    ReplicationRequested,
+    SnapshotTrimRequested,
+    StatusReported,
     StoreDeleted,
-    StrainBegan,
-    StrainEnded,
-    TrimOrdered,
+    TimingFaultsEnded,
+    TimingFaultsStarted,
+    TrimRequested,
 )
 from restate_node.sim.history.events import (
-    Appending,
-    ChainSeen,
-    CopyDamaged,
+    AppendStarted,
+    ChainObserved,
+    CopyCorrupted,
     DurabilityRule,
-    EpochBegan,
+    EpochStarted,
     Event,
-    Healed,
+    FaultsHealed,
     NodeReady,
     PatchAcknowledged,
     RecordApplied,
     RecordRead,
     ReplicaProgress,
-    SegmentSeen,
-    SnapshotsKept,
+    SegmentObserved,
+    SnapshotsRetained,
     StateDumped,
     StoreFlushed,
-    Trimming,
+    TrimStarted,
 )
 
 
@@ -47,7 +47,7 @@ def rule(mode: str, replicas: int = 2) -> Event:
 
 
 def kept(*lsns: int, at: float = 2.0) -> Event:
-    return SnapshotsKept(at, 0, lsns)
+    return SnapshotsRetained(at, 0, lsns)
 
 
 def deleted(node: str) -> Event:
@@ -59,7 +59,7 @@ def flushed(lsn: int, node: str = "n1#1") -> Event:
 
 
 def trim(lsn: int, log: int = 0) -> Event:
-    return Trimming(3.0, "n1#1", log, lsn)
+    return TrimStarted(3.0, "n1#1", log, lsn)
 
 
 def record(
@@ -76,44 +76,44 @@ def read(payload: bytes, at: float = 5.0) -> Event:
     return RecordRead(at, "n2#1", 1, 900, 1, payload)
 
 
-NODES = tuple(NodeSeen(i, f"n{i}", "read-write", "active") for i in (1, 2, 3))
+NODES = tuple(NodeObserved(i, f"n{i}", "read-write", "active") for i in (1, 2, 3))
 ONE_HOST = NODES[0], replace(NODES[1], name="n1/member-2")
-LOG = LogSeen(0, 4, 2, (1, 2))
-PLACED = PartitionSeen(0, (1, 2), 1, 3, wanted=(1,))
+LOG = LogObserved(0, 4, 2, (1, 2))
+PLACED = PartitionObserved(0, (1, 2), 1, 3, wanted=(1,))
 
 
 def seen(
-    *partitions: PartitionSeen,
-    nodes: tuple[NodeSeen, ...] = NODES,
-    log: LogSeen = LOG,
+    *partitions: PartitionObserved,
+    nodes: tuple[NodeObserved, ...] = NODES,
+    log: LogObserved = LOG,
     at: float = 20.0,
     copies: int = 2,
 ) -> Event:
-    return ClusterSeen(at, nodes, (log,), partitions or (PLACED,), copies)
+    return ClusterObserved(at, nodes, (log,), partitions or (PLACED,), copies)
 
 
-def with_node_3(**change: str) -> tuple[NodeSeen, ...]:
+def with_node_3(**change: str) -> tuple[NodeObserved, ...]:
     return (*NODES[:2], replace(NODES[2], **change))
 
 
-def led_by(*leaders: int, bound: bool = False) -> list[PartitionSeen]:
-    return [PartitionSeen(i, (1, 2, 3), leader, 1, bound) for i, leader in enumerate(leaders)]
+def led_by(*leaders: int, bound: bool = False) -> list[PartitionObserved]:
+    return [PartitionObserved(i, (1, 2, 3), leader, 1, bound) for i, leader in enumerate(leaders)]
 
 
 def opened(segment: int, at: float) -> Event:
-    return ChainSeen(at, "n1#1", segment + 1, 0, (SegmentSeen(segment, 1 + segment),))
+    return ChainObserved(at, "n1#1", segment + 1, 0, (SegmentObserved(segment, 1 + segment),))
 
 
 def began(epoch: int, at: float) -> Event:
-    return EpochBegan(at, "n1#1", 0, 9 + epoch, epoch, "N1:1")
+    return EpochStarted(at, "n1#1", 0, 9 + epoch, epoch, "N1:1")
 
 
 def quiet(*events: Event) -> list[Event]:
-    return [QuietBegan(50.0), *events, QuietEnded(92.0)]
+    return [QuiescenceStarted(50.0), *events, QuiescenceEnded(92.0)]
 
 
 def strained(*events: Event) -> list[Event]:
-    return [began(1, 20.0), StrainBegan(92.0), *events, StrainEnded(104.0)]
+    return [began(1, 20.0), TimingFaultsStarted(92.0), *events, TimingFaultsEnded(104.0)]
 
 
 def polls(applied: int, *, leads: bool, node: str = "n1#1") -> list[Event]:
@@ -130,18 +130,18 @@ def behind(*later: Event) -> list[Event]:
 
 def redundant(*working: int, nodes=NODES, voters=(1, 2, 3), replicas: int = 2) -> list[Event]:
     placed = replace(PLACED, working=working)
-    return [Healed(9.0), ClusterSeen(20.0, nodes, (LOG,), (placed,), 2, replicas, voters)]
+    return [FaultsHealed(9.0), ClusterObserved(20.0, nodes, (LOG,), (placed,), 2, replicas, voters)]
 
 
 def disk(mode: str, log: int, batches: int, *directories: str) -> list[Event]:
-    return [rule(mode), DisksSeen(30.0, (DiskSeen("n1", ((log, batches),), directories),))]
+    return [rule(mode), DisksObserved(30.0, (DiskObserved("n1", ((log, batches),), directories),))]
 
 
 def written(*times: float) -> list[Event]:
-    return [*(PatchAcknowledged(at, "n1#1", 0, 8) for at in times), Healed(9.0), seen()]
+    return [*(PatchAcknowledged(at, "n1#1", 0, 8) for at in times), FaultsHealed(9.0), seen()]
 
 
-WELL = StatusSaid(20.0, healthy=True)
+WELL = StatusReported(20.0, healthy=True)
 
 GOOD: dict[str, list[list[Event]]] = {
     "P18": [[flushed(9), flushed(9, "n2#1"), deleted("n1#2")]],
@@ -151,15 +151,15 @@ GOOD: dict[str, list[list[Event]]] = {
         [rule("snapshot-only"), kept(8, 5), trim(5)],
         [rule("replica-set-only"), flushed(9), flushed(7, "n2#4"), trim(7)],
         [rule("snapshot-and-replica-set"), kept(8), flushed(9), flushed(7, "n2#4"), trim(7)],
-        [rule("replica-set-only"), ReplicasOrdered(0.5, 1), flushed(9), trim(9)],
-        [rule("none"), TrimOrdered(2.0, 0, 9), trim(9)],
-        [rule("snapshot-only"), SnapshotTrimOrdered(1.0, 0), kept(8, 5), trim(8)],
+        [rule("replica-set-only"), ReplicationRequested(0.5, 1), flushed(9), trim(9)],
+        [rule("none"), TrimRequested(2.0, 0, 9), trim(9)],
+        [rule("snapshot-only"), SnapshotTrimRequested(1.0, 0), kept(8, 5), trim(8)],
         [rule("none"), trim(50, log=900)],
         [rule("balanced"), flushed(9), kept(8), trim(8), kept(9, 8, at=4.0)],
     ],
     "L7": [
-        [Appending(1.0, "n1#1", 900, b"a"), CopyDamaged(2.0, "n3", "data"), read(b"a")],
-        [CopyDamaged(2.0, "n3", "data"), record(1, 1, "k", "v"), record(1, 1, "k", "v", "n2#1")],
+        [AppendStarted(1.0, "n1#1", 900, b"a"), CopyCorrupted(2.0, "n3", "data"), read(b"a")],
+        [CopyCorrupted(2.0, "n3", "data"), record(1, 1, "k", "v"), record(1, 1, "k", "v", "n2#1")],
     ],
     "S1": [[kept(5), kept(7, 5), kept(7)]],
     "P8": [
@@ -186,8 +186,8 @@ GOOD: dict[str, list[list[Event]]] = {
         ],
         [*polls(8, leads=True), PatchAcknowledged(11.0, "n2#1", 0, 8), WELL],
         [*polls(8, leads=True), PatchAcknowledged(19.0, "n2#1", 0, 9), WELL],
-        [*polls(8, leads=False), StatusSaid(20.0, healthy=False)],
-        [*polls(8, leads=False), EpochBegan(19.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
+        [*polls(8, leads=False), StatusReported(20.0, healthy=False)],
+        [*polls(8, leads=False), EpochStarted(19.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
         [
             *polls(8, leads=True),
             ReplicaProgress(15.0, "n3#1", 0, 2, 9, False),
@@ -196,29 +196,29 @@ GOOD: dict[str, list[list[Event]]] = {
         ],
     ],
     "C1": [
-        [Healed(9.0), seen()],
-        [Healed(9.0), seen(nodes=with_node_3(storage="read-only"))],
-        [Healed(9.0), seen(log=LogSeen(900, 1, 1, (3,)))],
-        [Healed(9.0), seen(copies=4)],
-        [seen(log=LogSeen(0, 4, 1, (3,)))],
+        [FaultsHealed(9.0), seen()],
+        [FaultsHealed(9.0), seen(nodes=with_node_3(storage="read-only"))],
+        [FaultsHealed(9.0), seen(log=LogObserved(900, 1, 1, (3,)))],
+        [FaultsHealed(9.0), seen(copies=4)],
+        [seen(log=LogObserved(0, 4, 1, (3,)))],
     ],
     "C2": [
         quiet(opened(1, 60.0), opened(1, 85.0), began(2, 60.0), began(2, 88.0), seen(at=91.0)),
         quiet(seen(at=51.0), seen(replace(PLACED, replicas=(2, 3)), at=81.0)),
-        [QuietBegan(50.0), opened(1, 60.0), opened(2, 82.0), QuietEnded(70.0)],
+        [QuiescenceStarted(50.0), opened(1, 60.0), opened(2, 82.0), QuiescenceEnded(70.0)],
     ],
     "C3": [
-        [Healed(9.0), seen(nodes=with_node_3(worker="draining"))],
-        [Healed(9.0), seen(PLACED)],
+        [FaultsHealed(9.0), seen(nodes=with_node_3(worker="draining"))],
+        [FaultsHealed(9.0), seen(PLACED)],
     ],
     "C4": [
-        [Healed(9.0), seen(*led_by(1, 1, 1, 2, 3))],
-        [Healed(9.0), seen(*led_by(1, 1, 1, 1, 1, bound=True))],
+        [FaultsHealed(9.0), seen(*led_by(1, 1, 1, 2, 3))],
+        [FaultsHealed(9.0), seen(*led_by(1, 1, 1, 1, 1, bound=True))],
         [seen(*led_by(1, 1, 1, 1, 1))],
     ],
     "C5": [
-        [Healed(9.0), seen(PLACED)],
-        [Healed(9.0), seen(replace(PLACED, leader=None, wanted=()))],
+        [FaultsHealed(9.0), seen(PLACED)],
+        [FaultsHealed(9.0), seen(replace(PLACED, leader=None, wanted=()))],
         [seen(replace(PLACED, wanted=()))],
     ],
     "C6": [
@@ -234,7 +234,7 @@ GOOD: dict[str, list[list[Event]]] = {
     ],
     "C8": [
         redundant(1, 2),
-        [ClusterSeen(20.0, ONE_HOST, (), (replace(PLACED, is_moving=True),), 2)],
+        [ClusterObserved(20.0, ONE_HOST, (), (replace(PLACED, is_moving=True),), 2)],
         redundant(1, 2, nodes=with_node_3(name="n1/member-2"), voters=(1, 2)),
     ],
     "D1": [
@@ -261,12 +261,12 @@ BAD: dict[str, list[list[Event]]] = {
         [rule("replica-set-only"), flushed(9), flushed(9, "n1#2"), trim(7)],
         [rule("snapshot-and-replica-set"), kept(8), flushed(9), flushed(6, "n2#4"), trim(7)],
         [rule("none"), kept(9), flushed(9), trim(1)],
-        [rule("none"), TrimOrdered(2.0, 0, 9), trim(10)],
+        [rule("none"), TrimRequested(2.0, 0, 9), trim(10)],
         [rule("balanced"), flushed(9), kept(8), trim(8), kept(7, at=4.0)],
     ],
     "L7": [
-        [Appending(1.0, "n1#1", 900, b"a"), CopyDamaged(2.0, "n3", "data"), read(b"b")],
-        [CopyDamaged(2.0, "n3", "data"), record(1, 1, "k", "v"), record(1, 1, "k", "w", "n2#1")],
+        [AppendStarted(1.0, "n1#1", 900, b"a"), CopyCorrupted(2.0, "n3", "data"), read(b"b")],
+        [CopyCorrupted(2.0, "n3", "data"), record(1, 1, "k", "v"), record(1, 1, "k", "w", "n2#1")],
     ],
     "S1": [[kept(7), kept(5)], [kept(7, 5), kept(9), kept(8, 5)]],
     "P8": [
@@ -279,13 +279,16 @@ BAD: dict[str, list[list[Event]]] = {
     "H1": [
         [*polls(8, leads=False), WELL],
         behind(ReplicaProgress(21.0, "n3#1", 0, 7, 9, False)),
-        [*polls(8, leads=False), EpochBegan(13.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
+        [*polls(8, leads=False), EpochStarted(13.0, "n1#1", 0, 9, 2, "N1:1"), WELL],
     ],
     "C1": [
-        [Healed(9.0), seen(log=LogSeen(0, 4, 1, (1, 2)))],
-        [Healed(9.0), seen(log=LogSeen(0, 4, 2, (1,)))],
-        [Healed(9.0), seen(nodes=with_node_3(storage="read-only"), log=LogSeen(0, 4, 2, (2, 3)))],
-        [Healed(9.0), seen(log=LogSeen(0, 4, 2, (1, 4)))],
+        [FaultsHealed(9.0), seen(log=LogObserved(0, 4, 1, (1, 2)))],
+        [FaultsHealed(9.0), seen(log=LogObserved(0, 4, 2, (1,)))],
+        [
+            FaultsHealed(9.0),
+            seen(nodes=with_node_3(storage="read-only"), log=LogObserved(0, 4, 2, (2, 3))),
+        ],
+        [FaultsHealed(9.0), seen(log=LogObserved(0, 4, 2, (1, 4)))],
     ],
     "C2": [
         quiet(opened(1, 60.0), opened(2, 82.0)),
@@ -293,18 +296,21 @@ BAD: dict[str, list[list[Event]]] = {
         quiet(seen(at=81.0), seen(replace(PLACED, replicas=(2, 3)), at=91.0)),
     ],
     "C3": [
-        [Healed(9.0), seen(replace(PLACED, replicas=(2, 3)), nodes=with_node_3(worker="draining"))],
-        [Healed(9.0), seen(replace(PLACED, leader=3), nodes=with_node_3(worker="disabled"))],
+        [
+            FaultsHealed(9.0),
+            seen(replace(PLACED, replicas=(2, 3)), nodes=with_node_3(worker="draining")),
+        ],
+        [FaultsHealed(9.0), seen(replace(PLACED, leader=3), nodes=with_node_3(worker="disabled"))],
     ],
     "C4": [
-        [Healed(9.0), seen(*led_by(1, 1, 1, 1, 3))],
-        [Healed(9.0), seen(*led_by(1, 1, 1, 1), nodes=NODES[:2])],
+        [FaultsHealed(9.0), seen(*led_by(1, 1, 1, 1, 3))],
+        [FaultsHealed(9.0), seen(*led_by(1, 1, 1, 1), nodes=NODES[:2])],
     ],
     "C5": [
-        [Healed(9.0), seen(replace(PLACED, wanted=()))],
-        [Healed(9.0), seen(replace(PLACED, wanted=(1, 2)))],
-        [Healed(9.0), seen(replace(PLACED, wanted=(2,)))],
-        [Healed(9.0), seen(replace(PLACED, leader=None))],
+        [FaultsHealed(9.0), seen(replace(PLACED, wanted=()))],
+        [FaultsHealed(9.0), seen(replace(PLACED, wanted=(1, 2)))],
+        [FaultsHealed(9.0), seen(replace(PLACED, wanted=(2,)))],
+        [FaultsHealed(9.0), seen(replace(PLACED, leader=None))],
     ],
     "C6": [strained(began(2, 95.0))],
     "C7": [
@@ -315,8 +321,8 @@ BAD: dict[str, list[list[Event]]] = {
     ],
     "C8": [
         redundant(1, 2, nodes=with_node_3(name="n1/member-2")),
-        [ClusterSeen(20.0, ONE_HOST, (LOG,), (), 2)],
-        [ClusterSeen(20.0, ONE_HOST, (), (PLACED,), 2)],
+        [ClusterObserved(20.0, ONE_HOST, (LOG,), (), 2)],
+        [ClusterObserved(20.0, ONE_HOST, (), (PLACED,), 2)],
     ],
     "D1": [disk("replica-set-only", 0, 50), disk("none", 0, 1, "db-damaged")],
     "V4": [written(3.0, 8.0)],

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from restate_node.sim.history.disks import FailingDiskSeen, RecoveredDiskSeen
+from restate_node.sim.history.disks import FailingDiskObserved, RecoveredDiskObserved
 from restate_node.sim.history.events import Event
 
-LEFT = FailingDiskSeen(15.0, "n2#1", (), False, ())
+LEFT = FailingDiskObserved(15.0, "n2#1", (), False, ())
 
-GOOD: dict[str, list[list[Event]]] = {"V6": [[LEFT, RecoveredDiskSeen(26.0, "n2#1", True)]]}
+GOOD: dict[str, list[list[Event]]] = {"V6": [[LEFT, RecoveredDiskObserved(26.0, "n2#1", True)]]}
 BAD: dict[str, list[list[Event]]] = {
     "V6": [
-        [FailingDiskSeen(15.0, "n2#1", ("the controller",), False, ())],
-        [FailingDiskSeen(15.0, "n2#1", (), True, ())],
-        [FailingDiskSeen(15.0, "n2#1", (), False, (1,))],
-        [LEFT, RecoveredDiskSeen(38.0, "n2#1", False)],
+        [FailingDiskObserved(15.0, "n2#1", ("the controller",), False, ())],
+        [FailingDiskObserved(15.0, "n2#1", (), True, ())],
+        [FailingDiskObserved(15.0, "n2#1", (), False, (1,))],
+        [LEFT, RecoveredDiskObserved(38.0, "n2#1", False)],
     ]
 }

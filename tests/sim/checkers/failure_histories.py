@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restate_node.sim.history.events import Event
-from restate_node.sim.history.failures import HookCalled, OrderRan, RestartAnswered
+from restate_node.sim.history.failures import HookCalled, OrderRan, RestartResult
 from restate_node.sim.history.invocations import InvocationsSettled, StageReached
 
 ORDER = OrderRan(1.0, "inv", "o", None, "#1", None, "#1")
@@ -23,8 +23,8 @@ def again(number: str = "#1", state: str | None = "#1", promise: str = "#1") -> 
     return OrderRan(4.0, "new", "o+", "o", number, state, promise)
 
 
-def said(status: str) -> RestartAnswered:
-    return RestartAnswered(3.0, "n1#1", "o+", status)
+def said(status: str) -> RestartResult:
+    return RestartResult(3.0, "n1#1", "o+", status)
 
 
 GOOD: dict[str, list[list[Event]]] = {

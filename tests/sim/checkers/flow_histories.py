@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from restate_node.sim.history.events import Event
-from restate_node.sim.history.flow import RuleApplied, Standing, StandingChanged
+from restate_node.sim.history.flow import QueueStateChanged, RuleApplied, Standing
 
 ONE = RuleApplied(0.0, 0, "s/*", concurrency=1)
 SLOW = RuleApplied(0.0, 0, "*", per_second=1)
 
 
 def step(name: str, standing: Standing = "runs", at: float = 1.0, key: str = "k") -> Event:
-    return StandingChanged(at, 0, int(at * 1000), name, ("s", key), standing)
+    return QueueStateChanged(at, 0, int(at * 1000), name, ("s", key), standing)
 
 
 GOOD: dict[str, list[list[Event]]] = {

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from restate_node.sim.history.events import Event, Healed
+from restate_node.sim.history.events import Event, FaultsHealed
 from restate_node.sim.history.invocations import (
-    ControlOrdered,
-    ControlSaid,
-    EntryForgotten,
+    ControlRequested,
+    ControlReturned,
+    EntryDeleted,
     EntryWritten,
     HandlerReturned,
     InvocationAcknowledged,
-    InvocationAnswered,
     InvocationCalled,
+    InvocationReturned,
     InvocationsSettled,
     InvocationUnknown,
     ObjectWritten,
-    OutcomeSeen,
+    OutcomeObserved,
     RegisterPatched,
-    ReplayBroken,
+    ReplayDiverged,
     StageReached,
-    StepSeen,
-    TimerRang,
+    StepObserved,
+    TimerFired,
     TimerSet,
 )
 
@@ -38,7 +38,7 @@ def promised(call: int, at: float = 2.0) -> Event:
 
 
 def answered(call: int, at: float, outcome: str, *, is_failure: bool = False) -> Event:
-    return InvocationAnswered(at, "n1#1", call, outcome, is_failure)
+    return InvocationReturned(at, "n1#1", call, outcome, is_failure)
 
 
 def settled(at: float, *left: str) -> Event:
@@ -52,11 +52,11 @@ def entry(
 
 
 def began(invocation: str = "inv_1") -> Event:
-    return StepSeen(3.0, invocation, -1, "version 7")
+    return StepObserved(3.0, invocation, -1, "version 7")
 
 
 def forgotten(lsn: int, index: int) -> Event:
-    return EntryForgotten(3.0, "n1#1", 0, lsn, "inv_1", index)
+    return EntryDeleted(3.0, "n1#1", 0, lsn, "inv_1", index)
 
 
 def wrote(lsn: int, writer: str, node: str = "n1#1") -> Event:
@@ -64,11 +64,11 @@ def wrote(lsn: int, writer: str, node: str = "n1#1") -> Event:
 
 
 def step(value: str, at: float = 3.0, expected: str = "") -> Event:
-    return StepSeen(at, "inv_1", 0, value, expected)
+    return StepObserved(at, "inv_1", 0, value, expected)
 
 
 def rang(at: float, due: float, timer: str = "t") -> Event:
-    return TimerRang(at, timer, due, SKEW)
+    return TimerFired(at, timer, due, SKEW)
 
 
 def added(call: int, at: float, token: str, total: str) -> list[Event]:
@@ -88,11 +88,11 @@ def patched(at: float, value: str) -> Event:
 
 
 def ordered(control: str, at: float = 2.0, invocation: str = "inv_1", order: int = 7) -> Event:
-    return ControlOrdered(at, "n1#1", order, invocation, control)
+    return ControlRequested(at, "n1#1", order, invocation, control)
 
 
 def said(status: str, at: float = 5.0, order: int = 7) -> Event:
-    return ControlSaid(at, "n1#1", order, status)
+    return ControlReturned(at, "n1#1", order, status)
 
 
 def stage(name: str, lsn: int, node: str = "n1#1", invocation: str = "inv_1") -> Event:
@@ -117,7 +117,7 @@ def killed(invocation: str = "inv_1", caller: str = "") -> Event:
 
 
 def sees(outcome: str, other: str = "inv_1") -> Event:
-    return OutcomeSeen(4.0, "inv_8", other, outcome)
+    return OutcomeObserved(4.0, "inv_8", other, outcome)
 
 
 def returned(value: str) -> Event:
@@ -226,13 +226,13 @@ GOOD: dict[str, list[list[Event]]] = {
         [stage("INVOKED", 5), killed(), began()],
     ],
     "V3": [
-        [Healed(9.0), called(1, 1, "Program/run"), answered(1, 68, "[]"), settled(70.0)],
-        [Healed(9.0), called(1, 1, "Program/run")],
+        [FaultsHealed(9.0), called(1, 1, "Program/run"), answered(1, 68, "[]"), settled(70.0)],
+        [FaultsHealed(9.0), called(1, 1, "Program/run")],
         [
             called(1, 1, "Program/run"),
             ordered("PURGE"),
             InvocationUnknown(3.0, "n1#1", 1),
-            Healed(9.0),
+            FaultsHealed(9.0),
             settled(70.0),
         ],
     ],
@@ -243,7 +243,7 @@ BAD: dict[str, list[list[Event]]] = {
         [entry(5, 1, "aa"), entry(5, 1, "bb", "n2#1")],
         [entry(5, 1, "aa"), entry(6, 1, "aa")],
         [entry(5, 1, "aa"), forgotten(8, 2), entry(9, 1, "bb")],
-        [ReplayBroken(3.0, "inv_1", "came twice")],
+        [ReplayDiverged(3.0, "inv_1", "came twice")],
     ],
     "P5": [
         [*used(1, 1, 2, "get", "", "p"), patched(3, "p")],
@@ -319,8 +319,8 @@ BAD: dict[str, list[list[Event]]] = {
         [stage("INVOKED", 5), began("inv_2")],
     ],
     "V3": [
-        [Healed(9.0), called(1, 1, "Program/run"), settled(70.0)],
-        [Healed(9.0), called(1, 1, "Program/run"), answered(1, 70, "[]"), settled(71.0)],
-        [Healed(9.0), settled(70.0, "inv_7 Counter/k/add SUSPENDED")],
+        [FaultsHealed(9.0), called(1, 1, "Program/run"), settled(70.0)],
+        [FaultsHealed(9.0), called(1, 1, "Program/run"), answered(1, 70, "[]"), settled(71.0)],
+        [FaultsHealed(9.0), settled(70.0, "inv_7 Counter/k/add SUSPENDED")],
     ],
 }

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from restate_node.sim.history.events import Event
-from restate_node.sim.history.links import AnsweredBesideCut, CalledBesideCut
+from restate_node.sim.history.links import CutLinkCallCommitted, CutLinkCallStarted
 
-CALLED = CalledBesideCut(5.0, "n2#1", 1, 0)
+CALLED = CutLinkCallStarted(5.0, "n2#1", 1, 0)
 
-GOOD: dict[str, list[list[Event]]] = {"V5": [[CALLED, AnsweredBesideCut(5.1, "n2#1", 1)]]}
-BAD: dict[str, list[list[Event]]] = {"V5": [[CALLED], [CALLED, AnsweredBesideCut(8.1, "n2#1", 1)]]}
+GOOD: dict[str, list[list[Event]]] = {"V5": [[CALLED, CutLinkCallCommitted(5.1, "n2#1", 1)]]}
+BAD: dict[str, list[list[Event]]] = {
+    "V5": [[CALLED], [CALLED, CutLinkCallCommitted(8.1, "n2#1", 1)]]
+}

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from restate_node.sim.history.events import Event
 from restate_node.sim.history.invocations import StageReached
-from restate_node.sim.history.moves import InvocationMoved, JournalRefused, StepRanInCheck
+from restate_node.sim.history.migrations import (
+    InvocationMigrated,
+    JournalMismatched,
+    StepRanInCheck,
+)
 
-MOVED = InvocationMoved(2.0, "n1#1", 0, 7, "inv", "dp")
+MOVED = InvocationMigrated(2.0, "n1#1", 0, 7, "inv", "dp")
 
 
 def stage(lsn: int, name: str) -> StageReached:
@@ -22,7 +26,7 @@ GOOD: dict[str, list[list[Event]]] = {
 BAD: dict[str, list[list[Event]]] = {
     "R1": [
         [stage(5, "PAUSED"), stage(7, "INVOKED"), MOVED],
-        [MOVED, JournalRefused(3.0, "inv", "dp", "another step")],
+        [MOVED, JournalMismatched(3.0, "inv", "dp", "another step")],
         [StepRanInCheck(1.0, "inv")],
     ]
 }

@@ -7,15 +7,15 @@ import pytest
 from restate_node.sim.checkers.catalog import CHECKERS
 from restate_node.sim.checkers.checker import Checker, violations
 from restate_node.sim.history.events import (
-    Acknowledged,
-    ChainSeen,
+    AppendAcknowledged,
+    ChainObserved,
     CommandApplied,
-    EpochBegan,
+    EpochStarted,
     Event,
-    Healed,
+    FaultsHealed,
     History,
-    Leading,
-    Observed,
+    LeaderObserved,
+    ObservationEnded,
     RaftApplied,
     RaftEntry,
     RaftLeader,
@@ -23,14 +23,14 @@ from restate_node.sim.history.events import (
     ReadStarted,
     RecordRead,
     RegisterCalled,
-    RegisterUsed,
+    RegisterReturned,
     ReplicaProgress,
     SegmentAcknowledged,
-    SegmentSeen,
-    StateSeen,
+    SegmentObserved,
+    StateObserved,
     TailFound,
     TrimGapRead,
-    Trimming,
+    TrimStarted,
 )
 from restate_node.sim.linearizability import CompareAndSwap, Operation, Read, Request
 from tests.sim.checkers import (
@@ -67,19 +67,19 @@ def reading(*lsns: int, end: int, complete: bool = True) -> list[Event]:
     ]
 
 
-def acked(lsn: int, payload: bytes | None = None) -> Acknowledged:
-    return Acknowledged(1.0 + lsn / 100, "n1#1", 0, lsn, payload or b"r%d" % lsn)
+def acked(lsn: int, payload: bytes | None = None) -> AppendAcknowledged:
+    return AppendAcknowledged(1.0 + lsn / 100, "n1#1", 0, lsn, payload or b"r%d" % lsn)
 
 
 def tail(lsn: int, called_at: float, at: float, *, sealed: bool = False) -> TailFound:
     return TailFound(at, "n3#1", 0, called_at, 1, sealed, lsn)
 
 
-def chain(version: int, *bases: int, marker: bool = False, node: str = "n1#1") -> ChainSeen:
-    segments = [SegmentSeen(index, base) for index, base in enumerate(bases)]
+def chain(version: int, *bases: int, marker: bool = False, node: str = "n1#1") -> ChainObserved:
+    segments = [SegmentObserved(index, base) for index, base in enumerate(bases)]
     if marker:
-        segments[-1] = SegmentSeen(len(bases) - 1, bases[-1], is_marker=True)
-    return ChainSeen(2.0, node, version, 0, tuple(segments))
+        segments[-1] = SegmentObserved(len(bases) - 1, bases[-1], is_marker=True)
+    return ChainObserved(2.0, node, version, 0, tuple(segments))
 
 
 def progress(at: float, applied: int, tail_lsn: int, *, leads: bool = False) -> ReplicaProgress:
@@ -91,7 +91,7 @@ def called(call: int, at: float, request: Request) -> Event:
 
 
 def used(call: int, start: float, end: float, request: Request, result: int | None) -> Event:
-    return RegisterUsed(end, "n1#1", call, Operation("k", request, start, end, result))
+    return RegisterReturned(end, "n1#1", call, Operation("k", request, start, end, result))
 
 
 def swap(call: int, start: float, expected: int | None, new: int, done: bool) -> list[Event]:
@@ -99,16 +99,21 @@ def swap(call: int, start: float, expected: int | None, new: int, done: bool) ->
     return [called(call, start, request), used(call, start, start + 1.0, request, done)]
 
 
-LIVE = [Healed(10.0), progress(12.0, 4, 9, leads=True), progress(14.0, 8, 9), Observed(40.0)]
+LIVE = [
+    FaultsHealed(10.0),
+    progress(12.0, 4, 9, leads=True),
+    progress(14.0, 8, 9),
+    ObservationEnded(40.0),
+]
 
 GOOD: dict[str, list[list[Event]]] = {
     "L1": [
         [acked(1), acked(2), *reading(1, 2, end=3)],
         [acked(1), acked(2), *reading(1, end=2, complete=False)],
-        [acked(1), *reading(1, end=2), Acknowledged(5.5, "n1#1", 0, 2, b"during the read")],
+        [acked(1), *reading(1, end=2), AppendAcknowledged(5.5, "n1#1", 0, 2, b"during the read")],
         [
             acked(1),
-            Trimming(3.0, "n1#1", 0, 3),
+            TrimStarted(3.0, "n1#1", 0, 3),
             ReadStarted(4.0, "n2#1", 1, 0, 1),
             TrimGapRead(5.0, "n2#1", 1, 0, 1, 4),
             ReadEnded(6.0, "n2#1", 1, 0, 4, True),
@@ -125,7 +130,11 @@ GOOD: dict[str, list[list[Event]]] = {
     "L5": [
         [chain(1, 1), chain(2, 1, 5), chain(2, 1, 5, node="n2#1")],
         [chain(2, 1, 5, marker=True), chain(3, 1, 7)],
-        [ChainSeen(2.0, "n1#1", 4, 0, (SegmentSeen(3, 1), SegmentSeen(3, 9, is_marker=True)))],
+        [
+            ChainObserved(
+                2.0, "n1#1", 4, 0, (SegmentObserved(3, 1), SegmentObserved(3, 9, is_marker=True))
+            )
+        ],
     ],
     "M1": [[RaftLeader(1.0, "n1", 3, 9), RaftLeader(2.0, "n1", 3, 9), RaftLeader(3.0, "n2", 4, 9)]],
     "M2": [[RaftEntry(1.0, "n1", 7, 2, "aa"), RaftEntry(1.0, "n2", 7, 3, "bb")]],
@@ -146,41 +155,41 @@ GOOD: dict[str, list[list[Event]]] = {
         ],
         [
             called(1, 1.0, CompareAndSwap(None, 1)),
-            RegisterUsed(2.0, "n1#1", 1, None),
+            RegisterReturned(2.0, "n1#1", 1, None),
             used(2, 3.0, 4.0, Read(), None),
         ],
     ],
     "P1": [
         [
-            StateSeen(1.0, "n1#1", 0, 7, "aa"),
-            StateSeen(2.0, "n2#1", 0, 7, "aa"),
-            StateSeen(2.0, "n2#1", 0, 8, "bb"),
+            StateObserved(1.0, "n1#1", 0, 7, "aa"),
+            StateObserved(2.0, "n2#1", 0, 7, "aa"),
+            StateObserved(2.0, "n2#1", 0, 8, "bb"),
         ]
     ],
     "P2": [
-        [Leading(1.0, "n1#1", 0, 1), Leading(2.0, "n2#1", 0, 2)],
+        [LeaderObserved(1.0, "n1#1", 0, 1), LeaderObserved(2.0, "n2#1", 0, 2)],
         [
-            EpochBegan(1.0, "n1#1", 0, 1, 1, "N1:1"),
-            EpochBegan(1.0, "n1#1", 0, 5, 2, "N2:1"),
-            EpochBegan(3.0, "n1#2", 0, 1, 1, "N1:1"),
-            EpochBegan(3.0, "n1#2", 1, 9, 1, "N1:1"),
+            EpochStarted(1.0, "n1#1", 0, 1, 1, "N1:1"),
+            EpochStarted(1.0, "n1#1", 0, 5, 2, "N2:1"),
+            EpochStarted(3.0, "n1#2", 0, 1, 1, "N1:1"),
+            EpochStarted(3.0, "n1#2", 1, 9, 1, "N1:1"),
         ],
     ],
     "P3": [[CommandApplied(1.0, "n1#1", 0, 7, "c1"), CommandApplied(2.0, "n2#1", 0, 7, "c1")]],
     "V1": [LIVE],
-    "V2": [LIVE, [Healed(10.0), progress(12.0, 4, 9), Observed(15.0)]],
+    "V2": [LIVE, [FaultsHealed(10.0), progress(12.0, 4, 9), ObservationEnded(15.0)]],
 }
 
 BAD: dict[str, list[list[Event]]] = {
     "L1": [
         [
-            Trimming(3.0, "n1#1", 0, 2),
+            TrimStarted(3.0, "n1#1", 0, 2),
             ReadStarted(4.0, "n2#1", 1, 0, 1),
             TrimGapRead(5.0, "n2#1", 1, 0, 1, 4),
         ],
         [acked(1), acked(2), *reading(1, end=3)],
         [acked(1), acked(2), *reading(1, end=2)],
-        [acked(1), *reading(1, end=3), Acknowledged(5.5, "n1#1", 0, 2, b"during the read")],
+        [acked(1), *reading(1, end=3), AppendAcknowledged(5.5, "n1#1", 0, 2, b"during the read")],
         [acked(1, b"other"), *reading(1, end=2)],
     ],
     "L2": [
@@ -202,7 +211,7 @@ BAD: dict[str, list[list[Event]]] = {
         [chain(2, 1, 5), chain(2, 1, 6, node="n2#1")],
         [chain(2, 1, 5), chain(3, 1, 6)],
         [chain(2, 5, 1)],
-        [ChainSeen(2.0, "n1#1", 4, 0, (SegmentSeen(3, 1), SegmentSeen(3, 9)))],
+        [ChainObserved(2.0, "n1#1", 4, 0, (SegmentObserved(3, 1), SegmentObserved(3, 9)))],
     ],
     "M1": [[RaftLeader(1.0, "n1", 3, 9), RaftLeader(2.0, "n2", 3, 9)]],
     "M2": [[RaftEntry(1.0, "n1", 7, 2, "aa"), RaftEntry(1.0, "n2", 7, 2, "bb")]],
@@ -216,30 +225,40 @@ BAD: dict[str, list[list[Event]]] = {
         [*swap(1, 1.0, None, 1, True), used(2, 3.0, 4.0, Read(), None)],
         [
             called(1, 1.0, CompareAndSwap(None, 1)),
-            RegisterUsed(2.0, "n1#1", 1, None),
+            RegisterReturned(2.0, "n1#1", 1, None),
             used(2, 3.0, 4.0, Read(), 1),
         ],
     ],
-    "P1": [[StateSeen(1.0, "n1#1", 0, 7, "aa"), StateSeen(2.0, "n2#1", 0, 7, "bb")]],
+    "P1": [[StateObserved(1.0, "n1#1", 0, 7, "aa"), StateObserved(2.0, "n2#1", 0, 7, "bb")]],
     "P2": [
-        [Leading(1.0, "n1#1", 0, 1), Leading(2.0, "n2#1", 0, 1)],
-        [EpochBegan(1.0, "n1#1", 0, 1, 2, "N2:1"), EpochBegan(1.0, "n1#1", 0, 5, 1, "N1:1")],
-        [EpochBegan(1.0, "n1#1", 0, 1, 2, "N2:1"), EpochBegan(1.0, "n1#1", 0, 5, 2, "N2:1")],
+        [LeaderObserved(1.0, "n1#1", 0, 1), LeaderObserved(2.0, "n2#1", 0, 1)],
+        [EpochStarted(1.0, "n1#1", 0, 1, 2, "N2:1"), EpochStarted(1.0, "n1#1", 0, 5, 1, "N1:1")],
+        [EpochStarted(1.0, "n1#1", 0, 1, 2, "N2:1"), EpochStarted(1.0, "n1#1", 0, 5, 2, "N2:1")],
     ],
     "P3": [[CommandApplied(1.0, "n1#1", 0, 7, "c1"), CommandApplied(2.0, "n2#1", 0, 9, "c1")]],
     "V1": [
-        [progress(5.0, 1, 2, leads=True), Healed(10.0), progress(12.0, 8, 9), Observed(40.0)],
-        [progress(5.0, 1, 2), Healed(10.0), progress(21.0, 8, 9, leads=True), Observed(40.0)],
+        [
+            progress(5.0, 1, 2, leads=True),
+            FaultsHealed(10.0),
+            progress(12.0, 8, 9),
+            ObservationEnded(40.0),
+        ],
+        [
+            progress(5.0, 1, 2),
+            FaultsHealed(10.0),
+            progress(21.0, 8, 9, leads=True),
+            ObservationEnded(40.0),
+        ],
     ],
     "V2": [
         [
-            Healed(10.0),
+            FaultsHealed(10.0),
             progress(12.0, 4, 9),
             progress(29.0, 7, 9),
             progress(31.0, 8, 9),
-            Observed(40.0),
+            ObservationEnded(40.0),
         ],
-        [Healed(10.0), progress(12.0, 0, 0), progress(29.0, 0, 0), Observed(40.0)],
+        [FaultsHealed(10.0), progress(12.0, 0, 0), progress(29.0, 0, 0), ObservationEnded(40.0)],
     ],
 }
 

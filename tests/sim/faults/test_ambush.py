@@ -9,7 +9,7 @@ from restate_node.protocol.leadership import Leadership
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.objects import SimObjectStore
-from restate_node.sim.faults.ambush import AMBUSHES_MAX, FROZEN_SECONDS, Ambush
+from restate_node.sim.faults.targeted_pause import AMBUSHES_MAX, FROZEN_SECONDS, TargetedPause
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from tests.worlds import simulated
@@ -42,7 +42,7 @@ async def test_claim_is_struck_while_armed_a_few_times_and_let_go(loop: SimLoop)
     """
     hosts, releases = Hosts(), list[tuple[float, Callable[[], None]]]()
     recorder = Recorder(loop, Timeline(loop.trace, None))
-    ambush = Ambush(
+    ambush = TargetedPause(
         hosts, recorder, AlwaysLow(0), lambda seconds, act: releases.append((seconds, act))
     )
     substitution = ambush.substitutions()[0]
@@ -71,7 +71,7 @@ async def test_who_makes_a_snapshot_known_is_struck_too(loop: SimLoop) -> None:
     """
     hosts = Hosts()
     recorder = Recorder(loop, Timeline(loop.trace, None))
-    ambush = Ambush(hosts, recorder, AlwaysLow(0), lambda seconds, act: None)
+    ambush = TargetedPause(hosts, recorder, AlwaysLow(0), lambda seconds, act: None)
     substitution = ambush.substitutions()[2]
     assert (substitution.owner, substitution.name) == (SimObjectStore, "put")
 

@@ -5,20 +5,20 @@ from __future__ import annotations
 import pytest
 
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.faults.disks import FailingDisk, HungDisk, SlowDisk
 from restate_node.sim.run import Report, RunOptions, run_seed
-from restate_node.sim.workloads import beside_failing_disk
+from restate_node.sim.workloads import failing_disk
 from restate_node.sim.world import WorldOptions
 
-SUNNY = Budget(1.0, 0, 0, down_seconds_max=1.0)
-SECONDS = beside_failing_disk.FAULT_SECONDS
+SUNNY = FaultBudget(1.0, 0, 0, down_seconds_max=1.0)
+SECONDS = failing_disk.FAULT_SECONDS
 HUNG = HungDisk(0, "n1", SECONDS)
 """The first node is the controller, and leads the metadata store and one of three partitions."""
 
 
 def run_with(fault: FailingDisk, monkeypatch, mutant: str | None = None) -> Report:
-    monkeypatch.setattr(beside_failing_disk, "PROBABILITY", 1.0)
+    monkeypatch.setattr(failing_disk, "PROBABILITY", 1.0)
     monkeypatch.setattr("restate_node.sim.run.draw_failing_disk", lambda *_: fault)
     return run_seed(RunOptions(1, mutant, WorldOptions(partitions=3), SUNNY))
 

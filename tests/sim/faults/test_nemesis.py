@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 
-from restate_node.sim.faults.budget import QUIET, Budget
-from restate_node.sim.faults.nemesis import IMPAIRING, Blackout, Fault, end, plan
+from restate_node.sim.faults.budget import QUIET, FaultBudget
+from restate_node.sim.faults.nemesis import IMPAIRING, Fault, PowerOutage, end, plan
 
 HOSTS = ("n1", "n2", "n3")
-BUDGET = Budget()
+BUDGET = FaultBudget()
 
 
-def schedule(seed: int, budget: Budget = BUDGET) -> tuple[Fault, ...]:
+def schedule(seed: int, budget: FaultBudget = BUDGET) -> tuple[Fault, ...]:
     return plan(Random(seed), HOSTS, budget)
 
 
@@ -30,7 +30,7 @@ def test_equal_seeds_give_equal_schedules() -> None:
 @pytest.mark.parametrize("impaired", [0, 1, 2])
 def test_the_budget_holds_at_every_instant(impaired: int) -> None:
     """Goal: never more hosts away than allowed. How: look right after each fault begins."""
-    budget = Budget(impaired_hosts_max=impaired, blackouts_max=1)
+    budget = FaultBudget(impaired_hosts_max=impaired, blackouts_max=1)
     most = 0
     for seed in range(200):
         faults = schedule(seed, budget)
@@ -38,8 +38,8 @@ def test_the_budget_holds_at_every_instant(impaired: int) -> None:
             away = away_at(faults, fault.at)
             most = max(most, len(away))
             assert end(fault) <= budget.seconds
-            assert not (isinstance(fault, Blackout) and away)
-        assert sum(isinstance(fault, Blackout) for fault in faults) <= 1
+            assert not (isinstance(fault, PowerOutage) and away)
+        assert sum(isinstance(fault, PowerOutage) for fault in faults) <= 1
         assert list(faults) == sorted(faults, key=lambda fault: fault.at)
     assert most == impaired
 
@@ -50,8 +50,8 @@ def test_all_kinds_of_faults_occur() -> None:
     """
     kinds = {type(fault).__name__ for seed in range(200) for fault in schedule(seed)}
     assert kinds == {kind.__name__ for kind in IMPAIRING} - {"HungDisk", "SlowDisk"} | {
-        "Blackout",
-        "BadLink",
+        "PowerOutage",
+        "LossyLink",
         "Resets",
         "BusyDisk",
     }

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from restate_node.sim.__main__ import failure_text
-from restate_node.sim.faults.budget import Budget
+from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import MANY_PARTITIONS, Scenario
 from restate_node.sim.world import WorldOptions
 
-SUNNY = Budget(1.0, 0, 0, down_seconds_max=1.0)
+SUNNY = FaultBudget(1.0, 0, 0, down_seconds_max=1.0)
 STEADY_SECONDS = 11.0
 """After that, leaders may move to spread the load."""
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from restate_node.runtime.simulated.loop import SimLoop, simulate
-from restate_node.sim.history.events import SnapshotsKept
+from restate_node.sim.history.events import SnapshotsRetained
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
-from restate_node.sim.probes.bucket_watch import BucketWatch
+from restate_node.sim.probes.bucket import BucketProbe
 from restate_node.types.archives.snapshots import (
     LatestSnapshot,
     RetainedSnapshot,
@@ -33,10 +33,10 @@ def test_kept_snapshots_are_reported_newest_first() -> None:
 
     async def main(loop: SimLoop) -> None:
         recorder = Recorder(loop, Timeline(loop.trace))
-        watch = BucketWatch(recorder)
+        watch = BucketProbe(recorder)
         watch("backup/3/lsn_90/metadata.json", b"{}")
         watch("backup/3/latest.json", latest)
-        assert list(recorder.history.of(SnapshotsKept)) == [SnapshotsKept(0.0, 3, (90, 40))]
+        assert list(recorder.history.of(SnapshotsRetained)) == [SnapshotsRetained(0.0, 3, (90, 40))]
         assert watch.archived == {3: 40}
 
     simulate(1, main)

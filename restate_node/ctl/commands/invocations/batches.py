@@ -49,7 +49,7 @@ LAST_ANSWER_S_MAX: Final = 3.0
 
 
 @dataclass(slots=True)
-class _Tally:
+class _BatchTotals:
     """The results so far."""
 
     action: BatchAction
@@ -115,7 +115,7 @@ async def act(
         if dry_run or not is_one_id or action in (BatchAction.CANCEL, BatchAction.RESTART):
             raise  # Such a node would apply a repeated cancellation or restart twice.
         return await _act_without_plan(session, request)
-    tally = _Tally(action, plan, list(plan.refusals))
+    tally = _BatchTotals(action, plan, list(plan.refusals))
     await _show(session, plan)
     if not plan.matched:
         return tally.report(f"No invocation is left to {action}.")
@@ -147,7 +147,7 @@ async def _act_without_plan(session: Session, request: BatchRequest) -> Report:
     answer = await session.cluster.try_each(InvocationsSvc.Act, wanted, Role.ADMIN, timeout_ms)
     refusals = [ItemRejection(id, one.error) for one in answer.results if one.HasField("error")]
     plan = BatchPlan(0, [], [], matched=1, left_alone=0, has_workflows=False, notes=[])
-    tally = _Tally(request.action, plan, refusals, done=1 - len(refusals))
+    tally = _BatchTotals(request.action, plan, refusals, done=1 - len(refusals))
     return tally.report(tally.summary)
 
 
@@ -163,7 +163,9 @@ async def _show(session: Session, plan: BatchPlan) -> None:
         emit(f"warning: {warning}\n", to_stderr=True)
 
 
-async def _send(session: Session, tally: _Tally, request: BatchRequest, rate: int | None) -> None:
+async def _send(
+    session: Session, tally: _BatchTotals, request: BatchRequest, rate: int | None
+) -> None:
     action, subjects, bar = tally.action, tally.plan.subjects, ProgressBar()
     size = PART_SUBJECTS_MAX
     if rate is not None:
@@ -188,7 +190,7 @@ async def _send(session: Session, tally: _Tally, request: BatchRequest, rate: in
         bar.clear()
 
 
-async def _send_part(session: Session, tally: _Tally, part: BatchPart) -> None:
+async def _send_part(session: Session, tally: _BatchTotals, part: BatchPart) -> None:
     lost, timeout_ms = asyncio.Event(), session.settings.long_request_timeout_ms
     tally.unconfirmed = len(part.subjects)
     results = await call_admin_api(

@@ -14,7 +14,7 @@ from msgspec.structs import asdict
 from restate_node.ctl.client.admin_api import NodesTooOld, call_admin_api
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.commands.invocations.selection import Filter, Row, filtered, query
-from restate_node.ctl.output.columns import Column, Columns, Moment
+from restate_node.ctl.output.columns import Column, Columns, Instant
 from restate_node.ctl.output.render import Report, notes
 from restate_node.types.data_format import format_of
 from restate_node.types.execution.invocation_filters import (
@@ -37,8 +37,8 @@ def _value(column: str) -> Callable[[Row], Any]:
     return methodcaller("get", column)
 
 
-def _created(row: Row) -> Moment:
-    return Moment(unix_ms_of(datetime.fromisoformat(row["created_at"])))
+def _created(row: Row) -> Instant:
+    return Instant(unix_ms_of(datetime.fromisoformat(row["created_at"])))
 
 
 def _first_line(failure: str) -> str:

@@ -15,7 +15,7 @@ import typer
 from restate_node.ctl.arguments import LSN_MAX, DraftVersion, OneLog, Pretty, Ranges
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.configuration import parse_replication
-from restate_node.ctl.edits.trims import confirm_trim
+from restate_node.ctl.edits.trim_safety import confirm_trim
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.ctl.id_ranges import checked_ids, known_ids
 from restate_node.ctl.node_lists import known_nodes, parse_node, parse_nodes

@@ -15,7 +15,7 @@ from typing import Annotated
 
 import typer
 
-from restate_node.ctl.client.connection import Cluster, failures_text
+from restate_node.ctl.client.connection import ClusterClient, failures_text
 from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CallFailed, CtlError
@@ -105,7 +105,7 @@ async def recover(
 
 
 async def _find(
-    cluster: Cluster, wanted: PlainNodeId
+    cluster: ClusterClient, wanted: PlainNodeId
 ) -> tuple[NodeClient, RecoverMetadataResponse]:
     """The connection to the voter, and its plan for a recovery."""
     node_clients = [cluster.node_client(address) for address in cluster.addresses]

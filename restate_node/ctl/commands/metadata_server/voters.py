@@ -9,12 +9,12 @@ from functools import partial
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.arguments import Nodes
-from restate_node.ctl.client.connection import Cluster, failures_text
+from restate_node.ctl.client.connection import ClusterClient, failures_text
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.commands.nodes.configuration import status_text
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_nodes
-from restate_node.ctl.output.columns import Column, Columns, Reply, via
+from restate_node.ctl.output.columns import Column, Columns, ResultRow, via
 from restate_node.ctl.output.render import Cell, Json, Report, Style, size_text
 from restate_node.types.backoff import Backoff
 from restate_node.types.ids import PlainNodeId, plain_text
@@ -65,7 +65,7 @@ def _log_length(raft: RaftSummary) -> int:
     return max(0, raft.last_index + 1 - raft.first_index)
 
 
-SERVERS = Columns[Reply[Node, StatusResponse]](
+SERVERS = Columns[ResultRow[Node, StatusResponse]](
     Column("NODE", "node", via("subject.id", plain_text)),
     Column("STATUS", "status", via("found.status", _status)),
     Column("VERSION", "version", "found.configuration.version.value", "v{}"),
@@ -79,7 +79,7 @@ SERVERS = Columns[Reply[Node, StatusResponse]](
     Column("SNAP-INDEX", "", "found.snapshot.index"),
     Column("SNAP-SIZE", "", "found.snapshot.size", size_text),
 )
-SILENT = Columns[Reply[Node, StatusResponse]](
+SILENT = Columns[ResultRow[Node, StatusResponse]](
     Column("NODE", "node", via("subject.id", plain_text), lambda name: Cell(name, Style.BAD)),
     Column("REASON", "reason", lambda row: getattr(row.answer, "reason", row.error)),
 )
@@ -180,10 +180,10 @@ async def _remove(session: Session, configuration: NodesConfiguration, node: Nod
                 break
     if not failures:
         raise CtlError(f"cannot remove {name}: the metadata cluster has no voters")
-    raise NotRemoved(failures_text(f"cannot remove {name}", failures), failures)
+    raise RemovalFailed(failures_text(f"cannot remove {name}", failures), failures)
 
 
-class NotRemoved(CtlError):
+class RemovalFailed(CtlError):
     """No voter has executed the removal."""
 
     def __init__(self, message: str, failures: Sequence[CallFailed]) -> None:
@@ -191,7 +191,7 @@ class NotRemoved(CtlError):
         self.is_final = any(failure.final for failure in failures)
 
 
-async def _patiently(cluster: Cluster, call: Callable[[], Awaitable[object]]) -> None:
+async def _patiently(cluster: ClusterClient, call: Callable[[], Awaitable[object]]) -> None:
     """Retry a call while another change of voters is under way, or there is no leader."""
     backoff = Backoff(PAUSE_MS / 1000, PAUSE_MS_MAX / 1000)
     for attempt in range(ROUNDS_MAX):
@@ -206,7 +206,7 @@ async def _patiently(cluster: Cluster, call: Callable[[], Awaitable[object]]) ->
 
 
 def _is_passing(error: CtlError) -> bool:
-    if isinstance(error, NotRemoved):
+    if isinstance(error, RemovalFailed):
         return not error.is_final
     if isinstance(error, CallFailed):
         return error.status == "UNAVAILABLE" and not error.refused
@@ -215,7 +215,7 @@ def _is_passing(error: CtlError) -> bool:
 
 def servers_report(servers: Sequence[Node], answers: Answers) -> Report:
     """A row for each server. The command fails if no server answers."""
-    replies = [Reply(node, answers[node.id]) for node in servers]
+    replies = [ResultRow(node, answers[node.id]) for node in servers]
     found = [reply for reply in replies if reply.found]
     silent = [reply for reply in replies if reply.error]
     below = ("", UNREACHABLE_TITLE, SILENT.table(silent)) if silent else ()

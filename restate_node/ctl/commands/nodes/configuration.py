@@ -10,7 +10,7 @@ import typer
 from google.protobuf.empty_pb2 import Empty
 
 from restate_node.ctl.arguments import NewStorageState, NodesOption, SkipChecks
-from restate_node.ctl.client.connection import Answer
+from restate_node.ctl.client.connection import IdentifiedNode
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.edits.node_states import (
     remove_nodes,
@@ -152,7 +152,7 @@ IDENTIFIED = Columns[NodeRow](
     absent="",
 )
 
-DIRECT = Columns[Answer](
+DIRECT = Columns[IdentifiedNode](
     Column("NODE", "", lambda row: via("ident.node_id.id", plain_text)(row) or "n/a"),
     Column("GEN", "", "ident.node_id.generation"),
     Column("NAME", "", lambda _: ABSENT),
@@ -286,7 +286,7 @@ def _report(configuration: NodesConfiguration, nodes: list[Json], *blocks: Block
     return Report(document, (title(configuration), *blocks))
 
 
-def unprovisioned_report(answers: Sequence[Answer], error: NotProvisioned) -> Report:
+def unprovisioned_report(answers: Sequence[IdentifiedNode], error: NotProvisioned) -> Report:
     """The nodes at the given addresses, while there is no cluster."""
     document: Json = {"version": 0, "nodes": [], "direct": DIRECT.documents(answers)}
     return Report(document, (DIRECT_TITLE, DIRECT.table(answers)), (str(error),))

@@ -37,7 +37,7 @@ app = part()
 
 
 @dataclass(frozen=True, slots=True)
-class Compared:
+class ComparisonRow:
     """The verdict on a partition. With an error, no comparison took place."""
 
     partition: PartitionId
@@ -52,7 +52,7 @@ class Compared:
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class RowDifference:
     """A row that differs."""
 
     partition: PartitionId
@@ -67,7 +67,7 @@ def _joined(names: Sequence[str]) -> str:
     return ",".join(names) or ABSENT
 
 
-COMPARED = Columns[Compared](
+COMPARED = Columns[ComparisonRow](
     Column("ID", "partition", "partition"),
     Column("RESULT", "result", "verdict.result", lambda r: Cell(r, _STYLES.get(r, Style.WARNING))),
     Column("LSN", "lsn", lambda row: row.verdict.lsn or None),
@@ -75,7 +75,7 @@ COMPARED = Columns[Compared](
     Column("COMPARED", "compared", lambda row: _names(row.verdict.compared), _joined),
     Column("", "problem", "problem"),
 )
-DIFFERENCES = Columns[Difference](
+DIFFERENCES = Columns[RowDifference](
     Column("ID", "partition", "partition"),
     Column("KEY", "key", "row.key"),
     Column(
@@ -104,7 +104,7 @@ async def verify(session: Session, ranges: RangesOrAll = None) -> Report:
       {"partitions": [{{columns}}], "differences": [{{columns}}]}
     """
     partitions, bar = await chosen_partitions(session, ranges), ProgressBar()
-    done: list[Compared] = []
+    done: list[ComparisonRow] = []
 
     async def one(partition: PartitionId) -> None:
         done.append(await _compare(session, partition))
@@ -167,7 +167,7 @@ async def rebuild(
     return Report(document, tuple(lines))
 
 
-async def _compare(session: Session, partition: PartitionId) -> Compared:
+async def _compare(session: Session, partition: PartitionId) -> ComparisonRow:
     verdict = Verdict(result=UNKNOWN)
 
     def take(response: VerifyPartitionResponse) -> None:
@@ -178,8 +178,8 @@ async def _compare(session: Session, partition: PartitionId) -> Compared:
     try:
         await session.cluster.follow_any(IntegritySvc.VerifyPartition, request, Role.WORKER, take)
     except CtlError as error:
-        return Compared(partition, verdict, _error_text(error))
-    return Compared(partition, verdict)
+        return ComparisonRow(partition, verdict, _error_text(error))
+    return ComparisonRow(partition, verdict)
 
 
 def _error_text(error: CtlError) -> str:
@@ -194,9 +194,11 @@ def _error_text(error: CtlError) -> str:
     return "no leader answers: see `restatectl partitions list`"
 
 
-def verify_report(compared: Sequence[Compared]) -> Report:
+def verify_report(compared: Sequence[ComparisonRow]) -> Report:
     """A row for each partition, and one for each key that differs."""
-    differences = [Difference(one.partition, row) for one in compared for row in one.verdict.keys]
+    differences = [
+        RowDifference(one.partition, row) for one in compared for row in one.verdict.keys
+    ]
     blocks: list[Block] = [COMPARED.table(compared)]
     if differences:
         blocks += ["", DIFFERENCES.table(differences)]
@@ -209,7 +211,7 @@ def verify_report(compared: Sequence[Compared]) -> Report:
     return Report(document, tuple(blocks), tuple(_problems(compared)))
 
 
-def _problems(compared: Sequence[Compared]) -> Iterator[str]:
+def _problems(compared: Sequence[ComparisonRow]) -> Iterator[str]:
     for one in compared:
         if one.verdict.result == DIFFERENT:
             yield (

@@ -24,7 +24,7 @@ app = noun("Where the leaders of partitions should be, and whether they may move
 
 
 @dataclass(frozen=True, slots=True)
-class Led(Epoch):
+class LeaderRow(Epoch):
     """A partition and its leader."""
 
     leader: str | None
@@ -37,7 +37,7 @@ def affinity_text(affinity: LeaderAffinity) -> str:
     return str(affinity.location)
 
 
-LEADERSHIP = Columns[Led](
+LEADERSHIP = Columns[LeaderRow](
     Column("PARTITION", "partition", "subject"),
     Column("", "leader", "leader"),
     Column("LEADER", "", lambda row: row.leader if row.found else UNPLACED),
@@ -129,7 +129,7 @@ async def show(session: Session, ranges: RangesOrAll = None) -> Report:
     epochs = await read_epochs(session, ranges)
     running = processors(await session.cluster.state())
     leaders = {one.partition: f"N{one.node.id}" for one in running if one.leads}
-    rows = [Led(one.subject, one.answer, leaders.get(one.subject)) for one in epochs]
+    rows = [LeaderRow(one.subject, one.answer, leaders.get(one.subject)) for one in epochs]
     return epochs_report(rows, LEADERSHIP)
 
 

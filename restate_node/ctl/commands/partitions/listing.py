@@ -43,7 +43,7 @@ _MODE_TEXT = {RunMode.LEADER: "Leader", RunMode.FOLLOWER: "Follower"}
 _REPLAY_TEXT = {ReplayStatus.STARTING: "Starting", ReplayStatus.ACTIVE: "Active"}
 
 
-class Sort(StrEnum):
+class SortOrder(StrEnum):
     """The order of the rows."""
 
     PARTITION = "partition"
@@ -55,7 +55,7 @@ app = part()
 
 
 @dataclass(frozen=True, slots=True)
-class Processor:
+class ProcessorRow:
     """One partition on one node."""
 
     partition: int
@@ -66,15 +66,15 @@ class Processor:
     def leads(self) -> bool:
         return self.status.effective_mode == RunMode.LEADER
 
-    def key(self, sort: Sort) -> tuple[int, ...]:
+    def key(self, sort: SortOrder) -> tuple[int, ...]:
         """The sort key of its row."""
         node_order = (self.node.id, self.node.generation)
         match sort:
-            case Sort.PARTITION:
+            case SortOrder.PARTITION:
                 return (self.partition, *node_order)
-            case Sort.NODE:
+            case SortOrder.NODE:
                 return (*node_order, self.partition)
-            case Sort.ACTIVE:
+            case SortOrder.ACTIVE:
                 return (not self.leads, self.partition, *node_order)
 
 
@@ -126,7 +126,7 @@ def lag(status: PartitionProcessorStatus) -> int | None:
     return max(0, status.target_tail_lsn.value - status.last_applied_log_lsn.value - 1)
 
 
-def _mode_cell(row: Processor) -> Cell:
+def _mode_cell(row: ProcessorRow) -> Cell:
     return Cell(mode_text(row.status), Style.GOOD if row.leads else Style.PLAIN)
 
 
@@ -147,7 +147,7 @@ def _features(names: list[str]) -> str:
 _leader = via("status.last_observed_leader_node", node_text)
 _epoch = via("status.last_observed_leader_epoch.value", "e{}".format)
 
-PROCESSORS = Columns[Processor](
+PROCESSORS = Columns[ProcessorRow](
     Column("ID", "partition", "partition"),
     Column("NODE", "node", lambda row: node_text(row.node)),
     Column("", "mode", lambda row: _MODE_TEXT.get(row.status.effective_mode, "Unknown")),
@@ -178,8 +178,8 @@ DEAD = Columns[DeadNode](
 async def list_partitions(
     session: Session,
     sort: Annotated[
-        Sort, typer.Option(help="Order of rows; active puts leaders first.")
-    ] = Sort.PARTITION,
+        SortOrder, typer.Option(help="Order of rows; active puts leaders first.")
+    ] = SortOrder.PARTITION,
     extra: Annotated[
         bool, typer.Option("--extra", help="Also show epochs, schema versions and features.")
     ] = False,
@@ -233,7 +233,11 @@ async def generate_metadata(
 
 
 def partitions_report(
-    state: ClusterState, times: TimeStyle, sort: Sort = Sort.PARTITION, *, extra: bool = False
+    state: ClusterState,
+    times: TimeStyle,
+    sort: SortOrder = SortOrder.PARTITION,
+    *,
+    extra: bool = False,
 ) -> Report:
     """The rows of all nodes that are alive, and the nodes that are not."""
     found = sorted(processors(state), key=lambda processor: processor.key(sort))
@@ -257,11 +261,11 @@ def title(state: ClusterState) -> str:
     )
 
 
-def processors(state: ClusterState) -> Iterable[Processor]:
+def processors(state: ClusterState) -> Iterable[ProcessorRow]:
     """The processors of all living nodes."""
     for node in state.nodes.values():
         if not node.HasField("alive"):
             continue
         life = node.alive.generational_node_id
         for partition, status in node.alive.partitions.items():
-            yield Processor(partition, NodeId(id=life.id, generation=life.generation), status)
+            yield ProcessorRow(partition, NodeId(id=life.id, generation=life.generation), status)

@@ -15,9 +15,9 @@ from restate_node.ctl.node_lists import known_nodes, parse_nodes
 from restate_node.ctl.output.columns import Column, Columns, successes
 from restate_node.ctl.output.loglet_rows import (
     SERVERS,
-    Found,
     Infos,
-    Run,
+    LogletLocation,
+    OffsetRange,
     checked_info,
     digest_table,
     find_loglet,
@@ -44,7 +44,7 @@ app = part()
 
 
 @dataclass(frozen=True, slots=True)
-class LogServer:
+class LogServerRow:
     """A log server, and how many loglets name it."""
 
     node: Node
@@ -52,7 +52,7 @@ class LogServer:
     active: int
 
 
-LOG_SERVERS = Columns[LogServer](
+LOG_SERVERS = Columns[LogServerRow](
     Column("NODE", "node", lambda row: plain_text(row.node.id)),
     Column("GEN", "generation", lambda row: str(row.node.current_generation)),
     Column("STORAGE-STATE", "storage_state", "node.storage_state.value", storage_cell),
@@ -151,7 +151,9 @@ async def loglet_digest(
 
 def servers_report(configuration: NodesConfiguration, logs: Logs) -> Report:
     """Two lines of versions and a row per log server."""
-    rows = [LogServer(node, *loglet_counts(node.id, logs)) for node in configuration.log_servers()]
+    rows = [
+        LogServerRow(node, *loglet_counts(node.id, logs)) for node in configuration.log_servers()
+    ]
     document: Json = {
         "nodes_config_version": configuration.version,
         "logs_version": logs.version,
@@ -170,7 +172,7 @@ def loglet_counts(node: PlainNodeId, logs: Logs) -> tuple[int, int]:
     return historical, active
 
 
-def effective_nodes(found: Found, configuration: NodesConfiguration) -> list[Node]:
+def effective_nodes(found: LogletLocation, configuration: NodesConfiguration) -> list[Node]:
     """Nodes of the nodeset that may hold records of it."""
     nodes = [configuration.node(node) for node in found.params.nodeset]
     return [
@@ -182,7 +184,7 @@ def effective_nodes(found: Found, configuration: NodesConfiguration) -> list[Nod
     ]
 
 
-async def _found(session: Session, text: str) -> tuple[Found, Infos]:
+async def _found(session: Session, text: str) -> tuple[LogletLocation, Infos]:
     with parsing("invalid loglet id"):
         loglet = parse_loglet_id(text)
     cluster = session.cluster
@@ -198,7 +200,9 @@ async def _found(session: Session, text: str) -> tuple[Found, Infos]:
     return found, {node.id: answer for node, answer in zip(nodes, answers, strict=True)}
 
 
-async def _runs(session: Session, found: Found, infos: Infos, offsets: range) -> list[Run]:
+async def _runs(
+    session: Session, found: LogletLocation, infos: Infos, offsets: range
+) -> list[OffsetRange]:
     """Ask the log servers that have answered before which of the offsets they have."""
     if not offsets:
         return []

@@ -9,7 +9,7 @@ import typer
 
 from restate_node.ctl.client.admin_api import call_admin_api
 from restate_node.ctl.command import Session, command, part
-from restate_node.ctl.output.columns import Column, Columns, Moment, via
+from restate_node.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.runtime.terminal import visible
 from restate_node.types.workers.worker_documents import (
@@ -42,7 +42,7 @@ WORKERS = Columns[ListedWorker](
     Column("", "slots", "slots"),
     Column("STATE", "", lambda one: "stalled" if one.is_stalled else "ok"),
     Column("", "is_stalled", "is_stalled"),
-    Column("CONNECTED", "connected_at", via("connected_at_ms", Moment)),
+    Column("CONNECTED", "connected_at", via("connected_at_ms", Instant)),
     Column("KIND", "kind", "kind", extra=True),
     Column("FROM", "address", "address", extra=True),
     Column("TOKEN", "token", "token", extra=True),

@@ -566,7 +566,7 @@ class InvocationRun:
         self._write(AttemptProgress(self.invocation, self.number, (), None, end, events))
 
     def _policy(self, record: InvocationRecord) -> RetryPolicy:
-        """`testing.waits` observes this method."""
+        """`testing.timer_tracker` observes this method."""
         return retry_policy(record, self._context.services)
 
     async def _back_off(

@@ -6,8 +6,8 @@ import asyncio
 
 from restate_node.roles.worker.invoker import run_journal
 from restate_node.runtime.simulated.services import SimServiceOptions
-from restate_node.sim.workloads.attempt_ends import Stumbles
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.attempt_errors import RetryableError
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.journal import SignalName
 from restate_node.types.messages.invocations import NotifyInvocation
@@ -18,9 +18,9 @@ from tests.roles.worker.worker_world import P0, World, run
 
 def test_a_signal_that_comes_before_the_connection_is_replayed() -> None:
     """Goal: the first attempt gets the signal. How: store it while the service is slow."""
-    attempts: list[Conversation] = []
+    attempts: list[SdkContext] = []
 
-    async def wait(ctx: Conversation) -> bytes:
+    async def wait(ctx: SdkContext) -> bytes:
         attempts.append(ctx)
         await ctx.signal("go")
         return b"done"
@@ -50,13 +50,13 @@ def test_a_long_journal_is_replayed_whole(monkeypatch) -> None:
     names = [str(number) for number in range(12)]
     executed: list[str] = []
 
-    async def work(ctx: Conversation) -> bytes:
+    async def work(ctx: SdkContext) -> bytes:
         before = len(executed)
         for name in names:
             await ctx.run(lambda name=name: executed.append(name) or b"")
             assert await ctx.signal(name) == Success(name.encode())
             if len(executed) > before:
-                raise Stumbles("again")
+                raise RetryableError("again")
         return b"done"
 
     async def main(world: World) -> None:

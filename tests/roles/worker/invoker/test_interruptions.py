@@ -15,8 +15,8 @@ from restate_node.protocol.invocation.interruptions import (
 )
 from restate_node.protocol.invocation.run_steps import suspended_too_soon
 from restate_node.runtime.services import FailureCause
-from restate_node.sim.workloads.attempt_ends import Hangs, Suspends
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.attempt_errors import HungStepError, SuspendedError
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.attempts import AttemptFailure, FailureBehavior
 from restate_node.types.execution.invocations import Failure, Success
 from restate_node.types.execution.journal import MessageType, Step
@@ -56,7 +56,7 @@ def test_only_a_crash_uses_up_an_attempt(stop: str) -> None:
     attempts: list[float] = []
     go_on = asyncio.Event()
 
-    async def work(ctx: Conversation) -> bytes:
+    async def work(ctx: SdkContext) -> bytes:
         attempts.append(asyncio.get_running_loop().time())
         await go_on.wait()
         return b"done"
@@ -93,10 +93,10 @@ def test_endless_timeouts_are_paced_and_bounded() -> None:
 
     def step() -> bytes:
         attempts.append(asyncio.get_running_loop().time())
-        raise Hangs
+        raise HungStepError
 
-    async def work(ctx: Conversation) -> bytes:
-        with suppress(Suspends):
+    async def work(ctx: SdkContext) -> bytes:
+        with suppress(SuspendedError):
             await ctx.signal("never")  # Ends when the server asks to suspend.
         return await ctx.run(step)
 
@@ -120,7 +120,7 @@ def test_endless_orderly_stops_are_shown_and_use_no_retry() -> None:
     """Goal: deploys never end a call. How: the service leaves during each of many attempts."""
     attempts: list[None] = []
 
-    async def work(ctx: Conversation) -> bytes:
+    async def work(ctx: SdkContext) -> bytes:
         attempts.append(None)
         if len(attempts) <= 2 * UNSHOWN_MAX:
             await asyncio.Event().wait()

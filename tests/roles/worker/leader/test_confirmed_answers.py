@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Success, id_text, raw_id
 from restate_node.types.messages.invocations import AttachStatus, ReadRows
 from tests.roles.worker.invocation_playground import Playground, ended, submit
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.parametrize("seed", [1, 2, 3])
 async def call_with_held_log(world: World):
     """A leader whose log commits nothing for now, and a call for it."""
 
-    async def nothing(ctx: Conversation) -> bytes:
+    async def nothing(ctx: SdkContext) -> bytes:
         return b"done"
 
     play = Playground(world, {"Greeter/nothing": nothing})

@@ -12,7 +12,7 @@ from restate_node.protocol.partition.rows.tables import successor
 from restate_node.roles.worker.invoker import sender
 from restate_node.roles.worker.replica.partition_store import FAMILY, store_path
 from restate_node.runtime.simulated.services import SimServiceOptions
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.journal import SignalName
 from restate_node.types.execution.large_values import MARK, Piece, Reference
@@ -35,7 +35,7 @@ def test_a_large_argument_is_sent_while_it_is_read(
     pieces = [bytes([number]) * 100_000 for number in (1, 2, 3)]
 
     async def main(world: World) -> None:
-        async def wait(ctx: Conversation) -> bytes:
+        async def wait(ctx: SdkContext) -> bytes:
             assert ctx.argument == b"".join(pieces)
             reported = await ctx.signal("go")
             assert isinstance(reported, Success)
@@ -74,7 +74,7 @@ def test_a_snapshot_has_the_pieces_and_their_timers(
     continued, abandoned = (Reference(MARK + 12 * letter) for letter in (b"c", b"a"))
 
     async def main(world: World) -> None:
-        async def echo(ctx: Conversation) -> bytes:
+        async def echo(ctx: SdkContext) -> bytes:
             return ctx.argument
 
         play = Playground(world, {"Greeter/echo": echo})

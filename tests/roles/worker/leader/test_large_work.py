@@ -24,7 +24,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.ports import StoreBusy
 from restate_node.runtime.simulated.services import ServiceCall
 from restate_node.runtime.watch import Watch
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Success
 from restate_node.types.execution.schema import HandlerDefaults, Schema
 from restate_node.types.execution.timers import TimerKind
@@ -78,7 +78,7 @@ def test_attempts_wait_until_their_reports_are_applied(
     """
     writes = 2 * UNAPPLIED_RECORDS_MAX
 
-    async def write(ctx: Conversation) -> bytes:
+    async def write(ctx: SdkContext) -> bytes:
         for number in range(writes):
             with frames_are_sent_together():
                 for _ in range(at_once):
@@ -104,7 +104,7 @@ def test_attempts_wait_until_their_reports_are_applied(
     run(main)
 
 
-async def answer(_: Conversation) -> bytes:
+async def answer(_: SdkContext) -> bytes:
     return b"done"
 
 
@@ -160,7 +160,7 @@ def test_a_large_fan_out_goes_in_portions(argument: bytes, monkeypatch: pytest.M
     """
     go_on = asyncio.Event()
 
-    async def fan_out(ctx: Conversation) -> bytes:
+    async def fan_out(ctx: SdkContext) -> bytes:
         for count in (NEAR_CALLS_MAX + 1, 100):
             with frames_are_sent_together():
                 calls = [ctx.begin_call("A", "answer", "", argument)[1] for _ in range(count)]
@@ -195,7 +195,7 @@ def test_a_handler_that_waits_for_each_call_never_waits_for_a_portion(
 ) -> None:
     """Goal: only a backlog is slowed down. How: each wait for a portion would take a minute."""
 
-    async def one_by_one(ctx: Conversation) -> bytes:
+    async def one_by_one(ctx: SdkContext) -> bytes:
         for _ in range(NEAR_CALLS_MAX + 20):
             await ctx.call("A", "answer", "", b"")
         return b"done"

@@ -13,7 +13,7 @@ from restate_node.roles.worker.invoker.attempt import (
     REPORT_ENTRIES_MAX,
     in_pieces,
 )
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Failure, Success
 from restate_node.types.ids import PartitionId
@@ -81,7 +81,7 @@ def test_a_value_above_the_limit_ends_the_invocation() -> None:
     async def main(world: World) -> None:
         attempts = 0
 
-        async def add(ctx: Conversation) -> bytes:
+        async def add(ctx: SdkContext) -> bytes:
             nonlocal attempts
             attempts += 1
             ctx.set("x", ctx.argument * 1000)
@@ -107,7 +107,7 @@ def test_a_result_above_32_mib() -> None:
     """
 
     async def main(world: World) -> None:
-        async def add(ctx: Conversation) -> bytes:
+        async def add(ctx: SdkContext) -> bytes:
             return bytes(33 * MIB)
 
         world.cluster_format = int(Format.FIRST)
@@ -132,12 +132,12 @@ def test_messages_wait_for_room() -> None:
     async def main(world: World) -> None:
         added: list[bytes] = []
 
-        async def spread(ctx: Conversation) -> bytes:
+        async def spread(ctx: SdkContext) -> bytes:
             for number in range(10):
                 ctx.send("Counter", "add", ctx.argument.decode(), b"%d" % number + bytes(1000))
             return b"sent"
 
-        async def add(ctx: Conversation) -> bytes:
+        async def add(ctx: SdkContext) -> bytes:
             added.append(ctx.argument[:1])
             return b""
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from restate_node.runtime.simulated.services import ServiceCall
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Header, Retention, Success, id_text
 from restate_node.types.messages.invocations import AttachInvocation, AttachStatus
 from tests.roles.worker.invocation_playground import P0, URI, Playground, ended, status, submit
@@ -25,7 +25,7 @@ def test_what_nothing_retains_is_gone_for_all_others(seed: int) -> None:
     async def main(world: World) -> None:
         heads: list[dict[str, str]] = []
 
-        async def greet(ctx: Conversation) -> bytes:
+        async def greet(ctx: SdkContext) -> bytes:
             return ctx.argument
 
         play = Playground(world, {"Greeter/greet": greet})
@@ -64,7 +64,7 @@ def test_the_trace_of_a_caller_reaches_the_service(seed: int) -> None:
             heads.append(dict(call.head.headers))
             await served_before(call)
 
-        async def greet(ctx: Conversation) -> bytes:
+        async def greet(ctx: SdkContext) -> bytes:
             return ctx.argument
 
         play = Playground(world, {"Greeter/greet": greet})
@@ -91,7 +91,7 @@ def test_the_run_of_a_workflow_has_one_caller(seed: int) -> None:
     async def main(world: World) -> None:
         go_on = asyncio.Event()
 
-        async def flow(ctx: Conversation) -> bytes:
+        async def flow(ctx: SdkContext) -> bytes:
             await go_on.wait()
             return b"done"
 
@@ -117,7 +117,7 @@ def test_only_the_size_of_a_large_outcome_is_reported_first(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        async def greet(ctx: Conversation) -> bytes:
+        async def greet(ctx: SdkContext) -> bytes:
             return ctx.argument
 
         play = Playground(world, {"Greeter/greet": greet})

@@ -12,7 +12,7 @@ from restate_node.roles.worker.invoker import invoker
 from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.roles.worker.invoker.run_journal import RunJournal
 from restate_node.runtime.ports import StoreError
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Invocation, Success, raw_id
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
@@ -54,7 +54,7 @@ class Gate:
 
         await until(have_begun)
 
-    async def _work(self, ctx: Conversation) -> bytes:
+    async def _work(self, ctx: SdkContext) -> bytes:
         self.begun.append(ctx.argument.decode())
         self.inside += 1
         self.inside_max = max(self.inside_max, self.inside)

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 import structlog
 
-from restate_node.sim.workloads.attempt_ends import Hangs
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.attempt_errors import HungStepError
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import (
     KILLED,
     Failure,
@@ -63,7 +63,7 @@ def test_a_call_is_answered_with_its_outcome(seed: int) -> None:
     async def main(world: World) -> None:
         calls: list[bytes] = []
 
-        async def add(ctx: Conversation) -> bytes:
+        async def add(ctx: SdkContext) -> bytes:
             calls.append(ctx.argument)
             total = int(ctx.state.get("total", b"0")) + int(ctx.argument)
             ctx.set("total", str(total).encode())
@@ -91,12 +91,12 @@ def test_a_handler_gets_the_state_that_it_names(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        async def fill(ctx: Conversation) -> bytes:
+        async def fill(ctx: SdkContext) -> bytes:
             ctx.set("head", b"1")
             ctx.set("tail", b"2")
             return b""
 
-        async def look(ctx: Conversation) -> bytes:
+        async def look(ctx: SdkContext) -> bytes:
             sent = ",".join(ctx.state)
             return f"{sent} {await ctx.get('tail')}".encode()
 
@@ -125,7 +125,7 @@ def test_the_next_leader_goes_on_from_the_journal(seed: int) -> None:
         steps: list[str] = []
         go_on = asyncio.Event()
 
-        async def work(ctx: Conversation) -> bytes:
+        async def work(ctx: SdkContext) -> bytes:
             one = await ctx.run(lambda: steps.append("one") or b"one")
             await go_on.wait()
             two = await ctx.run(lambda: steps.append("two") or b"two")
@@ -160,7 +160,7 @@ def test_a_waiting_handler_is_suspended_and_woken(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        async def nap(ctx: Conversation) -> bytes:
+        async def nap(ctx: SdkContext) -> bytes:
             await ctx.sleep(int(ctx.argument))
             return b"awake"
 
@@ -189,13 +189,13 @@ def test_signals_of_one_name_are_taken_one_by_one(seed: int) -> None:
     async def main(world: World) -> None:
         attempts = 0
 
-        async def collect(ctx: Conversation) -> bytes:
+        async def collect(ctx: SdkContext) -> bytes:
             nonlocal attempts
             attempts += 1
             taken = [await ctx.signal("go") for _ in range(3)]
             return b"".join(each.value for each in taken if isinstance(each, Success))
 
-        async def give(ctx: Conversation) -> bytes:
+        async def give(ctx: SdkContext) -> bytes:
             ctx.send_signal(id_text(call.id), "go", ctx.argument)
             return b""
 
@@ -222,7 +222,7 @@ def test_what_has_come_is_not_waited_for(seed: int) -> None:
     async def main(world: World) -> None:
         go_on = asyncio.Event()
 
-        async def nap(ctx: Conversation) -> bytes:
+        async def nap(ctx: SdkContext) -> bytes:
             number = ctx.next_completion()
             wake_up_ms = now_ms(world) + 300
             sleep = pb.SleepCommandMessage(wake_up_time=wake_up_ms, result_completion_id=number)
@@ -260,7 +260,7 @@ def test_entries_pin_an_invocation_waiting_does_not(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        async def wait(ctx: Conversation) -> bytes:
+        async def wait(ctx: SdkContext) -> bytes:
             if ctx.argument:
                 await ctx.run(lambda: b"step")
             await ctx.result(ctx.awakeable()[1])
@@ -287,7 +287,7 @@ def test_failed_attempts_are_repeated_then_paused(seed: int) -> None:
         attempts = 0
         works = False
 
-        async def flaky(ctx: Conversation) -> bytes:
+        async def flaky(ctx: SdkContext) -> bytes:
             nonlocal attempts
             attempts += 1
             if not works:
@@ -333,7 +333,7 @@ def test_a_service_that_is_away_is_waited_for(seed: int) -> None:
         began = asyncio.Event()
         steps: list[str] = []
 
-        async def work(ctx: Conversation) -> bytes:
+        async def work(ctx: SdkContext) -> bytes:
             await ctx.run(lambda: steps.append("x") or b"x")
             began.set()
             await ctx.sleep(now_ms(world) + 300)
@@ -361,11 +361,11 @@ def test_operators_end_a_handler(seed: int, control: ControlAction) -> None:
     """
 
     async def main(world: World) -> None:
-        async def hold(ctx: Conversation) -> bytes:
+        async def hold(ctx: SdkContext) -> bytes:
             await ctx.sleep(now_ms(world) + DAY_MS)
             return b""
 
-        async def free(ctx: Conversation) -> bytes:
+        async def free(ctx: SdkContext) -> bytes:
             return b"free"
 
         play = Playground(world, {"Counter/hold": hold, "Counter/free": free})
@@ -391,16 +391,16 @@ def test_a_restart_goes_on_from_the_middle(seed: int) -> None:
     async def main(world: World) -> None:
         done: list[str] = []
 
-        async def step(ctx: Conversation, name: str) -> bytes:
+        async def step(ctx: SdkContext, name: str) -> bytes:
             return await ctx.run(lambda: done.append(name) or f"{name}{len(done)}".encode())
 
-        async def work(ctx: Conversation) -> bytes:
+        async def work(ctx: SdkContext) -> bytes:
             first = await step(ctx, "first")
             called = await ctx.call("Greeter", "echo", "", b"x")
             assert isinstance(called, Success)
             return b" ".join((first, called.value, await step(ctx, "second")))
 
-        async def echo(ctx: Conversation) -> bytes:
+        async def echo(ctx: SdkContext) -> bytes:
             return await step(ctx, "called")
 
         play = Playground(world, {"Greeter/work": work, "Greeter/echo": echo})
@@ -427,12 +427,12 @@ def test_partitions_call_each_other(seed: int) -> None:
     async def main(world: World) -> None:
         counted: list[bytes] = []
 
-        async def relay(ctx: Conversation) -> bytes:
+        async def relay(ctx: SdkContext) -> bytes:
             outcome = await ctx.call("Counter", "add", ctx.argument.decode(), b"1")
             assert isinstance(outcome, Success)
             return outcome.value
 
-        async def add(ctx: Conversation) -> bytes:
+        async def add(ctx: SdkContext) -> bytes:
             await ctx.run(lambda: counted.append(ctx.argument) or b"")
             return b"added"
 
@@ -463,7 +463,7 @@ def test_a_call_that_waits_has_not_begun(seed: int) -> None:
     async def main(world: World) -> None:
         go_on = asyncio.Event()
 
-        async def add(ctx: Conversation) -> bytes:
+        async def add(ctx: SdkContext) -> bytes:
             await go_on.wait()
             return b""
 
@@ -491,7 +491,7 @@ def test_unknown_invocations_and_other_keys(seed: int) -> None:
     """Goal: requests for unknown invocations are refused. How: an unknown id, a foreign key."""
 
     async def main(world: World) -> None:
-        async def nothing(ctx: Conversation) -> bytes:
+        async def nothing(ctx: SdkContext) -> bytes:
             return b""
 
         play = Playground(world, {"Greeter/nothing": nothing})
@@ -514,11 +514,11 @@ def test_a_stopped_run_makes_room_for_the_next(seed: int) -> None:
     """
 
     async def main(world: World) -> None:
-        async def hang(ctx: Conversation) -> bytes:
+        async def hang(ctx: SdkContext) -> bytes:
             await asyncio.Event().wait()
             return b""
 
-        async def free(ctx: Conversation) -> bytes:
+        async def free(ctx: SdkContext) -> bytes:
             return b"free"
 
         play = Playground(world, {"Greeter/hang": hang, "Greeter/free": free})
@@ -547,10 +547,10 @@ def test_a_step_that_hangs_is_executed_again(seed: int) -> None:
             nonlocal hangs
             if hangs:
                 hangs -= 1
-                raise Hangs
+                raise HungStepError
             return b"done"
 
-        async def add(ctx: Conversation) -> bytes:
+        async def add(ctx: SdkContext) -> bytes:
             return await ctx.run(step)
 
         play = Playground(world, {"Counter/add": add})

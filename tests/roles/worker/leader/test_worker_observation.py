@@ -12,8 +12,8 @@ from restate_node.cluster.rule_store import RuleStore
 from restate_node.protocol.rule_book import LimitsUpdate, PutRule, put_rules
 from restate_node.runtime.simulated.tracing import SimTracer
 from restate_node.runtime.tracing import SpanType
-from restate_node.sim.workloads.attempt_ends import Stumbles
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.attempt_errors import RetryableError
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Header
 from restate_node.types.execution.rules import Rate, SyncRules
 from restate_node.types.execution.trace_context import InvocationTrace, SpanContext
@@ -36,16 +36,16 @@ CLIENT = SpanContext("ab" * 16, "cd" * 8)
 
 async def began(world: World) -> tuple[Playground, Worker, Worker]:
     """A service, a leader and a follower."""
-    stumbles = [Stumbles("not yet")]
+    stumbles = [RetryableError("not yet")]
 
-    async def echo(ctx: Conversation) -> bytes:
+    async def echo(ctx: SdkContext) -> bytes:
         return ctx.argument
 
-    async def hold(ctx: Conversation) -> bytes:
+    async def hold(ctx: SdkContext) -> bytes:
         await asyncio.sleep(10)
         return b""
 
-    async def work(ctx: Conversation) -> bytes:
+    async def work(ctx: SdkContext) -> bytes:
         if stumbles:
             raise stumbles.pop()
         ctx.send("A", "sent", "", b"")

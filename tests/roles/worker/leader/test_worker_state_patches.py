@@ -8,7 +8,7 @@ import pytest
 
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import StateOwner
-from restate_node.sim.workloads.tiny_sdk import Conversation
+from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Success
 from restate_node.types.introspection import SYS_INBOX
@@ -35,7 +35,7 @@ class Held:
         self.go_on = asyncio.Event()
         self.play = Playground(world, {"Counter/add": self._add})
 
-    async def _add(self, ctx: Conversation) -> bytes:
+    async def _add(self, ctx: SdkContext) -> bytes:
         ctx.set("x", b"handler")
         await self.go_on.wait()
         return await ctx.get("x") or b""

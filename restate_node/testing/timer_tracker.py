@@ -1,0 +1,135 @@
+"""Observes what waits for the wall clock: timers of partitions, and invocations before their next
+attempt.
+
+    Timers.run ─┐ a probe records the tasks     earliest ─▶ how far time may jump
+    Run.drive  ─┘ and drops those that ended    nudge    ─▶ check the clock again
+                                                are_late ─▶ time must not jump
+
+These tasks sleep by the monotonic clock until a time of the wall clock. A jump does not change the
+monotonic clock, so they would sleep too long. That concerns not only tasks that are due at the end
+of the jump, but also those due a millisecond later. So each task is woken at its own time.
+
+Nodes are not aware of this. While a cluster is under test, these functions are replaced by
+equivalent ones. Killed processes are left out, because they wait for nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, Final, TypeAlias
+
+from restate_node.protocol.invocation.retry import RetryPolicy
+from restate_node.roles.worker.invoker.run import InvocationRun
+from restate_node.roles.worker.leader.timers import TimerService
+from restate_node.runtime.simulated.hosts import Incarnation, current_incarnation
+from restate_node.runtime.simulated.patching import Original, Patch, around
+from restate_node.types.execution.attempts import ErrorCode
+
+FAILURES_MAX: Final = 100
+"""So many failures in a row end a test. The policy of the SDK's agents allows 100,000."""
+MODEST_ATTEMPTS_MAX: Final = 1000
+"""A policy that allows no more attempts than this runs to its end."""
+
+Watched: TypeAlias = TimerService | InvocationRun
+Drive: TypeAlias = Callable[[Any], Coroutine[Any, Any, None]]
+
+
+class TimerTracker:
+    """The waiting tasks of all nodes in one cluster."""
+
+    def __init__(self, failures_max: int | None) -> None:
+        self._failures_max = failures_max
+        """The test's own limit, which holds for all policies."""
+        self._policies: dict[Watched, RetryPolicy] = {}
+        self._watched: dict[Watched, Incarnation | None] = {}
+        self.given_up: set[InvocationRun] = set()
+        """Runs that have interrupted their test once."""
+
+    def substitutions(self) -> list[Patch]:
+        """The replacements. They must be active before the first node starts."""
+        return [
+            Patch(TimerService, "run", self._watch),
+            Patch(InvocationRun, "drive", self._watch),
+            around(InvocationRun, "_policy", self._note_policy),
+        ]
+
+    def earliest_ms(self, after_ms: int) -> int | None:
+        """When the first task after this time is due."""
+        moments = (_due_ms(watched) for watched in self._alive())
+        return min((at for at in moments if at is not None and at > after_ms), default=None)
+
+    def are_late(self, now_ms: int) -> bool:
+        """Whether a task is due but not done, because it waits for the log."""
+        return any(_is_late(watched, now_ms) for watched in self._alive())
+
+    def hopeless(self) -> list[InvocationRun]:
+        """The runs whose handlers have raised so often that their test should end."""
+        runs = (run for run in self._alive() if isinstance(run, InvocationRun))
+        return [run for run in runs if self._keeps_raising(run) and run not in self.given_up]
+
+    def nudge(self, now_ms: int) -> None:
+        """Wake the tasks that are due now, although their monotonic timers have not expired."""
+        for watched in self._alive():
+            due = _due_ms(watched)
+            if due is None or due > now_ms:
+                continue
+            match watched:
+                case TimerService():
+                    watched.set(0)
+                case InvocationRun():
+                    watched.go_on()
+
+    def _alive(self) -> list[Watched]:
+        return [watched for watched, life in self._watched.items() if life is None or life.alive]
+
+    def _keeps_raising(self, run: InvocationRun) -> bool:
+        failure, policy = run.last_failure, self._policies.get(run)
+        if failure is None or failure.error_code is not ErrorCode.SERVICE_ERROR:
+            return False
+        if self._failures_max is not None:
+            return run.failures_in_step >= self._failures_max
+        # Only the SDK knows the limit of a step's own policy.
+        has_own_policy = failure.next_retry_delay_ms is not None
+        may_end = has_own_policy or (policy is not None and is_modest(policy.attempts_max))
+        return run.failures_in_step >= (MODEST_ATTEMPTS_MAX if may_end else FAILURES_MAX)
+
+    def _note_policy(self, find: Original, run: InvocationRun, *arguments: object) -> RetryPolicy:
+        policy = self._policies[run] = find(run, *arguments)
+        return policy
+
+    def _watch(self, inner: Drive) -> Drive:
+        @wraps(inner)
+        async def watched(self_: Watched) -> None:
+            self._watched[self_] = current_incarnation.get()
+            try:
+                await inner(self_)
+            finally:
+                self._watched.pop(self_, None)
+                self._policies.pop(self_, None)
+
+        return watched
+
+
+def is_modest(attempts_max: int | None) -> bool:
+    """Whether a test waits for the end of a policy with this limit."""
+    return attempts_max is not None and attempts_max <= MODEST_ATTEMPTS_MAX
+
+
+def failed_too_often(count: int) -> str:
+    """The reason for `Stuck`."""
+    return f"a handler has failed {count} times in a row (failures_max= sets the limit)"
+
+
+def _due_ms(watched: Watched) -> int | None:
+    match watched:
+        case TimerService():
+            return watched.next_ms
+        case InvocationRun():
+            return None if watched.attempt is not None else watched.next_retry_ms
+
+
+def _is_late(watched: Watched, now_ms: int) -> bool:
+    due_ms = _due_ms(watched)
+    is_due = due_ms is not None and due_ms <= now_ms
+    return is_due or (isinstance(watched, TimerService) and watched.is_late)
