@@ -56,13 +56,13 @@ RENAMED: Final = {
     "ingest.brokers": "Brokers=BrokerClient",
     "ingest.cluster": "CannotIngest=FatalIngestError Cluster=IngressConnections",
     "ingest.partition_consumer": "Feed=PartitionConsumer FeedContext=ConsumerContext",
+    "ingest.producer": "CannotIngest=FatalIngestError",
     "ingest.producer_epochs": "Verdict=LogContinuity Series=ProducerEpoch Delivered=LastDelivered "
         "Found=FetchedRecord Relation=LogContinuity",
     "ingest.resume_points": "Opening=ResumePoint Opener=ResumePointResolver",
     "node.base_node": "BareNode=BaseNode",
     "node.boot": "become_member=enter_cluster",
     "node.config.restate_keys": "Refusal=UnsupportedKey",
-    "node.config.sources": "Merge=SourceMerger",
     "node.disk_space_monitor": "DiskWatch=DiskSpaceMonitor",
     "node.local_cluster": "Member=LocalNode members=local_nodes NodeProcess.member=node "
         "Child=NodeProcess",
@@ -207,6 +207,7 @@ RENAMED: Final = {
     "roles.worker.backup.checkpoints": "StoreCopies=CheckpointService",
     "roles.worker.backup.distributed_upload": "Sharing=UploadCoordinator",
     "roles.worker.backup.increments": "Written=WrittenIncrement Round=IncrementWriter",
+    "roles.worker.backup.reconstruction": "Workshop=Workspace",
     "roles.worker.backup.replay_job": "Replayed=ReplayResult Replay=ReplayJob",
     "roles.worker.backup.restore": "Restored=RestoreResult",
     "roles.worker.backup.scheduler": "Keeper=BackupScheduler",
@@ -224,6 +225,7 @@ RENAMED: Final = {
     "roles.worker.invoker.failure_log": "IncidentLog=FailureLog",
     "roles.worker.invoker.failures": "Failures=FailureTracker",
     "roles.worker.invoker.preemption": "GivingWay=Preemption",
+    "roles.worker.invoker.run": "RunIsOver=StaleRunError",
     "roles.worker.invoker.run_journal": "RunIsOver=StaleRunError",
     "roles.worker.invoker.sender": "Sender=FrameSender",
     "roles.worker.invoker.slots": "Slots=SlotPool",
@@ -238,6 +240,7 @@ RENAMED: Final = {
     "roles.worker.leader.timers": "Timers=TimerService",
     "roles.worker.loop_budget": "TurnBudget=LoopBudget",
     "roles.worker.manager": "ProcessorOrder=ProcessorCommand Running=RunningProcessor",
+    "roles.worker.queries.introspection": "View=PartitionView",
     "roles.worker.queries.invocation_lists": "MEMBERS_AT_ONCE=INVOCATIONS_AT_ONCE "
         "MEMBERS_MAX=INVOCATIONS_MAX",
     "roles.worker.queries.invocation_rows": "View=PartitionView Tables=QueryTables",
@@ -260,12 +263,13 @@ RENAMED: Final = {
     "runtime.ports": "StoreDamaged=StoreCorrupted NoListener=ConnectionRefused",
     "runtime.python_sdk": "UnusableSdk=UnsupportedSdkError",
     "runtime.real.aws_session": "FoundCredentials=LazyCredentials",
-    "runtime.real.control_plane.handlers": "Page=PlainResponse",
+    "runtime.real.control_plane.handlers": "Page=HttpReply",
     "runtime.real.host.applications": "NoApplication=AppImportError NamedApplication=ImportTarget",
     "runtime.real.host.cpu_load": "ProcessorLoad=CpuLoad",
     "runtime.real.host.systemd": "ServiceManager=SystemdNotifier",
     "runtime.real.http.connection_manager": "Clients=ConnectionManager",
     "runtime.real.http.http1_connection": "Http1Clients=Http1ConnectionManager",
+    "runtime.real.http.http2_connection": "Http2Clients=Http2ConnectionManager",
     "runtime.real.http.http2_manager": "Announcing=DrainableConnection "
         "Http2Clients=Http2ConnectionManager",
     "runtime.real.http.server": "Traffic=TrafficStats StopNotices=ShutdownHooks",
@@ -378,7 +382,9 @@ RENAMED: Final = {
     "sim.workloads.call_planner": "Wishes=CallPlanner",
     "sim.workloads.call_tracker": "OpenCall=PendingCall Book=CallTracker",
     "sim.workloads.failing_workflows": "Shop=OrderService",
-    "sim.workloads.fake_sdk": "Conversation=SdkContext",
+    "sim.workloads.fake_sdk": "Conversation=SdkContext Suspends=SuspendedError Hangs=HungStepError "
+        "Fails=TerminalError Stumbles=RetryableError Broken=ProtocolViolation "
+        "Differs=NondeterminismError",
     "sim.workloads.invocation_control": "Meddler=ControlClient",
     "sim.workloads.migrations": "Release=ServiceVersion",
     "sim.workloads.streaming": "Stories=StreamWorkload",
@@ -440,6 +446,7 @@ RENAMED: Final = {
     "types.options.settings": "Kind=ValueKind Entry=OptionField",
     "types.raft": "Members=Voters decode_members=decode_voters encode_members=encode_voters "
         "Voters.with_member=with_voter Voters.without_member=without_voter",
+    "types.wal": "SendingRun=ValueSender",
     "wire.journal_rendering": "Called=CalleeInfo EntryText=RenderedEntry",
     "wire.schema": "KnownServices=ServiceCache",
     "wire.value_splitter": "ValueCutter=ValueSplitter",

@@ -1,6 +1,6 @@
 """Finds the cluster of a starting node, or decides when to found one.
 
-    look ──▶ peer_discovery.py asks ──▶ protocol/formation.py decides ──▶ JoinCluster, BootstrapCluster: node acts
+    look ──▶ `peer_discovery` asks ──▶ `protocol.formation` ──▶ JoinCluster or BootstrapCluster
       ▲                                        │
       └──────── pause, ended by news ──────────┘ Wait
 

@@ -1,8 +1,7 @@
 """The client of the metadata store: linearizable reads, and writes with preconditions. Each node
 has one.
 
-    get, put, delete, update --> Candidates, RequestState --> fabric --> the leader among the
-    servers
+    get, put, delete, update --> `metadata_failover` --> fabric --> the leader among the servers
 
 A write carries a `RequestId`. If the client gets no answer, it sends the same request to the next
 server. If the store has already applied it, it answers from memory. So a write is applied once,

@@ -1,7 +1,7 @@
 """Asks all addresses where nodes of this cluster may be, in one round.
 
-    metadata-client.addresses ──resolved each round──▶ one or more addresses each ─┐
-    nodes that introduced themselves ──▶ their advertised addresses ────────────┴─ DiscoverPeer ─▶ answers
+    metadata-client.addresses, resolved each round ────────┐
+    advertised addresses of nodes that have sent PeerInfo ─┴─ DiscoverPeer ─▶ replies
 
 A name may stand for several nodes, and its addresses may change at any time. So each address is
 asked, including this node's own. An answer from this process shows this node's position in the

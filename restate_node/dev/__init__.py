@@ -4,7 +4,8 @@
                         ├─ process_group ─▶ supervisor ─▶ the service      services, serving
                         ├─ stderr_filter: hides what a check logs
                         ├─ file_watcher: each one restarts the service
-                        └─ admin_client: registers, retries      call_feed, tracebacks, curl_examples
+                        └─ admin_client: registers, retries              call_feed, tracebacks,
+                                                                         curl_examples
 
 The node is an ordinary one, and this package uses only its admin API.
 

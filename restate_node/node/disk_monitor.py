@@ -1,7 +1,7 @@
 """Measures how fast the disk of this node writes. `protocol.disk_health` decides if it is failing.
 
-    probes, waits of stores ─┐                ┌─▶ gossip: controllers move the leaders
-    reports of other nodes ──┴─▶ DiskFailureDetector ───┴─▶ `failure`: the health page of the ingress
+    probes, waits of stores ─┐                        ┌─▶ gossip: controllers move the leaders
+    reports of other nodes ──┴─▶ DiskFailureDetector ─┴─▶ `failure`: the ingress's health page
 
 A probe measures an idle disk, too, and so finds that a failing one has recovered. A node that has
 no peer on another host makes no regular probes, because no other node could take its work.

@@ -1,8 +1,9 @@
 """Runs a node as a process: with real ports, servers and signals. It logs one line when the node is
 ready, and prints one line if it fails.
 
-    TCP port ─▶ PortMultiplexer ─┬─ frames ─▶ DataPlane ─▶ Node.fabric            admin port ───▶ REST
-                       └─ HTTP ───▶ ControlPlane (gRPC, /health …)      ingress port ─▶ Ingress
+    TCP port ─────▶ PortMultiplexer ─┬─ frames ─▶ DataPlane ─▶ Node.fabric
+    admin port ───▶ REST             └─ HTTP ───▶ ControlPlane (gRPC, /health …)
+    ingress port ─▶ Ingress
 
 The process finds mistakes such as a port in use or a locked directory before it writes anything.
 """

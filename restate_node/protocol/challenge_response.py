@@ -1,10 +1,10 @@
 """The proofs by which two nodes show each other that they know the cluster's secret.
 
-    connecting                              accepting
-    Hello with a nonce ───────────────────▶
-                       ◀─────────────────── ChallengeResponse with a nonce    only if one of them requires it
-    ChallengeResponse, Hello  ───────────────────▶
-                              ◀─────────────────── Welcome
+    connecting                     accepting
+    Hello with a nonce ──────────▶
+                       ◀────────── ChallengeResponse with a nonce, if either side requires it
+    ChallengeResponse, Hello ────▶
+                       ◀────────── Welcome
 
 Each proof is a code of the secret and both nonces, so it is not valid on another connection. A node
 that requires the secret begins with an empty Hello, and sends its identity only after it has

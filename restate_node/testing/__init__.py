@@ -60,8 +60,8 @@ _HOMES = {
     "Invocation": "client",
     "InvocationStatus": "client",
     "VirtualTime": "virtual_time",
-    "cluster": "starting",
-    "run": "starting",
+    "cluster": "bootstrap",
+    "run": "bootstrap",
 }
 
 

@@ -68,7 +68,7 @@ class Feature(Enum):
     MEMBERS = Format.THIRD, "several nodes on one host count as one copy (`types.cluster.hosts`)"
     FAILURE_COUNTS = Format.FOURTH, "counts of failed attempts (`wal.COUNTS`)"
     REPLAYS = Format.FOURTH, "journals are read for replays, and moved (`messages.journals`)"
-    READ_COPIES = Format.FOURTH, "leaders read the rows of their copies (`StoreCopy.rows`)"
+    READ_COPIES = Format.FOURTH, "leaders read the rows of their copies (`StoreCheckpoint.rows`)"
     LAZY_STATE = Format.FOURTH, "large objects are read lazily (`protocol.invocation.preload`)"
     DRILLS = Format.FOURTH, "leaders hash their rows for a drill (`messages.backups.HashStore`)"
     HOOKS = (

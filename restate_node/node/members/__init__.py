@@ -1,6 +1,6 @@
 """Several members on one host, so that a node uses all its cores.
 
-    clients ─▶ port ─▶ launcher member ── connections, settings ──▶ further member 2, 3, …
+    clients ─▶ port ─▶ first member ── connections, settings ──▶ further member 2, 3, …
                        `supervisor` ◀── metrics ────────────────   `child_process`
 
 Each member is an ordinary node in a process of its own, with its own partitions, log store and

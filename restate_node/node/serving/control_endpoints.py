@@ -13,7 +13,7 @@ from restate_node.node.serving.control_audit import ControlAudit
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
 from restate_node.runtime.ports import Disk
-from restate_node.runtime.real.control_plane.handlers import AnyHandler, PageHandler, PlainResponse
+from restate_node.runtime.real.control_plane.handlers import AnyHandler, HttpReply, PageHandler
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.lazy import Lazy
 from restate_node.runtime.real.loop import LoopWatchdog
@@ -65,11 +65,11 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
 
     late_metrics = Lazy(METRICS_MODULE, build_metrics)
 
-    async def health() -> PlainResponse:
+    async def health() -> HttpReply:
         status = 200 if node.disk_watch.has_room else 503
-        return PlainResponse(status, "application/json", handlers.health_json())
+        return HttpReply(status, "application/json", handlers.health_json())
 
-    async def metrics() -> PlainResponse:
+    async def metrics() -> HttpReply:
         render = await late_metrics.get()
         return await render()
 

@@ -22,7 +22,7 @@ from restate_node.node.node import Node
 from restate_node.protocol.workers.releases import applications
 from restate_node.runtime.meters import Readings
 from restate_node.runtime.ports import Disk, StoreError
-from restate_node.runtime.real.control_plane.handlers import PageHandler, PlainResponse
+from restate_node.runtime.real.control_plane.handlers import HttpReply, PageHandler
 from restate_node.runtime.real.control_plane.metrics import joined_metrics, metrics_page
 from restate_node.runtime.real.loop import LoopWatchdog
 from restate_node.runtime.real.rocksdb.metrics import RocksMetrics
@@ -42,7 +42,7 @@ def page_of(node: Node, watchdog: LoopWatchdog) -> PageHandler:
     stores = RocksMetrics(node.ports.disk)
     node.ports.meters.readers.append(stores.read)
 
-    async def page() -> PlainResponse:
+    async def page() -> HttpReply:
         await stores.refresh()
         if node.members is None:
             return await render()

@@ -7,7 +7,7 @@ nodes that cannot reach each other still consider each other alive, and `gossip.
 detour.
 
     tick ─────────────▶ SendGossip (two peers that are up, now and then one that is dead)
-                        Ask (peers not heard yet, and those silent for half the threshold)
+                        RequestGossip (peers not heard yet, or silent for half the threshold)
                         Probe (links without traffic), LinksChanged
     gossip received ──▶ merge beats (greater wins) ──▶ judge ──▶ StatesChanged
                         merge leaderships (higher epoch wins) ─▶ LeadersChanged

@@ -1,12 +1,12 @@
 """Invocations in the order and in the groups in which people list and count them.
 
     xi | 0                                         covers up to          version u8 | LSN u64
-    xi | 1 | group u32                             a group               GroupKey, InvocationGroup (msgpack)
+    xi | 1 | group u32                             a group               GroupKey, InvocationGroup
     xi | 2 | group u32 | created ms u64 | id       one of its invocations    (nothing)
     xi | 3 | group u32 | changed ms u64 | id       the same              (nothing)
     xi | 4 | group u32 | id                        if it has ended, and its service has keys
 
-A group holds the invocations that agree in all `GroupKey` (`invocation_groups`). So a count is a
+A group holds the invocations that agree in their `GroupKey` (`invocation_groups`). So a count is a
 sum over groups, and the newest of some groups are found by merging their ends, however many others
 there are.
 

@@ -1,6 +1,6 @@
 """The writes to a stream, as they come over HTTP or over a link.
 
-    POST <address of the attempt>   `_WriteRequest` as JSON   ─▶ 204, or 200 if its step is cancelled
+    POST <address of the attempt>  `_WriteRequest` as JSON ─▶ 204, or 200 if its step is cancelled
 
 The address is the only credential: its secret is known to the attempt and to its leader.
 """

@@ -12,14 +12,12 @@ collected at fixed steps for the same reason, because the collection runs finali
              ^                                                                |
              +---- nothing ready: jump to the next timer, or Deadlock --------+
 
-The loop is built on `AbstractEventLoop`, not on `BaseEventLoop`: it uses no private part of
-asyncio, and refuses access to the real machine (sockets, subprocesses, signals). Executor jobs run
-on the loop, a little later.
+The loop is built on `AbstractEventLoop`, so it uses no private part of asyncio. It refuses sockets,
+subprocesses and signals. Executor jobs run on the loop, a little later.
 
-Invariants: same seed and same program => same trace hash, in any process and with any
-PYTHONHASHSEED; an unhandled exception ends the run; every wait is bounded, by `Deadlock`,
-`Livelock` or `steps_max`. Code of a dead incarnation never runs. So its tasks are kept until
-`close`: collecting them earlier would run their `finally`.
+Invariants: seed and program decide the trace hash, whatever PYTHONHASHSEED is; an unhandled
+exception ends the run; `Deadlock`, `Livelock` or `steps_max` bounds every wait. Code of a dead
+incarnation never runs, not even a `finally`: so its tasks are kept until `close`.
 """
 
 from __future__ import annotations

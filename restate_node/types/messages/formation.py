@@ -1,6 +1,6 @@
 """The messages with which nodes find each other while they look for their cluster.
 
-    looking node ── DiscoverPeer ──▶ every address that it knows      every node answers with DiscoverPeerReply
+    starting node ── DiscoverPeer ──▶ every address that it knows ──▶ DiscoverPeerReply
 
 Both messages identify the sender and its relation to the cluster. So one question makes two nodes
 known to each other, although only one of them had the other's address. The answer also names the

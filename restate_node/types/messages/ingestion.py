@@ -1,7 +1,7 @@
 """The messages of ingestion: between a producer and the ingress, and from there to a leader.
 
     producer ─ Start, Defaults, Record … ─▶ ingress ─ IngestBatch ─▶ leader of a partition
-             ◀─ Acknowledgement … ─────────         ◀─ IngestReply ────
+             ◀─ Acknowledgement … ─────────         ◀─ IngestReply ─
 
 `protocol.ingestion.stream` has the rules, and `wire.ingestion` the bytes of the left half.
 """

@@ -3,7 +3,7 @@
     qt                    Root       the partition
     qc | id               Counter    └─ stripe ─ stripe/tenant-7 ─ …    up to three levels
     qq | id               Queue                  └─ Payments
-    qe | invocation       QueueEntry                    └─ inv A ⇄ inv B ⇄ inv C
+    qe | invocation       QueueEntry                └─ inv A ⇄ inv B ⇄ inv C
 
     qd | queue id | unix ms u64 | invocation         a ticket that waits for a time
 

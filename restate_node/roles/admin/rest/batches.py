@@ -123,8 +123,8 @@ _RULES: Final = {
 _NOT_REPEATED: Final = {
     RestartEffect.OMITTED: "its caller was, but no retained journal shows this call again; "
     "restart it by its id if it is still needed, or purge it",
-    RestartEffect.UNDECIDED: "the restart of its caller runs it again only with another workflow key "
-    "or idempotency key; when that has ended, restart the failed calls of this handler",
+    RestartEffect.UNDECIDED: "the restart of its caller runs it again only with another workflow "
+    "key or idempotency key; when that has ended, restart the failed calls of this handler",
 }
 _CALLEE_RESTARTED: Final = (
     "{} is not restarted: that would repeat its call {}, which was restarted by itself; "

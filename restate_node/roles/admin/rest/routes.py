@@ -1,7 +1,7 @@
 """The paths of the admin API, and their description at `/openapi`.
 
     AdminRoute ─┬▶ a route of `rest.application`
-               └▶ an operation of the OpenAPI document, with the JSON schemas of its types
+                └▶ an operation of the OpenAPI document, with the JSON schemas of its types
 
 A row names the msgspec types that its handler decodes and encodes. Their names and docstrings
 appear in the document, and in clients that are generated from it.

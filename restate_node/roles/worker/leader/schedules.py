@@ -1,7 +1,7 @@
 """The leader's part in schedules: it decides their steps, and answers the admin role.
 
     timer of a schedule ─▶ `protocol.schedules.recurrence` ─▶ AdvanceSchedule ─┬─▶ log
-    SubmitScheduleChange ───────────────────────────────────▶ ChangeSchedule ─┘
+    SubmitScheduleChange ────────────────────────────────────▶ ChangeSchedule ─┘
 
 There is no task here. `TimerService` asks for a step when one is due.
 """

@@ -1,7 +1,7 @@
 """Answers the readers of streams at the leader of a partition.
 
     ReadStream ─▶ news? ─yes─▶ a page
-                    └─no─▶ StreamAppended, Ended, another activity, or `ROUND_S` ─▶ a page, maybe empty
+                    └─no─▶ a new row, the end, another activity, or `ROUND_S` ─▶ a page, maybe empty
 
 A reader has one request at a time, so a slow one costs the leader nothing.
 """

@@ -1,7 +1,7 @@
 """The open requests of ingresses and operators at the leader of a partition.
 
     SubmitInvocation ─▶ InvocationAccepted ─▶ answer, or wait on ─▶ InvocationEnded ─▶ answer
-    AttachInvocation ───────────────────────────────────▶ InvocationEnded ─▶ answer
+    AttachInvocation ─────────────────────────────────────────────▶ InvocationEnded ─▶ answer
     ControlInvocation ─▶ OperationApplied ─▶ answer
 
 They are kept in memory only. When the term ends, all waiting callers get the error that the outcome

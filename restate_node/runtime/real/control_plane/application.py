@@ -22,7 +22,7 @@ from urllib.parse import quote, unquote
 import structlog
 
 from restate_node.runtime.asgi import Headers, Message, Receive, Scope, Send
-from restate_node.runtime.real.control_plane.handlers import AnyHandler, PageHandler, PlainResponse
+from restate_node.runtime.real.control_plane.handlers import AnyHandler, HttpReply, PageHandler
 from restate_node.runtime.real.lazy import Lazy, LazyApplication
 from restate_node.types.messages.grpc_methods import COMMAND_HEADER, USER_HEADER
 from restate_node.types.messages.grpc_status import StatusCode
@@ -116,22 +116,22 @@ class Application:
             await answer_status(send, StatusCode.UNAUTHENTICATED, UNKNOWN_CALLER)
         elif scope["path"] == HEALTH:
             page = await self._page(HEALTH, scope["method"])
-            await answer_page(send, PlainResponse(page.status, TEXT, b""))
+            await answer_page(send, HttpReply(page.status, TEXT, b""))
         else:
-            await answer_page(send, PlainResponse(401, TEXT, f"{UNKNOWN_CALLER}\n".encode()))
+            await answer_page(send, HttpReply(401, TEXT, f"{UNKNOWN_CALLER}\n".encode()))
 
-    async def _page(self, path: str, http_method: str) -> PlainResponse:
+    async def _page(self, path: str, http_method: str) -> HttpReply:
         handler = self._pages.get(path)
         if handler is None:
-            return PlainResponse(404, TEXT, b"not found\n")
+            return HttpReply(404, TEXT, b"not found\n")
         if http_method not in ("GET", "HEAD"):
-            return PlainResponse(405, TEXT, b"use GET\n")
+            return HttpReply(405, TEXT, b"use GET\n")
         try:
             async with asyncio.timeout(PAGE_TIMEOUT_S):
                 return await handler()
         except Exception as error:
             logger.error("control plane page failed", path=path, reason=repr(error))
-            return PlainResponse(500, TEXT, b"internal error: see the log of this node\n")
+            return HttpReply(500, TEXT, b"internal error: see the log of this node\n")
 
 
 def _by_path(handlers: Sequence[AnyHandler]) -> dict[str, AnyHandler]:
@@ -198,7 +198,7 @@ def error_answer(status: int, message: str) -> tuple[Headers, bytes]:
     return [(b"content-type", TEXT.encode())], f"{message}\n".encode()
 
 
-async def answer_page(send: Send, page: PlainResponse) -> None:
+async def answer_page(send: Send, page: HttpReply) -> None:
     """Answer with a plain HTTP page."""
     headers = [
         (b"content-type", page.content_type.encode()),

@@ -42,7 +42,7 @@ AnyHandler: TypeAlias = UnaryHandler[Any, Any] | StreamHandler[Any, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class PlainResponse:
+class HttpReply:
     """An answer to a plain HTTP GET."""
 
     status: int
@@ -50,4 +50,4 @@ class PlainResponse:
     body: bytes
 
 
-PageHandler: TypeAlias = Callable[[], Awaitable[PlainResponse]]
+PageHandler: TypeAlias = Callable[[], Awaitable[HttpReply]]

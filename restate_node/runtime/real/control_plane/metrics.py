@@ -8,7 +8,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry, Metric
 from prometheus_client.utils import floatToGoString  # pyright: ignore[reportUnknownVariableType]
 
-from restate_node.runtime.real.control_plane.handlers import PageHandler, PlainResponse
+from restate_node.runtime.real.control_plane.handlers import HttpReply, PageHandler
 from restate_node.runtime.real.time_slicing import in_turns
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -17,14 +17,14 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 def metrics_page(registry: CollectorRegistry) -> PageHandler:
     """A page that reads the registry anew for each request."""
 
-    async def render() -> PlainResponse:
+    async def render() -> HttpReply:
         lines = [line async for family in in_turns(registry.collect()) for line in _lines(family)]
-        return PlainResponse(200, CONTENT_TYPE, "".join(lines).encode())
+        return HttpReply(200, CONTENT_TYPE, "".join(lines).encode())
 
     return render
 
 
-async def joined_metrics(page: PlainResponse, further: Sequence[bytes]) -> PlainResponse:
+async def joined_metrics(page: HttpReply, further: Sequence[bytes]) -> HttpReply:
     """One page from those of several registries. The format allows one header for each family."""
     families: dict[bytes, list[bytes]] = {}
     async for body in in_turns((page.body, *further)):
@@ -32,7 +32,7 @@ async def joined_metrics(page: PlainResponse, further: Sequence[bytes]) -> Plain
             meaning, kind, *samples = family.split(b"\n")
             families.setdefault(b"# HELP %s\n%s" % (meaning, kind), []).extend(samples)
     lines = [line for header, samples in families.items() for line in (header, *samples)]
-    return PlainResponse(page.status, page.content_type, b"\n".join([*lines, b""]))
+    return HttpReply(page.status, page.content_type, b"\n".join([*lines, b""]))
 
 
 def _lines(family: Metric) -> Iterator[str]:

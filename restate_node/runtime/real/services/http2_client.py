@@ -1,7 +1,7 @@
 """The client's side of one HTTP/2 connection, as far as services need it: frames in, frames out,
 no I/O. `jh2` decodes the headers, in Rust.
 
-    receive ─▶ bytes ─▶ frames ─▶ what happened: Head, DataReceived, StreamEnded, StreamReset, WindowUpdated, Goaway …
+    receive ─▶ bytes ─▶ frames ─▶ events: ResponseReceived, DataReceived, StreamEnded, Goaway …
     send_… ───▶ frames ─▶ data_to_send ─▶ the socket, once in a turn of the loop
 
 The libraries keep a machine for each stream, an object for each frame and flag, and undo much of it

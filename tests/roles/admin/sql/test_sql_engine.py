@@ -288,7 +288,8 @@ async def test_the_loop_is_free_while_a_query_computes() -> None:
 def test_nothing_is_loaded_before_the_first_query() -> None:
     """Goal: a node without queries pays nothing. How: import a node, inspect the loaded modules."""
     program = (
-        "import sys, restate_node.node.serving.control_endpoints, restate_node.roles.admin.sql.endpoint\n"
+        "import sys, restate_node.node.serving.control_endpoints\n"
+        "import restate_node.roles.admin.sql.endpoint\n"
         "print([name for name in ('datafusion', 'pyarrow') if name in sys.modules])"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

@@ -18,11 +18,7 @@ import structlog
 import zstandard
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.runtime.real.control_plane.handlers import (
-    PlainResponse,
-    StreamHandler,
-    UnaryHandler,
-)
+from restate_node.runtime.real.control_plane.handlers import HttpReply, StreamHandler, UnaryHandler
 from restate_node.runtime.real.control_plane.server import ControlPlane, ControlPlaneOptions
 from restate_node.runtime.real.sockets.listen_address import BindError
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
@@ -91,11 +87,11 @@ class Handlers:
         ]
 
 
-async def health() -> PlainResponse:
-    return PlainResponse(200, "application/json", b'{"status":"ALIVE"}')
+async def health() -> HttpReply:
+    return HttpReply(200, "application/json", b'{"status":"ALIVE"}')
 
 
-async def broken_page() -> PlainResponse:
+async def broken_page() -> HttpReply:
     raise RuntimeError("a mistake")
 
 

@@ -15,7 +15,7 @@ import structlog
 import uvloop
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.runtime.real.control_plane.handlers import PlainResponse, UnaryHandler
+from restate_node.runtime.real.control_plane.handlers import HttpReply, UnaryHandler
 from restate_node.runtime.real.control_plane.server import ControlPlane
 from restate_node.runtime.real.sockets import listener
 from restate_node.runtime.real.sockets.listen_address import BindError, ListenAddress, free_port
@@ -78,8 +78,8 @@ def control_plane(path: Path) -> ControlPlane:
     async def ident(_: Empty) -> node_ctl_svc_pb2.IdentResponse:
         return node_ctl_svc_pb2.IdentResponse(cluster_name="test")
 
-    async def health() -> PlainResponse:
-        return PlainResponse(200, "application/json", b"{}")
+    async def health() -> HttpReply:
+        return HttpReply(200, "application/json", b"{}")
 
     return ControlPlane([UnaryHandler(NodeCtlSvc.GetIdent, ident)], {"/health": health}, path)
 
