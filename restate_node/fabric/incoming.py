@@ -19,7 +19,7 @@ import structlog
 
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.handshake_timer import HandshakeTimer
-from restate_node.fabric.relay import Relay, Relays
+from restate_node.fabric.relay import Relay, RelayRegistry
 from restate_node.fabric.router import Router
 from restate_node.protocol.challenge_response import AuthResponder
 from restate_node.protocol.handshake import answer

@@ -17,7 +17,6 @@ import msgspec
 from restate_node.fabric.deadline_timer import DeadlineTimer
 from restate_node.fabric.directory import Directory
 from restate_node.fabric.handshake_timer import HandshakeTimer
-from restate_node.fabric.sweep import Sweep
 from restate_node.protocol.challenge_response import WRONG, AuthInitiator
 from restate_node.protocol.handshake import hello, objection
 from restate_node.runtime.ports import (

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from restate_node.cluster.partition_calls import PartitionCalls
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.ctl.commands.status import status_report
 from restate_node.node.serving.ingress_api import cut_off
 from restate_node.protocol.sticky_keys import Locality, available_key

@@ -15,7 +15,7 @@ import pytest
 from restate_node.roles.admin.page import activity
 from restate_node.roles.admin.page.files import STATIC, security_policy
 from restate_node.types.data_format import Feature
-from restate_node.types.execution.selections import Selection, Status
+from restate_node.types.execution.invocation_filters import Selection, Status
 from tests.page.shop import JSON, WITHIN_S, cluster
 from tests.process.node_processes import HOST, NodeProcess
 from tests.tidy.sources import ROOT

@@ -59,9 +59,9 @@ from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.diagnosis.facts import ClusterFacts
+from restate_node.types.execution.invocation_filters import Selection
 from restate_node.types.execution.schedule_models import NewSchedule
 from restate_node.types.execution.schema import HandlerDefaults
-from restate_node.types.execution.selections import Selection
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
 from restate_node.wire.pb.operator_pb2 import ExplainInvocationRequest
 
@@ -83,8 +83,8 @@ class PageSources:
 
     node_name: str
     read_only: bool
-    rule: PageRule
-    cluster: ClusterSources
+    rule: OriginPolicy
+    cluster: ClusterContext
     cluster_format: ClusterFormat
     facts: Callable[[], Awaitable[ClusterFacts]]
     activity: Activity
@@ -111,16 +111,16 @@ class PageApplication:
         logins = self._logins = Logins(sources.gates.admin, sources.gates.page_calls)
         read, invoke = AccessRole.READ, AccessRole.INVOKE
         self.paths = [
-            AdminPath("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
-            AdminPath("POST", "/ui/api/activity", self._activity, "Recent calls", role=read),
-            AdminPath("POST", "/ui/api/condition", self._condition, "A filter as SQL", role=read),
-            AdminPath("POST", "/ui/api/why", self._why, "Explain an invocation", role=read),
-            AdminPath("GET", "/ui/api/stream", sources.streams.answer, "A stream", role=read),
-            AdminPath("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
-            AdminPath("POST", "/ui/api/next-runs", self._next_runs, "Times of runs", role=read),
-            AdminPath("POST", "/ui/api/send", self._send, "Call", role=invoke, name="send"),
-            AdminPath("POST", "/ui/api/login", logins.log_in, "Log in", role=None),
-            AdminPath("POST", "/ui/api/logout", logins.log_out, "Log out", role=None),
+            AdminRoute("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
+            AdminRoute("POST", "/ui/api/activity", self._activity, "Recent calls", role=read),
+            AdminRoute("POST", "/ui/api/condition", self._condition, "A filter as SQL", role=read),
+            AdminRoute("POST", "/ui/api/why", self._why, "Explain an invocation", role=read),
+            AdminRoute("GET", "/ui/api/stream", sources.streams.answer, "A stream", role=read),
+            AdminRoute("POST", "/ui/api/state-version", _state_version, "Hash a state", role=read),
+            AdminRoute("POST", "/ui/api/next-runs", self._next_runs, "Times of runs", role=read),
+            AdminRoute("POST", "/ui/api/send", self._send, "Call", role=invoke, name="send"),
+            AdminRoute("POST", "/ui/api/login", logins.log_in, "Log in", role=None),
+            AdminRoute("POST", "/ui/api/logout", logins.log_out, "Log out", role=None),
         ]
         self._handlers = {
             (one.method, one.path): guarded(one, sources.gates.admin) for one in self.paths
