@@ -315,7 +315,7 @@ RENAMED: Final = {
     "runtime.simulated.patching": "Substitution=Patch",
     "runtime.simulated.random_streams": "Streams=RandomStreams",
     "runtime.simulated.services": "CallerGone=CallerDisconnected",
-    "runtime.simulated.unsupported_io": "NoMachine=NoIoLoop Method=UnsupportedMethod",
+    "runtime.simulated.unsupported_io": "NoMachine=NoIoLoop",
     "runtime.simulated.volume": "MediumCopy=VolumeSnapshot SimMedium=SimVolume",
     "runtime.supervisor": "Supervised=SupervisedProcess",
     "runtime.tasks": "OnFailure=FailurePolicy",

@@ -52,7 +52,7 @@ def test_all_kinds_of_faults_occur() -> None:
     assert kinds == {kind.__name__ for kind in IMPAIRING} - {"HungDisk", "SlowDisk"} | {
         "PowerOutage",
         "LossyLink",
-        "Resets",
+        "ConnectionResets",
         "BusyDisk",
     }
 
