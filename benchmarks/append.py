@@ -122,7 +122,7 @@ def main() -> int:
     try:
         with workplace("append", arguments.directory, keep=arguments.keep) as directory:
             result = run(measure(arguments, directory, Console(stderr=True)))
-    except (WorldFailed, RpcFailure, TimeoutError) as error:
+    except (WorldFailed, RpcFailure, OSError) as error:
         print(f"append benchmark: {str(error) or 'the cluster took too long'}", file=sys.stderr)
         return 1
     if arguments.json:

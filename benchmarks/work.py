@@ -93,7 +93,7 @@ def _parser() -> argparse.ArgumentParser:
         description="Counts the instructions of a call, and its calls to stores and network.",
     )
     add = parser.add_argument
-    add("--workload", nargs="+", choices=[*NAMES, "nine", "chain"], default=NAMES)
+    add("--workload", nargs="+", choices=[*NAMES, "nine", "chain", "large"], default=NAMES)
     add("--in-flight", type=int, nargs="+", default=[1, 64], help="(1 64)")
     add("--partitions", type=int, nargs="+", default=[1, 24], help="(1 24)")
     add("--functions", type=int, default=0, metavar="N", help="also list the N costliest functions")

@@ -73,7 +73,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--case", action="append", default=[], metavar="NAME", help="only this case; repeatable")
     add("--seconds", type=_positive, default=3.0, help="length of a round (3)")
     add("--rounds", type=_count, default=3, help="rounds per case, the median counts (3)")
-    add("--raw-seconds", type=_positive, default=1.0, help="length of the fdatasync loop (1)")
+    add("--raw-seconds", type=_positive, default=1.0, help="length of each fdatasync loop (1)")
     add("--size", type=_count, metavar="BYTES", help="bytes per record, instead of the case's")
     add("--in-flight", type=_count, metavar="N", help="appends under way, instead of the case's")
     add("--batch", type=_count, metavar="N", help="records per append, instead of the case's")

@@ -26,16 +26,22 @@ def measure_raw_sync(directory: Path, payload_bytes: int, seconds: float) -> Raw
     payload = os.urandom(payload_bytes)
     place = directory / "raw-sync"
     descriptor = os.open(place, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o600)
-    took: list[float] = []
     try:
-        started = now = perf_counter()
-        while now - started < seconds:
-            before = now
-            os.write(descriptor, payload)
-            os.fdatasync(descriptor)
-            now = perf_counter()
-            took.append(now - before)
+        took = timed_syncs(descriptor, payload, seconds)
     finally:
         os.close(descriptor)
         place.unlink()
-    return RawSync(len(took) / (now - started), median(took) * 1000)
+    return RawSync(len(took) / sum(took), median(took) * 1000)
+
+
+def timed_syncs(descriptor: int, payload: bytes, seconds: float) -> list[float]:
+    """Write and sync the payload again and again. Returns the seconds that each time took."""
+    took: list[float] = []
+    started = now = perf_counter()
+    while now - started < seconds:
+        before = now
+        os.write(descriptor, payload)
+        os.fdatasync(descriptor)
+        now = perf_counter()
+        took.append(now - before)
+    return took

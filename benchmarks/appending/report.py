@@ -15,7 +15,8 @@ from benchmarks.calling.failover import FailOver
 from benchmarks.common.host import host_facts
 from benchmarks.common.measurement import Figures
 
-PLAIN_WIDTH = 150
+PLAIN_WIDTH = 160
+DISK_COLUMNS = ("disk MB/s", "disk p99 ms", "share of disk")
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,8 @@ class Row:
     processor: str = ""
     values: dict[str, object] = field(default_factory=dict[str, object])
     written: str = ""
+    disk: tuple[str, ...] = ()
+    """The cells of `DISK_COLUMNS`."""
 
 
 @dataclass(slots=True)
@@ -57,7 +60,14 @@ def append_row(figures: Figures) -> Row:
         f"{figures.of('cpu_cores'):.2f}",
         figures.as_json(),
         f"{written:.1f} ×" if (written := figures.of("write_amplification")) else "",
+        _disk_cells(figures),
     )
+
+
+def _disk_cells(figures: Figures) -> tuple[str, ...]:
+    if not (limit := figures.of("disk_megabytes_per_s")):
+        return ()
+    return f"{limit:.1f}", f"{figures.of('disk_p99_ms'):.2f}", f"{figures.of('disk_share'):.2f}"
 
 
 def idle_row(resident_mb: float, processor_percent: float) -> Row:
@@ -102,13 +112,12 @@ def as_table(report: Report) -> Table:
     """One line per case."""
     table = Table(title=report.description, caption=" · ".join(host_facts().values()))
     table.add_column("case", no_wrap=True)
-    for name in ("records/s", "MB/s", "p50 ms", "p99 ms", "raw fdatasync", "cores", "written"):
+    ours = ("records/s", "MB/s", "p50 ms", "p99 ms", "raw fdatasync", "cores", "written")
+    for name in (*ours, *DISK_COLUMNS):
         table.add_column(name, justify="right")
-    table.add_column("floor")
-    table.add_column("aim")
     for case, row in report.rows:
         cells = (row.rate, row.megabytes, row.p50, row.p99, row.ratio, row.processor, row.written)
-        table.add_row(case.title, *cells, case.floor, case.aim)
+        table.add_row(case.title, *cells, *row.disk)
     return table
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from benchmarks.appending.cases import Case
+from benchmarks.appending.disk_limit import measure_disk_limit
 from benchmarks.appending.load import ClosedLoop, make_batches
 from benchmarks.appending.raw_sync import measure_raw_sync
 from benchmarks.appending.world import World
@@ -32,9 +33,13 @@ async def run_append_case(
     batches = make_batches(case.batch_records, case.record_bytes)
     await ClosedLoop(world.submit, case.in_flight, batches).run(min(WARM_UP_S, effort.seconds))
     rounds: list[Round] = []
+    copies = len(world.process_ids)  # Each log server stores each record.
     for _ in range(effort.rounds):
         raw = await asyncio.to_thread(
             measure_raw_sync, world.directory, case.record_bytes, effort.raw_seconds
+        )
+        limit = await asyncio.to_thread(
+            measure_disk_limit, world.directory, copies, case.in_flight_bytes, effort.raw_seconds
         )
         used, written = processor_seconds(world.process_ids), written_bytes(world.process_ids)
         load = await ClosedLoop(world.submit, case.in_flight, batches).run(effort.seconds)
@@ -53,6 +58,8 @@ async def run_append_case(
                 raw.p50_ms,
                 used / load.seconds,
                 written,
+                limit.megabytes_per_s,
+                limit.p99_ms,
             )
         )
         on_round()

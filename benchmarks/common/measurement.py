@@ -40,6 +40,15 @@ class Round:
     """Processor time of all nodes of the cluster per second of the round; 0 when unknown."""
     written_bytes: float = 0.0
     """What all nodes wrote to their disks; 0 when unknown."""
+    disk_megabytes_per_s: float = 0.0
+    """What plain synced writes of all copies reached right before; 0 when unknown."""
+    disk_p99_ms: float = 0.0
+
+    @property
+    def disk_share(self) -> float:
+        """The rate, as a share of what the disk allows."""
+        limit = self.disk_megabytes_per_s
+        return self.megabytes_per_s / limit if limit else 0.0
 
     @property
     def write_amplification(self) -> float:
@@ -108,4 +117,7 @@ _JSON_DIGITS = {
     "latency_per_raw_sync": 2,
     "cpu_cores": 2,
     "write_amplification": 1,
+    "disk_megabytes_per_s": 2,
+    "disk_p99_ms": 3,
+    "disk_share": 2,
 }

@@ -23,8 +23,8 @@ def test_named_cases_keep_their_order() -> None:
     assert [case.name for case in arguments.cases] == ["1024", "single"]
 
 
-def test_an_overridden_case_has_no_floor() -> None:
-    """Goal: a floor is never printed beside a measurement of something else.
+def test_flags_override_a_case() -> None:
+    """Goal: the case, and the plain writes beside it, have the given sizes.
 
     How: override each dimension, look at the case; one that is no append stays as it is.
     """
@@ -33,7 +33,7 @@ def test_an_overridden_case_has_no_floor() -> None:
     )
     case, idle = arguments.cases
     assert (case.record_bytes, case.in_flight, case.batch_records) == (256, 8, 2)
-    assert case.floor == case.aim == ""
+    assert case.in_flight_bytes == 4096
     assert idle == find("idle")
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
+from benchmarks.appending.disk_limit import DiskLimit, measure_disk_limit
 from benchmarks.appending.load import ClosedLoop, make_batches
 from benchmarks.common.measurement import Figures, Round, percentile
 from restate_node.bifrost.appender import OnCommitted
@@ -105,3 +107,12 @@ def test_written_bytes_count_for_each_byte_of_the_records() -> None:
     """Goal: the column `written`. How: three log stores write ten records twice."""
     one = Round(10, 100, 1.0, 0, 0, 0, 0, 0, written_bytes=6000)
     assert Figures("large", 64, 1, 100, (one,)).as_json()["write_amplification"] == 6.0
+
+
+@pytest.mark.process
+def test_the_limit_of_the_disk_is_that_of_one_copy(tmp_path: Path) -> None:
+    """Goal: rate and latency agree, and no file stays. How: so short a run that it writes once."""
+    limit = measure_disk_limit(tmp_path, 1, 4000, 1e-9)
+    assert limit.megabytes_per_s == pytest.approx(4 / limit.p99_ms)
+    assert not list(tmp_path.iterdir())
+    assert measure_disk_limit(tmp_path, 0, 4000, 1e-9) == DiskLimit()

@@ -28,7 +28,7 @@ SVG = "{http://www.w3.org/2000/svg}"
 
 def measured() -> Report:
     """A report with a row of each kind."""
-    one = Round(100_000, 128, 2.0, 1.25, 7.5, 0, 1000.0, 0.25, 1.5)
+    one = Round(100_000, 128, 2.0, 1.25, 7.5, 0, 1000.0, 0.25, 1.5, 0, 16.0, 3.75)
     report = Report("three nodes")
     report.add(find("single"), append_row(Figures("single", 1, 1, 128, (one,))))
     report.add(find("1024"), append_row(Figures("1024", 1024, 1, 128, (one,))))
@@ -39,14 +39,14 @@ def measured() -> Report:
     return report
 
 
-def test_table_shows_figures_beside_floors() -> None:
-    """Goal: a reader sees case, figures, ratio and floor on one line. How: render, look."""
+def test_table_shows_figures_beside_the_limit_of_the_disk() -> None:
+    """Goal: a reader sees case, figures, ratio and limit on one line. How: render, look."""
     output = io.StringIO()
     print_table(as_table(measured()), Console(file=output))
     lines = {
         line.split("│")[1].strip(): line for line in output.getvalue().splitlines() if "│" in line
     }
-    for part in ("50,000", "1.25", "7.50", "5.0 × latency", "1.50", "p50 ≤ 2.5 ms"):
+    for part in ("50,000", "1.25", "7.50", "5.0 × latency", "1.50", "16.0", "3.75", "0.40"):
         assert part in lines["append, 1 in flight"]
     assert "50.0 × rate" in lines["append, 1024 in flight"]
     assert "81 MB" in lines["idle node"]
@@ -60,6 +60,7 @@ def test_json_holds_every_case() -> None:
     single, busy, idle, failover = content["cases"]
     assert single["p50_ms"] == 1.25
     assert single["latency_per_raw_sync"] == 5.0
+    assert (single["disk_megabytes_per_s"], single["disk_share"]) == (16.0, 0.4)
     assert busy["rounds_records_per_s"] == [50_000]
     assert idle == {"case": "idle", "resident_mb": 81.4, "processor_percent": 1.96}
     assert failover["seconds"] == 1.2
