@@ -45,8 +45,10 @@ MANIFEST_PREALLOCATION_BYTES = 64 * 1024
 INFO_LOG_FILES_MAX = 2
 INFO_LOG_BYTES_MAX = 1024 * 1024
 BLOB_BYTES_MIN = 16 * 1024
-DIRECT_WRITE_BYTES = 4 * 1024 * 1024
-"""Smaller writes lower the rate of appends, and larger ones delay their fsyncs."""
+DIRECT_WRITE_BYTES = 512 * 1024
+"""An fsync is several disk requests in a row, and each waits behind a write of a running flush. So
+this size determines the tail latency of appends. Smaller writes only make flushes slower.
+"""
 BLOOM_BITS_PER_KEY = 10
 MEMTABLE_FILTER_SHARE = 1 / 512
 
