@@ -255,5 +255,5 @@ class LogApplier:
         while True:
             await wait_at_most(pause_s, self._flush_early.wait())
             pause_s = FLUSH_INTERVAL_S
-            self._flush_early.clear()
             await self._store.flush()
+            self._flush_early.clear()  # Only now: during a flush, its bytes count as unflushed.

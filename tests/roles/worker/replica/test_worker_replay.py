@@ -8,6 +8,7 @@ import pytest
 import structlog
 
 from restate_node.protocol.partition.rows import tables
+from restate_node.roles.worker.replica import replay
 from restate_node.roles.worker.replica.partition_store import PartitionStore, store_path
 from restate_node.roles.worker.replica.replay import FLUSH_INTERVAL_S, FULL_SLICES_PER_TURN_MAX
 from restate_node.runtime.ports import StoreFull
@@ -288,6 +289,29 @@ def test_a_failing_disk_is_survived() -> None:
         await world.caught_up(one)
         assert one.hash() == world.expected_hash()
         assert one.events[:3] == ["leader 0", "announce 0 epoch 1", "follower 0"]
+
+    run(main)
+
+
+def test_a_full_buffer_is_flushed_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: no small file after each large one. How: a small record arrives during the flush."""
+    flush = PartitionStore.flush
+    flushed_bytes: list[int] = []
+
+    async def main(world: World) -> None:
+        async def flush_under_load(store: PartitionStore) -> None:
+            flushed_bytes.append(store.unflushed_bytes)
+            world.log.append(pack([record("small", 1)]))
+            await asyncio.sleep(1)
+            await flush(store)
+
+        (one,) = await world.add_workers(1)
+        await world.elect(one)
+        monkeypatch.setattr(replay, "FLUSH_BYTES", 3000)
+        monkeypatch.setattr(PartitionStore, "flush", flush_under_load)
+        world.log.append(pack([record("large", 10**3000)]))
+        await asyncio.sleep(FLUSH_INTERVAL_S / 3)
+        assert [size_bytes > 3000 for size_bytes in flushed_bytes] == [True]
 
     run(main)
 
