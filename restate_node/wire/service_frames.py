@@ -70,8 +70,14 @@ class FrameDecoder:
             self._pending += data
             if len(self._pending) < self._needed_bytes:
                 return
-            data = bytes(self._pending)
-            self._pending.clear()
+            pending = memoryview(self._pending)
+            self._pending = bytearray()
+            if self._needed_bytes > HEADER_BYTES:  # Its header has passed the check below.
+                kind, flags, _ = _HEADER.unpack_from(pending)
+                frame = ServiceFrame(kind, flags, bytes(pending[HEADER_BYTES : self._needed_bytes]))
+                pending = bytes(pending[self._needed_bytes :])  # frees the buffer
+                yield frame
+            data = bytes(pending)
         start, end, self._needed_bytes = 0, len(data), HEADER_BYTES
         while (payload_start := start + HEADER_BYTES) <= end:
             kind, flags, length = decode_head(data, start)

@@ -98,6 +98,23 @@ class ValueSplitter:
         is_within = self._pending or self._passing_bytes or self._cutting
         return not is_within and len(data) <= INLINE_BYTES_MAX
 
+    def skip(self, data: bytes) -> bool:
+        """Advance over the next bytes without copying them, if they pass unchanged. After False,
+        they MUST go to `receive`.
+        """
+        if self._pending or self._cutting or len(data) > PIECE_BYTES:
+            return False
+        position = self._passing_bytes
+        while position + HEADER_BYTES <= len(data):
+            _, _, length = decode_head(data, position)
+            if length > INLINE_BYTES_MAX:
+                return False
+            position += HEADER_BYTES + length
+        if position < len(data):  # They end within a header.
+            return False
+        self._passing_bytes = position - len(data)
+        return True
+
     def receive(self, data: bytes) -> Iterator[bytes | Piece]:
         """The stream with references. The pieces of a value come right before its frame."""
         self._pending += data
@@ -148,7 +165,7 @@ class ValueSplitter:
         return Piece(value.reference, value.pieces - 1, self._take(size_bytes))
 
     def _take(self, bytes_max: int) -> bytes:
-        taken = bytes(self._pending[:bytes_max])
+        taken = bytes(memoryview(self._pending)[:bytes_max])
         del self._pending[:bytes_max]
         return taken
 

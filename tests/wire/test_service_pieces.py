@@ -55,7 +55,8 @@ class Cut:
         self.frames = b""
         self.values: dict[Reference, list[bytes]] = {}
         for start in range(0, len(stream), step):
-            for part in cutter.receive(stream[start : start + step]):
+            data = stream[start : start + step]
+            for part in [data] if cutter.skip(data) else cutter.receive(data):
                 self._take(part)
         self.withheld = cutter.withheld
 
@@ -97,6 +98,16 @@ def test_references_take_the_place_of_large_values(kind: T, step: int) -> None:
     cut = Cut(stream(CONTENT, CONTENT[:101]), step)
     assert cut.frames == stream(*cut.values)
     assert cut.restored(cut.frames) == stream(CONTENT, CONTENT[:101])
+
+
+def test_skipping_keeps_track_of_frames() -> None:
+    """Goal: a large value is found wherever reads end. How: every size of a read."""
+    small = END + frame(T.OUTPUT_COMMAND, bytes(90)) + END
+    stream = (small + frame(T.SET_STATE_COMMAND, CONTENT)) * 2 + small
+    whole = Cut(stream, len(stream))
+    for step in range(1, 70):
+        cut = Cut(stream, step)
+        assert (cut.frames, cut.values, cut.withheld) == (whole.frames, whole.values, b"")
 
 
 def test_a_start_has_several_values() -> None:

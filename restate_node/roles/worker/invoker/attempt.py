@@ -353,6 +353,8 @@ class Attempt:
         """Decode bytes from the SDK and report them. Empty bytes mark the end of the stream."""
         if not data:
             return await self._act(session.receive(cutter.withheld) + session.stream_ended())
+        if cutter.skip(data):
+            return await self._parse(session, data)
         for start in range(0, len(data), READ_BYTES_MAX):
             if start:
                 await asyncio.sleep(0)  # spread large input over several turns of the loop
@@ -365,13 +367,13 @@ class Attempt:
         return None
 
     async def _parse(self, session: Session, data: bytes) -> AttemptResult | None:
-        if len(data) <= session.missing_bytes:  # All of it belongs to one message.
-            return await self._act(session.receive(data))
-        for start in range(0, len(data), PARSED_BYTES_MAX):
-            events = session.receive(data[start : start + PARSED_BYTES_MAX])
+        end = 0
+        while (start := end) < len(data):
+            end += max(session.missing_bytes, PARSED_BYTES_MAX)
+            events = session.receive(data[start:end])
             if (result := await self._act(events)) is not None:
                 return result
-            if events and start + PARSED_BYTES_MAX < len(data):
+            if events and end < len(data):
                 await asyncio.sleep(0)
         return None
 

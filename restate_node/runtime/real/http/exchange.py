@@ -137,7 +137,7 @@ class ServerExchange(ABC):
                 return {"type": "http.disconnect"}
             self._make_room()
             await self._changes.wait()
-        body = bytes(self._body[:PIECE_BYTES_MAX])
+        body = bytes(memoryview(self._body)[:PIECE_BYTES_MAX])
         del self._body[:PIECE_BYTES_MAX]
         is_last = self._has_reported_end = self.body_ended and not self._body
         if not self.body_ended and len(self._body) < BODY_HELD_BYTES_MAX:

@@ -22,7 +22,7 @@ from typing import Final, cast
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from restate_node.runtime.real.services.send_buffer import SendBuffer
+from restate_node.runtime.real.services.send_buffer import Buffer, SendBuffer
 from restate_node.runtime.real.services.stream import (
     Peer,
     PoolCallbacks,
@@ -182,7 +182,7 @@ class Http1Connection(asyncio.Protocol):
         stream = self._stream
         if self._transport is None or stream is None or self._write_paused or self._request_sent:
             return
-        parts: list[bytes] = []
+        parts: list[Buffer] = []
         if not self._head_sent:
             self._head_sent = True
             self._chunked = not stream.finished

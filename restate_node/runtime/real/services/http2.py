@@ -1,6 +1,6 @@
 """One HTTP/2 connection to a service: many exchanges, each full duplex.
 
-    callers ─ send ─▶ out buffers of streams ─┐ one frame per stream and round, until window,
+    callers ─ send ─▶ out buffers of streams ─┐ one burst per stream and round, until window,
                                               ├─ budget of the turn or socket says stop ─▶ one write
     callers ◀─ receive ─ chunks of streams ◀──┘
                              └─ taken ─▶ WINDOW_UPDATE of the stream, when half of it was used
@@ -65,6 +65,8 @@ from restate_node.runtime.services import (
 )
 from restate_node.runtime.timeouts import Timeouts
 
+BURST_BYTES_MAX: Final = 64 * 1024
+"""What one stream sends before the next has its turn."""
 PING: Final = b"restate!"
 USE_HTTP_1_1: Final = "the service does not speak HTTP/2: register it with use_http_11"
 
@@ -256,20 +258,20 @@ class Http2Connection(asyncio.Protocol):
             return
         budget = self.options.write_bytes_max
         while self._sending and budget > 0 and not self._write_paused:
-            budget -= self._send_frame(self._sending.popleft())
+            budget -= self._send_burst(self._sending.popleft())
         data = self._client.data_to_send()
         if data:
             self._transport.write(data)
         if self._sending and not self._write_paused:
             self._flush_soon()
 
-    def _send_frame(self, stream: Http2Stream) -> int:
-        """Send one frame of a stream, and queue the stream again. Returns the bytes sent."""
+    def _send_burst(self, stream: Http2Stream) -> int:
+        """Send some frames of a stream, and queue the stream again. Returns the bytes sent."""
         stream.is_queued = False
         if not stream.is_open:
             return 0
         out, client, number = stream.out, self._client, stream.number
-        size_max = min(client.window(number), client.frame_bytes_max)
+        size_max = min(client.window(number), BURST_BYTES_MAX)
         if size_max <= 0 < out.size_bytes:
             self._blocked[stream] = None
             return 0

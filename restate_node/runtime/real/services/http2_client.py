@@ -32,6 +32,7 @@ from jh2 import _hazmat as hpack
 
 from restate_node.runtime.real.http.hpack_blocks import NO_TABLE, encode_block, is_whole
 from restate_node.runtime.real.http.http2_codes import ErrorCode, Flag, FrameType, Setting
+from restate_node.runtime.real.services.send_buffer import Buffer
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_BYTES_MAX: Final = 16 * 1024
@@ -159,7 +160,7 @@ class Http2Client:
         self._next_stream = 1
         self._their_stream_window = WINDOW_BYTES
         self._send_window = self._receive_window = WINDOW_BYTES
-        self._out: list[bytes] = []
+        self._out: list[Buffer] = []
         self._in = b""
         self._has_settings = False
         self._head_under_way: tuple[int, int, bytes] | None = None
@@ -203,19 +204,30 @@ class Http2Client:
         stream = self._streams.get(number)
         return 0 if stream is None else min(stream.send_window, self._send_window)
 
-    def send_data(self, number: int, data: bytes, last: bool) -> None:
-        """Send data that fits the window and one frame. `last` ends the request."""
+    def send_data(self, number: int, data: Buffer, last: bool) -> None:
+        """Send data that fits the window. `last` ends the request."""
         stream = self._streams.get(number)
         if stream is None:
             return
-        assert len(data) <= self.frame_bytes_max, "a frame that the peer does not take"
-        stream.send_window -= len(data)
-        self._send_window -= len(data)
+        size = len(data)
+        stream.send_window -= size
+        self._send_window -= size
         assert min(stream.send_window, self._send_window) >= 0 or not data, "the window is closed"
+        if size > self.frame_bytes_max:
+            data = self._send_full_frames(number, memoryview(data))
         self._frame(FrameType.DATA, Flag.END_STREAM if last else 0, number, data)
         stream.finished = last
         if last and stream.ended:
             del self._streams[number]
+
+    def _send_full_frames(self, number: int, data: memoryview) -> memoryview:
+        """Send all frames of the data but the last, and return its payload."""
+        size = self.frame_bytes_max
+        header = _HEADER.pack(size >> 16, size & 0xFFFF, FrameType.DATA, 0, number)
+        while len(data) > size:
+            self._out += header, data[:size]
+            data = data[size:]
+        return data
 
     def send_trailers(self, number: int, fields: Iterable[tuple[str, str]]) -> None:
         """End a request with fields that fit one frame."""
@@ -247,7 +259,7 @@ class Http2Client:
             return
         self._frame(FrameType.WINDOW_UPDATE, 0, number, _U32.pack(count))
 
-    def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+    def _frame(self, kind: int, flags: int, stream: int, payload: Buffer) -> None:
         size = len(payload)
         self._out.append(_HEADER.pack(size >> 16, size & 0xFFFF, kind, flags, stream))
         if payload:

@@ -9,7 +9,9 @@ of its own, which `take` cuts into frames.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeAlias
+
+Buffer: TypeAlias = bytes | bytearray | memoryview
 
 COPIED_BYTES_MAX: Final = 64 * 1024
 """A larger piece is a part of its own."""
@@ -35,21 +37,18 @@ class SendBuffer:
         elif data:
             parts.append(bytearray(data))
 
-    def take(self, bytes_max: int) -> bytes:
+    def take(self, bytes_max: int) -> Buffer:
         """The next bytes; fewer where a part ends. Empty only if there are none."""
         if not self._parts:
             return b""
         first = self._parts[0]
         if len(first) <= bytes_max:
             self.size_bytes -= len(first)
-            return bytes(self._parts.pop(0))
-        taken = bytes(memoryview(first)[:bytes_max])
+            return self._parts.pop(0)
+        view = memoryview(first)  # `add` does not extend a view, so its bytes stay as they are.
+        self._parts[0] = view[bytes_max:]
         self.size_bytes -= bytes_max
-        if isinstance(first, bytearray):
-            del first[:bytes_max]
-        else:
-            self._parts[0] = first[bytes_max:]
-        return taken
+        return view[:bytes_max]
 
     def clear(self) -> None:
         """Drop the buffered bytes."""

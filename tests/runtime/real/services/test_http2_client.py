@@ -136,6 +136,18 @@ def test_large_heads_and_bodies_keep_to_frames_and_windows() -> None:
     assert isinstance(pair.to_server()[-1], StreamEnded)
 
 
+@pytest.mark.parametrize("sizes", [[16_384], [16_384, 1], [16_384] * 3])
+def test_data_is_split_into_frames(sizes: list[int]) -> None:
+    """Goal: full frames in order, of which only the last ends the stream. How: a table."""
+    pair = Pair()
+    body = (bytes(range(251)) * 200)[: sum(sizes)]
+    pair.client.send_data(pair.client.open_stream(FIELDS), body, last=True)
+    _, *frames, ended = pair.to_server()
+    assert [len(frame.data) for frame in frames] == sizes
+    assert b"".join(frame.data for frame in frames) == body
+    assert isinstance(ended, StreamEnded)
+
+
 def test_windows_follow_the_settings() -> None:
     """Goal: a changed initial window holds for open streams. How: shrink it below what was sent,
     then widen it."""
