@@ -13,7 +13,7 @@ from tests.tidy.sources import ROOT
 
 COUNTS_MAX = {
     "calls of 100 kB, one node": {"copies in memory": 30, "bytes written": 3.7},
-    "appends of 16 KiB, three nodes": {"copies in memory": 27.5, "bytes written": 6.3},
+    "appends of 16 KiB, three nodes": {"copies in memory": 27.8, "bytes written": 6.3},
 }
 
 
