@@ -27,7 +27,7 @@ from restate_node.application.node_log import logger
 from restate_node.application.node_thread import hand_over_threads
 from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
-from restate_node.application.sources import reachable_sources, source_version
+from restate_node.application.sources import source_version
 from restate_node.application.web_servers import (
     check_server,
     master_node,
@@ -190,14 +190,14 @@ def _with_version(offer: Offer, app: object, *, lists_sources: bool = False) -> 
     """Add what the source tree says. Only `embedded` and `connect` may call this."""
     caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
     module = caller.f_globals.get("__name__", "")
-    found = source_version(app, module)
-    offer = replace(offer, digest="" if found.problem else found.digest)
+    found = source_version(app, module, lists_files=lists_sources and offer.version is None)
+    offer = replace(
+        offer, digest="" if found.problem else found.digest, sources=found.reachable or {}
+    )
     if offer.version is not None:
         return offer
     if found.problem:
         logger.warning("cannot tell the version of the code: %s. Give version=", found.problem)
-    elif lists_sources:
-        offer = replace(offer, sources=reachable_sources(app, module))
     program = f"{caller.f_globals.get('__package__')}:{Path(caller.f_code.co_filename).name}"
     return replace(offer, version=found.digest, program=program, is_outdated=found.is_outdated)
 

@@ -10,6 +10,8 @@ import logging
 import warnings
 import zlib
 from collections.abc import Iterable, Iterator
+from importlib.machinery import SourceFileLoader
+from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, cast
 
@@ -26,21 +28,25 @@ def first_import_s() -> float:
     return record.created - record.relativeCreated / 1000 - COARSE_CLOCK_S
 
 
-def is_loaded_from(module: ModuleType, path: str, source: bytes) -> bool:
-    """Whether the module's functions are those of this source. Variables may be overridden."""
+def is_outdated(module: ModuleType) -> bool:
+    """Whether the module's functions differ from those in its file. Variables may be overridden."""
+    path = str(module.__file__)
+    if type(vars(module).get("__loader__")) is not SourceFileLoader:
+        return False  # Other loaders, such as pytest's, rewrite the code.
     try:
-        with warnings.catch_warnings(action="ignore"):
-            compiled = compile(source, path, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError, RecursionError):
-        return False
-    names, written = vars(module), list(_nested(compiled))
-    digests, titles = set(map(code_digest, written)), {code.co_qualname for code in written}
-    for function in _functions(names.values(), module.__name__):
-        code = function.__code__
-        is_of_file = code.co_filename == path and code.co_qualname in titles
-        if is_of_file and code_digest(code) not in digests:
+        if Path(path).stat().st_ctime <= first_import_s():  # This only spares the comparison.
             return False
-    return True
+        with warnings.catch_warnings(action="ignore"):
+            compiled = compile(Path(path).read_bytes(), path, "exec", dont_inherit=True)
+    except OSError:
+        return False
+    except (SyntaxError, ValueError, RecursionError):
+        return True
+    digests = set(map(code_digest, _nested(compiled)))
+    titles = {code.co_qualname for code in _nested(compiled)}
+    loaded = (one.__code__ for one in _functions(vars(module).values(), module.__name__))
+    of_file = (code for code in loaded if code.co_filename == path and code.co_qualname in titles)
+    return not digests.issuperset(map(code_digest, of_file))
 
 
 def code_digest(code: CodeType) -> str:

@@ -16,19 +16,12 @@ import re
 import sys
 import sysconfig
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from importlib.machinery import SourceFileLoader
-from itertools import filterfalse, islice, product
+from itertools import chain, filterfalse, islice, product
 from pathlib import Path
 from types import ModuleType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
-from restate_node.application.loaded_code import (
-    code_digest,
-    first_import_s,
-    functions_behind,
-    is_loaded_from,
-)
+from restate_node.application.loaded_code import code_digest, functions_behind, is_outdated
 from restate_node.runtime import python_sdk
 
 FILES_MAX: Final = 20_000
@@ -42,6 +35,9 @@ _IMPORT: Final = re.compile(
     rb"^[ \t]*(?:import|from(?= +\S+ +import)) +([^\n#(]*(?:\([^)]*)?)", re.MULTILINE
 )
 
+_File: TypeAlias = tuple[str, Path, str]
+"""A name that is the same in each copy of the tree, the path, and the digest of the content."""
+
 
 class SourceVersion(NamedTuple):
     """What the files say about the code of this process."""
@@ -51,52 +47,45 @@ class SourceVersion(NamedTuple):
     """Why the digest may not identify the code."""
     is_outdated: bool = False
     """The process has loaded older code than the files have."""
+    reachable: dict[str, str] | None = None
+    """If asked for: the files that this program has loaded, or may import. See `Offer.sources`."""
 
 
-def source_version(application: object, caller: str) -> SourceVersion:
+def source_version(application: object, caller: str, *, lists_files: bool = False) -> SourceVersion:
     """`caller` is the name of the module that runs the application."""
     functions = python_sdk.handler_functions(application)
     loaded = dict(_loaded_modules())
     anchors = _anchors(application, functions, caller, loaded)
     roots = {top.parent for top in anchors.values()}
     siblings = filterfalse(_is_project, filter(_has_sources, _importable(roots)))
-    digests = _without_files(functions)
-    outdated: list[str] = []
-    for name, path, content in islice(_source_tree(anchors, siblings), FILES_MAX):
-        digests.add((name, _digest(content)))
-        if path in loaded and _is_outdated(loaded[path], path, content):
-            outdated.append(name)
-    digest = _digest(repr((sorted(digests), outdated)).encode())
+    files = list(islice(_source_tree(anchors, siblings), FILES_MAX))
+    outdated = [name for name, path, _ in files if path in loaded and is_outdated(loaded[path])]
+    digests = _digests(files, functions)
+    digest = _digest(repr((digests, outdated)).encode())
     if outdated:
         return SourceVersion(digest, f"{outdated[0]} has changed since it was loaded", True)
-    if len(digests) >= FILES_MAX:
+    if len(files) == FILES_MAX:
         return SourceVersion(digest, f"its source tree has more than {FILES_MAX} files")
-    return SourceVersion(digest, None if digests else "its source files were not found")
-
-
-def reachable_sources(application: object, caller: str) -> dict[str, str]:
-    """A digest of each file that this program has loaded, or may import. See `Offer.sources`."""
-    functions = python_sdk.handler_functions(application)
-    loaded = dict(_loaded_modules())
+    if not (digests and lists_files):
+        return SourceVersion(digest, None if digests else "its source files were not found")
     own = {path: _top_of(path, one) for path, one in loaded.items() if not _is_library(str(path))}
-    tree = _source_tree(own | _anchors(application, functions, caller, loaded))
-    digests = {name: _digest(content) for name, _, content in islice(tree, FILES_MAX)}
-    for name, digest in sorted(_without_files(functions)):
+    return SourceVersion(digest, reachable=_digests(_source_tree(own | anchors), functions))
+
+
+def _digests(files: Iterable[_File], handlers: Iterable[python_sdk.Function]) -> dict[str, str]:
+    """By name, in order: those of the files, and of the functions that have no file."""
+    found = {(name, digest) for name, _, digest in islice(files, FILES_MAX)}
+    for function in chain.from_iterable(map(functions_behind, handlers)):
+        if not os.path.isfile(function.__globals__.get("__file__") or ""):
+            found.add((function.__qualname__, code_digest(function.__code__)))
+    digests: dict[str, str] = {}
+    for name, digest in sorted(found):
         digests[name] = digests.get(name, "") + digest
     return digests
 
 
 def _digest(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()[:VERSION_DIGITS]
-
-
-def _without_files(handlers: Iterable[python_sdk.Function]) -> set[tuple[str, str]]:
-    return {
-        (function.__qualname__, code_digest(function.__code__))
-        for handler in handlers
-        for function in functions_behind(handler)
-        if not os.path.isfile(function.__globals__.get("__file__") or "")
-    }
 
 
 def _loaded_modules() -> Iterator[tuple[Path, ModuleType]]:
@@ -124,10 +113,7 @@ def _anchors(
     return {path: _top_of(path, loaded[path]) for path in paths}
 
 
-def _source_tree(
-    anchors: Mapping[Path, Path], siblings: Iterable[Path] = ()
-) -> Iterator[tuple[str, Path, bytes]]:
-    """Each file with its content, and with a name that is the same in each copy of the tree."""
+def _source_tree(anchors: Mapping[Path, Path], siblings: Iterable[Path] = ()) -> Iterator[_File]:
     tops = {*anchors.values(), *siblings}
     search_path = {Path(os.path.abspath(str(entry))) for entry in sys.path}
     unnamed = set(_importable(search_path)) - tops
@@ -140,7 +126,7 @@ def _source_tree(
             if path in seen or (content := _content(path)) is None:
                 continue
             seen.add(path)
-            yield str(path.relative_to(top.parent)), path, content
+            yield str(path.relative_to(top.parent)), path, _digest(content)
             imports = _imports(content)
             imported.update(*imports)
             packages = {words[0] for words in imports}
@@ -152,7 +138,7 @@ def _source_tree(
         for path in top.rglob(f"{name}.py"):
             if path not in seen and (content := _content(path)) is not None:
                 seen.add(path)
-                yield str(path.relative_to(top.parent)), path, content
+                yield str(path.relative_to(top.parent)), path, _digest(content)
 
 
 def _imports(content: bytes) -> list[list[str]]:
@@ -165,15 +151,6 @@ def _content(path: Path) -> bytes | None:
         return path.read_bytes()
     except OSError:  # It was loaded from an archive, or has been removed.
         return None
-
-
-def _is_outdated(module: ModuleType, path: Path, content: bytes) -> bool:
-    """The time only spares the comparison. Other loaders, such as pytest's, rewrite the code."""
-    with suppress(OSError):
-        is_plain = type(vars(module).get("__loader__")) is SourceFileLoader
-        if is_plain and path.stat().st_ctime > first_import_s():
-            return not is_loaded_from(module, str(module.__file__), content)
-    return False
 
 
 def _is_framework(module: str) -> bool:

@@ -66,7 +66,7 @@ class VersionStates:
         home = schema.latest_deployment(service)
         if home is None or home.uri != uri or not self._may_overflow():
             return None
-        application = application_named(schema, names_of(home)[0] or "")
+        application = application_named(schema, names_of(home)[0])
         previous = application and self.rollout(application).overflow(service, handler)
         return previous and previous.uri
 
@@ -77,7 +77,7 @@ class VersionStates:
 
         def is_routed(schema: Schema) -> bool:
             name, version = names_of(deployment_at(schema, uri))
-            application = application_named(schema, name or "")
+            application = application_named(schema, name)
             change = application and self.rollout(application).next_route()
             return change is None or change[1] != version
 

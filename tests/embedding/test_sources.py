@@ -103,7 +103,7 @@ def test_it_says_when_it_cannot_tell(tree: Path) -> None:
     """Goal: a preloaded worker does not claim the next release. How: replace a loaded file."""
     version()
     (tree / "site/priced/jobs.py").write_text(JOBS.replace("* 5", "* 6"))
-    assert version()[1:] == ("priced/jobs.py has changed since it was loaded", True)
+    assert version()[1:3] == ("priced/jobs.py has changed since it was loaded", True)
     assert source_version(object(), "").problem == "its source files were not found"
 
 

@@ -119,9 +119,9 @@ def applications(schema: Schema) -> Iterator[Application]:
     """All connected applications."""
     found: dict[str, dict[str, Deployment]] = {}
     for deployment in schema.deployments.values():
-        metadata = deployment.metadata
-        if deployment.is_connected and APPLICATION_KEY in metadata and VERSION_KEY in metadata:
-            found.setdefault(metadata[APPLICATION_KEY], {})[metadata[VERSION_KEY]] = deployment
+        name, version = names_of(deployment)
+        if name and version:
+            found.setdefault(name, {})[version] = deployment
     for name, versions in found.items():
         promotions = {version: _promotion(one) for version, one in versions.items()}
         current = max(versions.values(), key=_promotion)
@@ -140,7 +140,7 @@ def applications(schema: Schema) -> Iterator[Application]:
         yield Application(name, versions, history, homes)
 
 
-def application_named(schema: Schema, name: str) -> Application | None:
+def application_named(schema: Schema, name: str | None) -> Application | None:
     return next((one for one in applications(schema) if one.name == name), None)
 
 
@@ -283,7 +283,7 @@ def dropped_handlers(schema: Schema, version: Deployment) -> dict[str, str]:
     """The handlers whose accepted calls need this version, as `Order/run`, each with the address of
     the release that lacks it.
     """
-    application = application_named(schema, names_of(version)[0] or "")
+    application = application_named(schema, names_of(version)[0])
     if application is None:
         return {}
     current, dropped = application.versions[application.current], dict[str, str]()
