@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import restate
+from structlog.testing import capture_logs
 
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.types.options.workers import WorkersOptions
@@ -147,7 +148,9 @@ def test_a_program_that_fails_has_crashed(error: BaseException, is_crash: bool) 
 
 
 def test_a_returning_version_gets_its_own_first_call() -> None:
-    """Goal: the old one may lack the handler. How: register and leave, like gunicorn's master."""
+    """Goal: the old one may lack the handler, and the pause is no rollback. How: register and
+    leave, like gunicorn's master.
+    """
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
@@ -157,7 +160,10 @@ def test_a_returning_version_gets_its_own_first_call() -> None:
         await shop.release("v2", settle_s=0)
         assert await shop.serving() == "v2"
 
-    run(story)
+    with capture_logs() as log:
+        run(story)
+    actions = {one.get("what") for one in log}
+    assert "await_workers" in actions and "roll_back" not in actions
 
 
 def test_the_calls_of_a_killed_old_worker_move() -> None:

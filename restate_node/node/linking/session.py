@@ -97,6 +97,7 @@ class LinkSession:
         self._credentials = credentials
         self._process = LinkedProcess(link, apis.node.ports.signer)
         self._changing = asyncio.Lock()
+        self._departure = WorkerState.LEFT
         self.worker: Worker | None = None
         self._holder: Worker | None = None
         """The worker, if it can hold leases. Also after it was withdrawn."""
@@ -190,6 +191,7 @@ class LinkSession:
         offer = msgspec.json.decode(await stream.receive_all(OFFER_BYTES_MAX), type=Offer)
         self.withdraw()
         self._process.is_leaving = offer.is_leaving
+        self._departure = WorkerState.REGISTERED if offer.only_registers else WorkerState.LEFT
         if offer.process:
             self._process.use_leases(offer)
         self.worker, accepted = await self._employer.hire(self._process, offer)
@@ -250,7 +252,7 @@ class LinkSession:
     async def _leave(self, stream: LinkStream) -> None:
         self._process.is_leaving = True
         has_failed = paths.FAILED_HEADER in dict(stream.head[2])
-        worker = self.withdraw(WorkerState.CRASHED if has_failed else WorkerState.LEFT)
+        worker = self.withdraw(WorkerState.CRASHED if has_failed else self._departure)
         if worker is not None:
             await worker.drain(self._at_shutdown(worker))
         respond(stream, 200)

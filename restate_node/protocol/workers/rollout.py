@@ -60,6 +60,12 @@ class Rollout:
                 return service, chosen
         return None
 
+    def awaits_workers(self, service: str) -> bool:
+        """Whether only a web server's master has connected, so that a fallback is no rollback."""
+        application = self.application
+        home = application.versions[application.homes.get(service, application.current)]
+        return self._status(home, service).state is WorkerState.REGISTERED
+
     def overflow(self, service: str, handler: str) -> Deployment | None:
         """The previous version, if it may take a call that finds no room at its home."""
         history, versions = self.application.history, self.application.versions

@@ -4,6 +4,7 @@
 nodes report of each version's workers. `choose` combines both under a `Policy`.
 
     STARTING ─▶ CONNECTED ─┬▶ DRAINING ─▶ LEFT     the last worker has shut down
+                           ├▶ REGISTERED           a master has left, and its workers are to follow
                            ├▶ CRASHED              its program has failed, or its link has dropped
                            └▶ RECONNECTING         its node has stopped or died, or this one has
     any state ─▶ CONNECTED
@@ -134,7 +135,7 @@ class Status:
 
     @property
     def has_left(self) -> bool:
-        return self.state in (WorkerState.DRAINING, WorkerState.LEFT)
+        return self.state in (WorkerState.DRAINING, WorkerState.LEFT, WorkerState.REGISTERED)
 
     def recent_crashes(self, now_s: float) -> int:
         kept_s = STABLE_S if self.is_connected else CRASH_RETENTION_S

@@ -31,6 +31,7 @@ class WorkerState(IntEnum):
     CRASHED = 3
     LEFT = 4
     STARTING = 5
+    REGISTERED = 6
 
 
 class Departure(msgspec.Struct, frozen=True, array_like=True):

@@ -158,6 +158,11 @@ class Offer:
     has_failed: bool = False
     """It is leaving because its program ends with an error."""
 
+    @property
+    def only_registers(self) -> bool:
+        """As the master of a web server does. A later offer may have no slots left."""
+        return self.slots == 0 and self.connection == 1
+
 
 @dataclass(frozen=True, slots=True)
 class Accepted:

@@ -21,6 +21,7 @@ from restate_node.types.messages.workers import WorkerState
 STATES = {state.name[0]: state for state in WorkerState} | {
     "+": WorkerState.CONNECTED,
     "C": WorkerState.CRASHED,
+    "R": WorkerState.RECONNECTING,
 }
 CRASH_LOOP = {0: "++", 1: "+C", 2: "+C", 3: "++", 4: "+C", 5: "++", 6: "+C", 7: "+C"}
 

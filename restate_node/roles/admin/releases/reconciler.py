@@ -88,15 +88,16 @@ class Reconciler:
     async def _reroute(self, name: str) -> None:
         """Make the changes that are due."""
         registry = self._context.registry
-        changes: list[tuple[Application, str, str]] = []
+        changes: list[tuple[Application, str, str, bool]] = []
 
         def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
             changes.clear()
             if (found := application_named(schema, name)) is None:
                 return RegistrationRejection(RejectionKind.NOT_FOUND, "the application was removed")
-            if (change := self._context.rollout(found).next_route()) is None:
+            rollout = self._context.rollout(found)
+            if (change := rollout.next_route()) is None:
                 return RegistrationResult(schema, found.versions[found.current], is_new=False)
-            changes.append((found, *change))
+            changes.append((found, *change, rollout.awaits_workers(change[0])))
             return route(schema, found, *change)
 
         try:
@@ -108,19 +109,22 @@ class Reconciler:
         self._tick()  # The open invocations follow at once.
 
 
-def _report(before: Application, service: str, version: str) -> None:
+def _report(before: Application, service: str, version: str, awaits_workers: bool) -> None:
     details = {"instead_of": before.current}
     if service:
         details = {"instead_of": before.homes[service], "service": service}
     names = {"application": before.name, "version": version, **details}
-    is_back = before.history.is_older(version, details["instead_of"])
-    if is_back and version in before.history.overruled:
-        is_back = False
+    what = "roll_forward"
+    if not before.history.is_older(version, details["instead_of"]):
+        logger.info("new calls return to a newer version", **names)
+    elif version in before.history.overruled:
         logger.warning(
             "overruled release runs again", **names, reason="the chosen one has no worker"
         )
-    elif is_back:
-        logger.warning("release rolled back", **names, reason="no newer version has a worker")
+    elif awaits_workers:
+        what = "await_workers"
+        logger.info("older version serves until the release has a worker", **names)
     else:
-        logger.info("new calls return to a newer version", **names)
-    audit("roll_back" if is_back else "roll_forward", before.versions[version], **details)
+        what = "roll_back"
+        logger.warning("release rolled back", **names, reason="no newer version has a worker")
+    audit(what, before.versions[version], **details)
