@@ -10,6 +10,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+import restate
 
 import restate_node
 from restate_node.node.embedded.running_code import read_code_file
@@ -153,6 +154,46 @@ async def test_a_new_script_replaces_no_process(
         assert (await node.admin("GET", "/deployments") != before) == is_release
         if not is_release:
             await asyncio.wait_for(node.client.workflow_call(code.waits, "1", None), END_S_MAX)
+
+
+def answering(answer: str, *targets: str) -> object:
+    """An application whose handlers, such as `Shop/who`, all return this."""
+    services = []
+    for target in targets:
+        name, handler = target.split("/")
+        services.append(restate.Service(name))
+
+        @services[-1].handler(handler)
+        async def handle(ctx: restate.Context) -> str:
+            return answer
+
+    return restate.app(services)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("former", "version", "targets", "expected"),
+    [
+        (None, "2", ["Shop/who"], "new"),
+        ("1", None, ["Shop/who"], "old"),
+        ("1", "2", ["Shop/who", "Mail/send"], "new"),
+        ("1", "1", ["Shop/who", "Mail/renamed"], "new"),
+    ],
+    ids=["drops a service", "a script lacks a service", "other name", "other handlers"],
+)
+async def test_what_counts_as_a_release(
+    directory: Path, former: str | None, version: str | None, targets: list[str], expected: str
+) -> None:
+    """Goal: a new name or changed handlers, but no script that lacks a service. How: a second
+    process beside the first.
+    """
+    old = answering("old", "Shop/who", "Mail/send")
+    async with (
+        restate_node.embedded(old, directory, version=former) as node,
+        restate_node.embedded(answering("new", *targets), directory, version=version),
+    ):
+        answers = await asyncio.gather(*(node.request("POST", "/Shop/who") for _ in range(8)))
+    assert set(answers) == {expected}
 
 
 def test_the_order_of_versions_from_0_5_0_stays() -> None:

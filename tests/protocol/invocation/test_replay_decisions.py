@@ -63,12 +63,33 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
             ITEMS, b"[%b]" % (b" " * INPUT_BYTES_MAX), Compatibility.NOT_PROVEN, id="large"
         ),
         (None, b"1", Compatibility.NOT_PROVEN),
+        (ITEM, b"1", Compatibility.NOT_PROVEN),
+        ({"required": ["id"]}, b"[]", Compatibility.FITS),
     ],
 )
 def test_inputs(schema: Any, value: bytes, expected: Compatibility) -> None:
     """Goal: only a tested rule proves, and only a missing field disproves. How: a table."""
     rules = InputRules((NoBody(), Body(ContentPattern(), schema)))
     assert Compatibility.of(input_misfit(value, rules, None)) is expected
+
+
+@pytest.mark.parametrize(
+    ("rule", "value", "expected"),
+    [
+        (NoBody(), b"1", Compatibility.FITS),
+        (Body(ContentPattern(), ITEM), b"", Compatibility.NOT_PROVEN),
+    ],
+)
+def test_input_on_one_side_only(rule: Body | NoBody, value: bytes, expected: Compatibility) -> None:
+    """Goal: a handler may drop its argument, but not begin to require one. How: both changes."""
+    optional = InputRules((NoBody(), Body(ContentPattern(), TITLED)))
+    assert Compatibility.of(input_misfit(value, InputRules((rule,)), optional)) is expected
+
+
+def test_the_missing_field_is_named() -> None:
+    """Goal: and none that is there. How: the input has the first of two."""
+    rules = InputRules((Body(ContentPattern(), {"required": ["id", "name"]}),))
+    assert "lacks the field 'name'" in str(input_misfit(b'{"id": 1}', rules, None))
 
 
 @pytest.mark.parametrize(

@@ -183,3 +183,10 @@ def test_an_embedded_release(processes: str, services: str, unchecked: str) -> N
         tuple(services),
         set(unchecked),
     )
+
+
+def test_a_later_version_does_not_continue_the_embedded_deployment() -> None:
+    """Goal: only the first does. How: v1 has another service, and v2 adds the embedded one."""
+    embedded = replace_code(EMPTY, deployment(1, uri=APPLICATION_URI), "v0")
+    schema = offered(embedded.schema, "v1", service("Other", "h")).schema
+    assert offered(schema, "v2").deployment.id != embedded.deployment.id

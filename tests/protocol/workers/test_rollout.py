@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from restate_node.protocol.invocation.check_scope import scope_of_move
-from restate_node.protocol.workers.draining import Draining, Handover
+from restate_node.protocol.workers.draining import Draining, Handover, why_stranded
 from restate_node.protocol.workers.releases import application_named, pin, route, uri_of, use
 from restate_node.protocol.workers.rollout import Rollout
 from restate_node.protocol.workers.versions import ANY, Availability
@@ -164,3 +164,35 @@ def test_only_a_session_moves_without_a_proof(was: bool, will_be: bool) -> None:
         schema = offered(schema, version, session if is_session else plain).schema
     old, new = application_named(schema, "shop").versions.values()
     assert scope_of_move(schema, old.id, {"S": new}).stays_session("S", old.id) == (was and will_be)
+
+
+def test_only_an_operator_drops_what_an_undone_release_has_added() -> None:
+    """Goal: absent workers prove no undo. How: v2 adds B, and falls back; then `use`."""
+    schema = with_programs("v1:A v2:AB")
+    fallen = route(schema, application_named(schema, "shop"), ANY, "v1").schema
+    reports = {0: "v1+A", 30: "v1+A"}
+    assert not rollout(fallen, reports).is_abandoned("v2")
+    assert rollout(use(fallen, "shop", "v1", {}).schema, reports).is_abandoned("v2")
+
+
+def test_runnable_calls_get_further_passes() -> None:
+    """Goal: after the backoff, or at once while a lease may end. How: one is left, then busy."""
+    draining = Draining({"S": Handover(deployment(1), STATES["C"])})
+    draining.end_pass(1, 0)
+    assert [draining.needs_pass(1, 0), draining.needs_pass(1, 1)] == [False, True]
+    draining.postpone("S", "h", is_idle=False)
+    draining.end_pass(1, 1)
+    assert draining.needs_pass(1, 1) and draining.round_s == 0
+
+
+@pytest.mark.parametrize(
+    ("verdict", "words"),
+    [
+        (Mismatch(MismatchCause.DIFFERS, ""), "does not fit"),
+        (not_proven(InconclusiveReason.WAIT, ""), "is not proven to fit"),
+        (EXPLICIT_RECOVERY, "is not proven to fit"),
+    ],
+)
+def test_the_reason_of_a_pause_tells_doubt_from_proof(verdict: Verdict, words: str) -> None:
+    """Goal: only with a doubt may an operator force the move. How: each kind of verdict."""
+    assert f"{deployment(2).uri} {words}: " in why_stranded(deployment(1), deployment(2), verdict)
