@@ -61,7 +61,7 @@ class SimWorld:
         for seed in seeds:
             simulate(seed, main)
 
-    def medium(self, host: str) -> SimVolume:
+    def volume(self, host: str) -> SimVolume:
         if host not in self._media:
             stream = self.loop.streams.stream(f"disk {host}")
             self._media[host] = SimVolume(host, stream, self._disk)

@@ -80,7 +80,7 @@ class FilledPartition:
         """A replica without state, on a disk of its own; what it has applied when it is open."""
         beside = self._context.disk
         assert isinstance(beside, RealDisk), "the node is a real one"
-        disk = RealDisk(directory, courtesy=beside.courtesy)
+        disk = RealDisk(directory, throttle=beside.throttle)
         context = replace(self._context, disk=disk, snapshots=repository)
         await Bootstrap(PARTITION, context).run()
         store = await PartitionStore.open(disk, PARTITION.id)

@@ -25,7 +25,7 @@ from benchmarks.appending.world import WorldFailed
 from benchmarks.operating.bucket_service import bucket_service
 from benchmarks.operating.figures import TransferFigures, TransferRound
 from benchmarks.operating.filled_partition import PARTITION, FilledPartition, repository_of
-from benchmarks.operating.strain import Strain, straining
+from benchmarks.operating.strain import TimingFault, straining
 from benchmarks.plain_copy import PlainCopy, plain_copy
 from restate_node.roles.worker.snapshots.repository import SnapshotRepository
 from restate_node.runtime.real.objects.store import open_objects
@@ -109,8 +109,8 @@ class _Speeds:
     plain: list[float] = field(default_factory=list[float])
     hashed: list[float] = field(default_factory=list[float])
     ours: list[float] = field(default_factory=list[float])
-    idle: list[Strain] = field(default_factory=list[Strain])
-    strains: list[Strain] = field(default_factory=list[Strain])
+    idle: list[TimingFault] = field(default_factory=list[TimingFault])
+    strains: list[TimingFault] = field(default_factory=list[TimingFault])
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ POLL_S = 0.02
 
 
 @dataclass(slots=True)
-class Strain:
+class TimingFault:
     """Filled in when the operation is over."""
 
     memory_mb: float = 0.0
@@ -38,9 +38,9 @@ class Strain:
 
 
 @contextmanager
-def straining() -> Iterator[Strain]:
+def straining() -> Iterator[TimingFault]:
     """Watch this process and the running loop for as long as the context lasts."""
-    strain, ticker, memory = Strain(), _Ticker(), MemoryWatch(os.getpid())
+    strain, ticker, memory = TimingFault(), _Ticker(), MemoryWatch(os.getpid())
     ticker.start()
     memory.start()
     try:

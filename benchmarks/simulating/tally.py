@@ -42,7 +42,7 @@ class Tally:
         """The size of each object in the metadata store, by its key."""
         self._asked: dict[tuple[SimConnection, int], str] = {}
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         return [
             around(SimConnection, "send", self._send),
             around(MetadataClient, "put", self._put),

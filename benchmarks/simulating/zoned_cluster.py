@@ -21,7 +21,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.patching import Original, around, substituted
+from restate_node.runtime.simulated.patching import Original, around, patched
 from restate_node.sim.formation import Formation
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
@@ -231,7 +231,7 @@ def run(nodes: int, partitions: int, seed: int = 1) -> Figures:
         return Figures(nodes, partitions, metadata_bytes, nodesets, start, *phases)
 
     unmoved = around(auto_improvement, "next_move", _search_only)
-    with logs.captured(), substituted([*tally.substitutions(), unmoved]):
+    with logs.captured(), patched([*tally.patches(), unmoved]):
         return simulate(seed, main, LoopOptions(collect_steps=1_000_000)).value
 
 

@@ -34,7 +34,7 @@ from restate_node.node.embedded.process import run_embedded
 from restate_node.node.log_setup import configure_log
 from restate_node.node.serving import admin_api as admin_api  # once for all cases
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.runtime.simulated.patching import replaced, substituted
+from restate_node.runtime.simulated.patching import patched, replaced
 
 EMBEDDED: Final = "embedded"
 NAMES: Final = ("steps", "object", "workflow", "delayed", EMBEDDED)
@@ -84,7 +84,7 @@ def measure(case: Case, directory: Path) -> Work:
 
     no_imports = replaced(process, "import_late_parts", lambda _: asyncio.sleep(0))
     gc.disable()  # It only takes time.
-    with substituted([*machine.substitutions(), no_imports]):
+    with patched([*machine.patches(), no_imports]):
         start = _start_embedded if case.workload == EMBEDDED else _start_served
         call = machine.run(start(case, directory, machine, stack))
         machine.run(asyncio.sleep(SETTLED_S))
@@ -153,7 +153,7 @@ async def _start_embedded(
 
     application, steps = restate_application()
     config = {"default-num-partitions": case.partitions, "huge-pages": False}
-    with substituted([replaced(local_dialer, "_start_node", start_node)]):
+    with patched([replaced(local_dialer, "_start_node", start_node)]):
         embedding = restate_node.embedded(application, directory, config=config, version="1")
         node = await stack.enter_async_context(embedding)
     return lambda _, number: node.client.service_call(steps, number)

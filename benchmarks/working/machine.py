@@ -78,7 +78,7 @@ class _Loop(asyncio.SelectorEventLoop):
 
 
 class Machine:
-    """It needs its `substitutions`."""
+    """It needs its `patches`."""
 
     def __init__(self, counter: WorkCounter, *, has_link: bool) -> None:
         self._has_link = has_link
@@ -90,7 +90,7 @@ class Machine:
     def now_s(self) -> float:
         return self._passed_s + self._counter.instructions * INSTRUCTION_S
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         """Replace real time, chance and the threads of a node."""
         return [
             replaced(RealClock, "monotonic", staticmethod(self.now_s)),

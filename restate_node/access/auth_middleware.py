@@ -59,7 +59,7 @@ class Authenticator:
     def is_enforcing(self) -> bool:
         return self.mode is _REQUIRE
 
-    def visit(self, scope: Scope) -> AuthContext:
+    def authenticate(self, scope: Scope) -> AuthContext:
         """Identify the caller. A token wins over the network, even if it is invalid."""
         authorization, has_cookie = None, False
         others: list[tuple[bytes, bytes]] = []
@@ -90,16 +90,16 @@ class Authenticator:
 class AuthContext:
     """One request at a gate."""
 
-    __slots__ = ("_gate", "_is_reported", "_scope", "caller", "headers")
+    __slots__ = ("_authenticator", "_is_reported", "_scope", "caller", "headers")
 
     def __init__(
         self,
-        gate: Authenticator,
+        authenticator: Authenticator,
         scope: Scope,
         caller: Principal | Unauthenticated,
         headers: Fields,
     ) -> None:
-        self._gate = gate
+        self._authenticator = authenticator
         self._scope = scope
         self._is_reported = False
         self.caller = caller
@@ -123,11 +123,11 @@ class AuthContext:
 
     def may(self, role: AccessRole, service: str | None = None) -> bool:
         """Whether `require` would let the caller pass. It reports nothing."""
-        return self._gate.mode is not _REQUIRE or self.caller.denial(role, service) is None
+        return self._authenticator.mode is not _REQUIRE or self.caller.denial(role, service) is None
 
     def require(self, role: AccessRole, service: str | None = None) -> None:
         """Raise AccessDenied unless the caller has the role, for the `service` that it invokes."""
-        mode = self._gate.mode
+        mode = self._authenticator.mode
         if mode is not _OFF and (denial := self.caller.denial(role, service)) is not None:
             self.report(denial, is_enforced=mode is _REQUIRE)
             if mode is _REQUIRE:
@@ -139,7 +139,7 @@ class AuthContext:
             self._is_reported = True
             who, address = self.caller.name, address_of(self._scope)
             what = f"{self._scope['method']} {self._scope['path']}"
-            self._gate.refusals.report(who, address, what, denial, is_enforced=is_enforced)
+            self._authenticator.refusals.report(who, address, what, denial, is_enforced=is_enforced)
 
 
 class Authenticators:

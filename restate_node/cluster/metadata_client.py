@@ -234,63 +234,65 @@ class MetadataClient:
 
     async def _ask(self, operation: Operation, timeout_s: float) -> ServerResponse:
         is_write = not isinstance(operation, ReadValue | ReadVersion)
-        inquiry = RequestState()
+        state = RequestState()
         deadline = self._clock.monotonic() + timeout_s
         for attempt in range(self._retry.attempts_max or 1_000_000):
-            patience_s = ATTEMPT_TIMEOUT_FIRST_S * 2 ** min(attempt, 10)
+            attempt_timeout_s = ATTEMPT_TIMEOUT_FIRST_S * 2 ** min(attempt, 10)
             round_ = FailoverRound(self._candidates.all(), self._candidates.name_of)
-            answered = await self._go_round(round_, operation, inquiry, deadline, patience_s)
+            answered = await self._go_round(round_, operation, state, deadline, attempt_timeout_s)
             if answered is not None:
                 return answered
             pause = self._retry.backoff.pause_s(attempt, self._rng)
             if round_.is_hopeless or self._clock.monotonic() + pause >= deadline:
                 break
             await asyncio.sleep(pause)
-        raise inquiry.error(is_write)
+        raise state.error(is_write)
 
     async def _go_round(
         self,
         round_: FailoverRound,
         operation: Operation,
-        inquiry: RequestState,
+        state: RequestState,
         deadline: float,
-        patience_s: float,
+        attempt_timeout_s: float,
     ) -> ServerResponse | None:
         while (target := round_.next()) is not None:
             now = self._clock.monotonic()
             if now >= deadline:
                 return None
-            until = min(deadline, now + patience_s)
+            until = min(deadline, now + attempt_timeout_s)
             name = self._candidates.name_of(target)  # Its address may change during the attempt.
-            heard = await self._attempt(target, operation, inquiry, until)
+            heard = await self._attempt(target, operation, state, until)
             if isinstance(heard, ServerResponse):
                 self._candidates.answered(target)
                 return heard
-            round_.findings[authority(name)] = inquiry.finding(name)
+            round_.findings[authority(name)] = state.finding(name)
             better = None if heard is None else self._candidates.follow(heard)
             if better is not None:
                 round_.prefer(better)
         return None
 
     async def _attempt(
-        self, target: Target, operation: Operation, inquiry: RequestState, until: float
+        self, target: Target, operation: Operation, state: RequestState, until: float
     ) -> ServerResponse | LeaderHint | None:
         """Ask one server. The timeout is set here, because a call that waits for a connection has
         none.
         """
         name = self._candidates.name_of(target)
-        patience_s = max(0.0, until - self._clock.monotonic())
+        attempt_timeout_s = max(0.0, until - self._clock.monotonic())
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(attempt_timeout_s):
                 request = KvRequest(operation)
-                reply = await self._fabric.call(target, request, KvReply, timeout_s=patience_s)
+                reply = await self._fabric.call(
+                    target, request, KvReply, timeout_s=attempt_timeout_s
+                )
         except TimeoutError:
             self._candidates.kept_silent(target)
-            text = f"no answer within {patience_s:.1f} s"
-            inquiry.failed(name, RpcFailure(RpcCode.TIMEOUT, text))
+            text = f"no answer within {attempt_timeout_s:.1f} s"
+            state.failed(name, RpcFailure(RpcCode.TIMEOUT, text))
         except RpcFailure as failure:
             self._candidates.kept_silent(target)
-            inquiry.failed(name, failure)
+            state.failed(name, failure)
         else:
-            return inquiry.heard(name, reply)
+            return state.heard(name, reply)
         return None

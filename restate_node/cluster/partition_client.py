@@ -94,15 +94,15 @@ class PartitionClient:
         metadata: MetadataCache,
         leaders: LeaderView,
         fabric: Fabric,
-        patience: CallTimeouts | None = None,
+        timeouts: CallTimeouts | None = None,
     ) -> None:
         self._metadata = metadata
         self._leaders = leaders
         self._fabric = fabric
-        self._patience = patience or CallTimeouts()
+        self._timeouts = timeouts or CallTimeouts()
         self._loop = asyncio.get_running_loop()
         self._rounds: dict[_LeaderRequest, None] = {}
-        self._rounds_s = _round_lengths_s(self._patience.round_s)
+        self._rounds_s = _round_lengths_s(self._timeouts.round_s)
         self._last_asked: tuple[int, ...] = ()
         self._last_route: _Route = (None, None)
         self.pausing_count = 0
@@ -159,15 +159,15 @@ class PartitionClient:
 
         After a cancellation it is unknown whether the request was executed.
         """
-        patience, loop = self._patience, self._loop
-        tries = _RetryState(patience, loop.time())
+        timeouts, loop = self._timeouts, self._loop
+        tries = _RetryState(timeouts, loop.time())
         while True:
             partition, leader = self._route(partition_key)
             if partition is None or leader is None:
                 tries.failed(_no_leader(partition and partition.id))
             else:
                 round_ = _LeaderRequest(partition.id, leader, loop.create_future())
-                timeout_s = next(self._rounds_s) if waits else patience.answer_s
+                timeout_s = next(self._rounds_s) if waits else timeouts.answer_s
                 message = request(partition.id)
                 self._fabric.submit(leader, message, round_.answer, timeout_s=timeout_s)
                 self._rounds[round_] = None
@@ -255,7 +255,7 @@ class _LeaderRequest(msgspec.Struct, eq=False):
 class _RetryState(msgspec.Struct, gc=False):
     """Counts failures, and the time since the last answer."""
 
-    patience: CallTimeouts
+    timeouts: CallTimeouts
     heard_at: float
     failures: int = 0
     persistent: int = 0
@@ -270,12 +270,12 @@ class _RetryState(msgspec.Struct, gc=False):
         self.failures += 1
         self.persistent += code in _PERSISTENT
         silent_s = asyncio.get_running_loop().time() - self.heard_at
-        if self.persistent >= FAILED_ATTEMPTS_MAX or silent_s >= self.patience.unanswered_s:
+        if self.persistent >= FAILED_ATTEMPTS_MAX or silent_s >= self.timeouts.unanswered_s:
             raise LeaderTimeout(reason, code)
 
     def pause_s(self) -> float:
         """The pause before the next attempt. It grows with every failure."""
-        backoff = Backoff(self.patience.pause_s, self.patience.pause_s_max)
+        backoff = Backoff(self.timeouts.pause_s, self.timeouts.pause_s_max)
         return backoff.exact_pause_s(self.failures - 1)
 
 

@@ -60,9 +60,9 @@ async def _run(given: argparse.Namespace) -> None:
             f"ingress  {node.ingress_url}",
             f"node     {node.control_url}, with its log in {directory.path / LOG}",
         )
-        saves = FileWatcher(given.watch or _default_roots(given.application), service.suffixes)
+        watcher = FileWatcher(given.watch or _default_roots(given.application), service.suffixes)
         async with admin_client(node.admin_url) as admin:
-            await Session(directory, node, admin, service, saves).run()
+            await Session(directory, node, admin, service, watcher).run()
 
 
 def _default_roots(application: str | None) -> list[Path]:

@@ -43,14 +43,14 @@ class Session:
     node: NodeSetup
     admin: AdminClient
     service: Service
-    saves: FileWatcher
+    watcher: FileWatcher
     _curl_lines: list[str] = field(default_factory=list[str], init=False)
 
     async def run(self) -> None:
         """Run until cancelled. Raises a group with a DevError."""
         feed = CallFeed(self.admin, time.time_ns() // 1_000_000)
         async with process_group(self.node.program) as exit_code, task_group() as tasks:
-            tasks.create_task(self.saves.watch())
+            tasks.create_task(self.watcher.watch())
             tasks.create_task(self._restart_at_each_save())
             tasks.create_task(self._follow(feed))
             code = await exit_code()
@@ -82,7 +82,7 @@ class Session:
         while True:
             async with task_group() as tasks:
                 serving = tasks.create_task(self._serve())
-                paths = await self.saves.next()
+                paths = await self.watcher.next()
                 more = f" and {counted(len(paths) - 1, 'other file')}" if paths[1:] else ""
                 say(f"saved {paths[0]}{more}: restarting the service")
                 serving.cancel()

@@ -35,7 +35,7 @@ from restate_node.wire import rpc_catalog
 
 CALL_TIMEOUT_S: Final = 5.0
 PROBE_TIMEOUT_S: Final = 1.0
-STRANGERS_MAX: Final = 128
+HANDSHAKES_MAX: Final = 128
 """Connections whose first frame has not arrived. With one more, the oldest of them is closed."""
 
 Target = GenerationalNodeId | PlainNodeId | str
@@ -182,9 +182,9 @@ class Fabric:
             connection.close(reason)
 
     def _accept(self, connection: FrameConnection) -> FrameReceiver:
-        strangers = [known for known in self._incoming if known.is_stranger]
-        if len(strangers) >= STRANGERS_MAX:
-            strangers[0].close("no first frame, and too many new connections")
+        unidentified = [known for known in self._incoming if known.awaits_handshake]
+        if len(unidentified) >= HANDSHAKES_MAX:
+            unidentified[0].close("no first frame, and too many new connections")
         proofs = AuthResponder(self._secret, self._rng)
         incoming = IncomingConnection(
             connection, self._directory, self.router, self._relays, self._forget, proofs

@@ -53,7 +53,7 @@ from restate_node.wire.frames import (
 
 logger = structlog.get_logger(__name__)
 
-GREETING_TIMEOUT_S: Final = 5.0
+HELLO_TIMEOUT_S: Final = 5.0
 FRAME_BYTES_MAX: Final = FrameLimits().frame_bytes_max
 """The node sends a failure instead of a larger reply."""
 LARGE_REPLY_BYTES: Final = 1024 * 1024
@@ -90,11 +90,11 @@ class IncomingConnection:
         self._my_versions_bytes = b""
         self._closed = False
         self._handshake_timer = HandshakeTimer(
-            GREETING_TIMEOUT_S, lambda: self._hang_up("no greeting in time")
+            HELLO_TIMEOUT_S, lambda: self._hang_up("no greeting in time")
         )
 
     @property
-    def is_stranger(self) -> bool:
+    def awaits_handshake(self) -> bool:
         """Whether the connection is open and the caller has not identified itself yet."""
         return self._peer is None and not self._closed
 

@@ -47,7 +47,7 @@ class Loopback:
         self._queue: deque[Callable[[], None]] = deque()
         self._scheduled = False
         self._pending: dict[_LocalCall, None] = {}
-        self._sweep = DeadlineTimer(self._expire)
+        self._deadline_timer = DeadlineTimer(self._expire)
 
     def submit(
         self, me: GenerationalNodeId, request: msgspec.Struct, on_reply: OnReply, deadline: float
@@ -60,7 +60,7 @@ class Loopback:
         self._pending[call] = None
         reply = partial(self.answered, call)
         self._enqueue(partial(self._router.dispatch, Peer(me, ADDRESS), request, reply))
-        self._sweep.plan(deadline)
+        self._deadline_timer.plan(deadline)
 
     def notify(self, me: GenerationalNodeId, message: msgspec.Struct) -> None:
         """Deliver a one-way message, in order with the calls."""

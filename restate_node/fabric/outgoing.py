@@ -101,7 +101,7 @@ class OutgoingConnection:
         self._peer_versions = b""
         self._my_versions: MetadataVersions | None = None
         self._my_versions_bytes = b""
-        self._sweep = DeadlineTimer(self._expire)
+        self._deadline_timer = DeadlineTimer(self._expire)
         self._closed_because: str | None = None
         self._successor: FrameReceiver | None = None
         self._has_answered = True  # The handshake is the first answer.
@@ -163,7 +163,7 @@ class OutgoingConnection:
         self._next_rpc_id += 1
         self._pending[rpc_id] = call
         self._connection.send(frame)
-        self._sweep.plan(call.deadline)
+        self._deadline_timer.plan(call.deadline)
 
     def notify(self, message: msgspec.Struct) -> None:
         """Send a one-way message. It is lost if the connection is."""
@@ -276,7 +276,7 @@ class OutgoingConnection:
         if self._closed_because is not None:
             return
         self._closed_because, self.is_open = reason, False
-        self._sweep.cancel()
+        self._deadline_timer.cancel()
         if not self._welcomed.done():
             self._welcomed.set_exception(RpcFailure(RpcCode.UNREACHABLE, reason))
             self._welcomed.exception()  # avoids asyncio's warning if no caller waits

@@ -59,7 +59,7 @@ class _PooledLane:
     failures: int = 0
     blocked_until: float = 0.0
     last_failure: RpcFailure | None = None
-    sweep: asyncio.TimerHandle | None = None
+    deadline_timer: asyncio.TimerHandle | None = None
 
     @property
     def is_open(self) -> bool:
@@ -116,8 +116,8 @@ class LanePool:
         else:
             link.waiting.append((request, call))
             self._connect(destination, lane, link)
-            if link.sweep is None:
-                link.sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
+            if link.deadline_timer is None:
+                link.deadline_timer = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
 
     def notify(self, destination: Destination, lane: Swimlane, message: msgspec.Struct) -> None:
         """Send a one-way message. If the link is not open, drop the message and open the link."""
@@ -238,9 +238,9 @@ class LanePool:
         link.waiting = [(request, call) for request, call in link.waiting if call.deadline > now]
         for call in expired:
             self._fail(call.on_reply, RpcFailure(RpcCode.UNREACHABLE, "no connection in time"))
-        link.sweep = None
+        link.deadline_timer = None
         if link.waiting:
-            link.sweep = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
+            link.deadline_timer = self._loop.call_later(SWEEP_INTERVAL_S, self._expire, link)
 
     async def _open_lane(
         self, destination: Destination, lane: Swimlane, link: _PooledLane

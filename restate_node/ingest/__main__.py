@@ -30,7 +30,7 @@ from restate_node.ingest.credentials import (
     ClientSettings,
     TokenFile,
     checked_token,
-    read_authorities,
+    read_ca_bundle,
     until_changed,
 )
 from restate_node.ingest.properties import parse_properties
@@ -178,9 +178,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="URL",
         help=f"ingress of a node; repeatable ({INGRESS_DEFAULT})",
     )
-    add(
-        "--ca-file", type=_reader(read_authorities), metavar="FILE", help="authorities for https://"
-    )
+    add("--ca-file", type=_reader(read_ca_bundle), metavar="FILE", help="authorities for https://")
     add(
         "--token-file",
         type=_checked(TokenFile),

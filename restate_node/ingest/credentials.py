@@ -53,7 +53,7 @@ class TokenFile:
         raise ValueError(f"{self._path} is empty")
 
 
-def read_authorities(path: str) -> bytes:
+def read_ca_bundle(path: str) -> bytes:
     """Certificates for gRPC, which rejects byte-order marks. Raises ValueError and OSError."""
     content = Path(path).read_bytes().replace(BOM_UTF8, b"")
     if b"-----BEGIN" not in content:

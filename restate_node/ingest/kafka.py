@@ -129,11 +129,11 @@ class _GroupConsumer:
         subscription = self._subscription
         try:
             prefix = f"kafka/{await self._brokers.cluster_id()}/{self._properties['group.id']}"
-            opener = ResumePointResolver(
+            resolver = ResumePointResolver(
                 self._brokers, self._cluster, prefix, subscription.new_from, self._first_topics
             )
             skips = subscription.skips_bad_records
-            context = ConsumerContext(consumer, self._cluster, opener, group.create_task, skips)
+            context = ConsumerContext(consumer, self._cluster, resolver, group.create_task, skips)
             await self._consume(context)
         except OffsetsChanged as change:
             if self._cluster.keeps_bookmarks:
@@ -189,17 +189,19 @@ class _GroupConsumer:
     async def _open(self, context: ConsumerContext, topics: Mapping[str, Topic]) -> None:
         """Create the feeds of new partitions. One without a leader must not hold up the others."""
         new = [p for p in self._inboxes.keys() - self._feeds if p.number in topics[p.topic].online]
-        openings = await context.opener.open(new, topics)
-        seeks = {p: one.seek_to for p, one in openings.items() if one.seek_to is not None}
+        resume_points = await context.resolver.open(new, topics)
+        seeks = {p: one.seek_to for p, one in resume_points.items() if one.seek_to is not None}
         if seeks:
             # Commit first: once the cluster knows a series, consumers trust the group's offset.
             _commit(context.consumer, [partition.at(offset) for partition, offset in seeks.items()])
         for partition, offset in seeks.items():
             context.consumer.seek(partition.at(offset))
             self._inboxes[partition].clear()
-        for partition, opening in openings.items():
+        for partition, resume_point in resume_points.items():
             route, topic = self._subscription.routes[partition.topic], topics[partition.topic]
-            self._feeds[partition] = PartitionConsumer(context, partition, route, topic.id, opening)
+            self._feeds[partition] = PartitionConsumer(
+                context, partition, route, topic.id, resume_point
+            )
 
     # ------------------------------------------------------------ records
 

@@ -49,7 +49,7 @@ class ConsumerContext:
 
     consumer: Consumer
     cluster: IngressConnections
-    opener: ResumePointResolver
+    resolver: ResumePointResolver
     spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
     skips_bad_records: bool
 
@@ -63,7 +63,7 @@ class PartitionConsumer:
         partition: Partition,
         route: Route,
         topic_id: int,
-        opening: ResumePoint,
+        resume_point: ResumePoint,
     ) -> None:
         self._context = context
         self._partition = partition
@@ -71,9 +71,9 @@ class PartitionConsumer:
         self._topic_id = topic_id
         self._next_offset = 0
         self._is_paused = False
-        self._wanted = opening.series
-        former = ProducerEpoch(opening.series.number - 1)
-        self._begin(former if opening.is_former_unfinished else opening.series)
+        self._wanted = resume_point.series
+        former = ProducerEpoch(resume_point.series.number - 1)
+        self._begin(former if resume_point.is_former_unfinished else resume_point.series)
 
     @property
     def pending_bytes(self) -> int:
@@ -123,7 +123,7 @@ class PartitionConsumer:
     def _begin(self, series: ProducerEpoch) -> None:
         context, partition = self._context, self._partition
         start = pb.IngestionStart(
-            producer_id=context.opener.producer_id(partition, series),
+            producer_id=context.resolver.producer_id(partition, series),
             integration=f"restate-ingest/{__version__}",
             deduplication_mode=pb.OFFSET_BASED,
             defaults=self._route.defaults(partition.number),

@@ -65,9 +65,9 @@ class ResumePointResolver:
         """Decide where each partition continues. Raises FatalIngestError if an operator must
         decide, and KafkaException.
         """
-        openings = dict.fromkeys(partitions, ResumePoint(ProducerEpoch()))
+        resume_points = dict.fromkeys(partitions, ResumePoint(ProducerEpoch()))
         if not (delivered := await self._delivered(partitions)):
-            return openings
+            return resume_points
         offsets = await self._brokers.group_offsets(delivered)
         oldest = await self._brokers.oldest_offsets(delivered)
         found = await self._brokers.records_from({p: last.offset for p, last in delivered.items()})
@@ -76,22 +76,22 @@ class ResumePointResolver:
             offset, following = offsets.get(partition), last.series_number + 1
             verdict = decide(last, topics[partition.topic].id, found[partition], offset is not None)
             if verdict is LogContinuity.SAME_LOG:
-                openings[partition] = ResumePoint(last.series)
+                resume_points[partition] = ResumePoint(last.series)
                 _report_removed(partition, max(offset or 0, last.offset + 1), oldest[partition])
             elif verdict is LogContinuity.NEW_TOPIC:
                 logger.warning("topic was created again", partition=str(partition))
-                openings[partition] = ResumePoint(ProducerEpoch(following), oldest[partition])
+                resume_points[partition] = ResumePoint(ProducerEpoch(following), oldest[partition])
             elif (first := self._new_from.get(partition)) is not None:
                 logger.warning("offsets begin again", partition=str(partition), offset=first)
                 start = max(oldest[partition], min(offset or 0, first))
-                openings[partition] = ResumePoint(
+                resume_points[partition] = ResumePoint(
                     ProducerEpoch(following, first), start, start < first
                 )
             else:
                 undecided[partition] = verdict
         if undecided:
             raise FatalIngestError(await self._advice(undecided, delivered, oldest))
-        return openings
+        return resume_points
 
     async def _delivered(self, partitions: Sequence[Partition]) -> dict[Partition, LastDelivered]:
         """The last record of the last series. A series follows only one that has a record."""

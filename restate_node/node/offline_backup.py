@@ -43,23 +43,23 @@ async def list_backup(url: str) -> BackupListing:
 
 async def verify_backup(url: str, progress: Progress) -> VerificationReport:
     """Replays in a temporary directory."""
-    async with _opened(url) as archive, _workshop(progress) as workshop:
-        return await verify(archive, workshop, RealClock().unix_ms())
+    async with _opened(url) as archive, _workspace(progress) as workspace:
+        return await verify(archive, workspace, RealClock().unix_ms())
 
 
 async def drill_backup(url: str, progress: Progress) -> DrillResult:
     """Restores into a temporary directory."""
-    async with _opened(url) as archive, _workshop(progress) as workshop:
-        return await drill(archive, workshop, RealClock().unix_ms)
+    async with _opened(url) as archive, _workspace(progress) as workspace:
+        return await drill(archive, workspace, RealClock().unix_ms)
 
 
 @asynccontextmanager
-async def _workshop(progress: Progress) -> AsyncGenerator[Workspace]:
+async def _workspace(progress: Progress) -> AsyncGenerator[Workspace]:
     with tempfile.TemporaryDirectory(prefix="restatectl-") as directory:
         disk = RealDisk(Path(directory))
         jobs = StoreJobPool(disk, partial(start_job_process, Path(directory)), usable_cores())
-        async with Workspace(disk, "replay", progress, jobs).cleaned_up() as workshop:
-            yield workshop
+        async with Workspace(disk, "replay", progress, jobs).cleaned_up() as workspace:
+            yield workspace
 
 
 @asynccontextmanager

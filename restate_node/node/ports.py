@@ -44,7 +44,7 @@ class Ports:
     """None: this machine reaches no backups."""
     cores: int = 1
     """How many the node may use."""
-    loop_processor_s: Callable[[], float] = lambda: 0.0
+    loop_cpu_s: Callable[[], float] = lambda: 0.0
     """The processor time of the event loop's thread. In a simulation, work takes none."""
     secret_bytes: Callable[[int], bytes] = os.urandom
     """Draws secrets. Those of `rng` could be predicted from the ids that it has made."""

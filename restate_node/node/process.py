@@ -245,7 +245,7 @@ def build_node(
         start_job_process=partial(start_job_process, directory),
         open_backup=_backups(options, random.Random(rng.getrandbits(64))),
         cores=usable_cores(),
-        loop_processor_s=time.thread_time,
+        loop_cpu_s=time.thread_time,
     )
     node = Node(options, ports, str(directory), inferred)
     if services is not None:
@@ -307,7 +307,7 @@ async def serve_fabric_port(
         limits,
         is_admitted=admission,
     )
-    front = PortMultiplexer(
+    multiplexer = PortMultiplexer(
         addresses.get("fabric"),
         data_plane.accept_connection,
         control_plane.accept,
@@ -316,9 +316,9 @@ async def serve_fabric_port(
     )
     tasks = [
         node.tasks.spawn(TaskKind.CONTROL_PLANE, "control plane", control_plane.run()),
-        node.tasks.spawn(TaskKind.CONTROL_PLANE, "fabric port", front.run()),
+        node.tasks.spawn(TaskKind.CONTROL_PLANE, "fabric port", multiplexer.run()),
     ]
-    started = [control_plane.started.wait(), front.started.wait()]
+    started = [control_plane.started.wait(), multiplexer.started.wait()]
     await _first_failure_or_all(tasks, started)
     return plain
 

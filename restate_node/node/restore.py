@@ -166,13 +166,13 @@ class Restorer:
         if has_peers and not node.options.worker.snapshots.from_peers:
             raise BackupError("a restore needs worker.snapshots.from-peers, to copy the stores")
 
-    async def _restore(self, order: RestoreSpec, workshop: Workspace) -> RestoreSummary:
+    async def _restore(self, order: RestoreSpec, workspace: Workspace) -> RestoreSummary:
         node, clock = self._node, self._node.ports.clock
         async with aclosing(self._archive(order.source)) as archive:
             catalog = await find_catalog(archive, history=order.history)
             copies = bases_for(catalog, order)[0].full.copies
             wanted = await self._wait_for_nodes(order, copies)
-            restored = await restore(archive, catalog, order, workshop, clock.unix_ms())
+            restored = await restore(archive, catalog, order, workspace, clock.unix_ms())
         nodes = node.forming.nodes_known
         replication = wanted or replication_for(node.options.default_replication, copies, nodes)
         if replication.copies < copies:
@@ -192,7 +192,7 @@ class Restorer:
             history=history_name(restored.base.full.fingerprint),
         )
         if not order.is_dry_run:
-            workshop.progress.begin("provisioning the cluster", 0)
+            workspace.progress.begin("provisioning the cluster", 0)
             await self._found(restored, replication, summary)
         return summary
 

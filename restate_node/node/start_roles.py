@@ -213,7 +213,7 @@ def _backup_agent(
             alive=membership.alive,
             leaders=membership.leaders,
             full_disks=membership.full_disks,
-            proofs=VerificationStore(node.client, options.destination),
+            verifications=VerificationStore(node.client, options.destination),
             replays_max=node.ports.replays_max,
         )
     )
@@ -253,7 +253,7 @@ def services_of(node: BaseNode, calls: PartitionClient) -> InvokerServices:
         slots=slots,
         stream_addresses=lambda: node.address.ingress().rstrip("/") + ADDRESSES,
         secret_bytes=node.ports.secret_bytes,
-        portions=BurstBudget(node.ports.loop_processor_s),
+        portions=BurstBudget(node.ports.loop_cpu_s),
         meters=node.ports.meters,
         tracer=node.ports.tracer,
     )

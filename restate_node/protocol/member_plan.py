@@ -65,7 +65,7 @@ class MemberAction(Enum):
     LEAVE_ALONE = "leave alone"
 
 
-def fate_of(
+def action_for(
     *, is_wanted: bool, is_in_cluster: bool, is_marked: bool, has_data: bool
 ) -> MemberAction:
     """See the table above."""

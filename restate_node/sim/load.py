@@ -61,7 +61,7 @@ class Load:
     has_streams: bool = False
     """Steps write to streams, and readers follow them."""
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         """Replace constants of the product during a run."""
         # Simulated handlers make few calls. With this, only some of their callees stay near.
         limits = [replaced(attempt, "NEAR_CALLS_MAX", 1)]

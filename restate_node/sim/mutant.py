@@ -14,7 +14,7 @@ class Mutant:
 
     name: str
     mistake: str
-    substitutions: tuple[Patch, ...]
+    patches: tuple[Patch, ...]
 
 
 def mutant(owner: object, name: str, *also: Patch) -> Callable[[Callable[..., object]], Mutant]:

@@ -46,26 +46,26 @@ class QuiescenceWaiter:
     """Waits until all invocations have ended, or until a deadline. Clients do the work."""
 
     world: World
-    book: CallTracker
+    tracker: CallTracker
     deadline: float
     rng: Random
 
     async def settle(self) -> None:
         """Complete the promises of workflows. Read the counters when all invocations have ended."""
         confirmations = [
-            PlannedCall("Signup", "confirm", w, LAST_WORD) for w in self.book.workflows
+            PlannedCall("Signup", "confirm", w, LAST_WORD) for w in self.tracker.workflows
         ]
-        self.book.planned_calls.extend(confirmations)
+        self.tracker.planned_calls.extend(confirmations)
         if await self._until(lambda: self._is_answered() and not self._left()):
-            self.book.planned_calls.extend(
-                PlannedCall("Counter", "tokens", key) for key in self.book.counters
+            self.tracker.planned_calls.extend(
+                PlannedCall("Counter", "tokens", key) for key in self.tracker.counters
             )
             await self._until(self._is_answered)
         recorder = self.world.recorder
         recorder.add(InvocationsSettled(recorder.now(), tuple(self._left())))
 
     def _is_answered(self) -> bool:
-        return not self.book.planned_calls and not self.book.open
+        return not self.tracker.planned_calls and not self.tracker.open
 
     async def _until(self, condition: Callable[[], bool]) -> bool:
         """Wait for the condition. Meanwhile, operators resume paused invocations one by one."""

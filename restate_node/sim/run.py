@@ -29,7 +29,7 @@ from restate_node.sim.faults.links import plan_cut_alone
 from restate_node.sim.faults.nemesis import Fault, plan_all
 from restate_node.sim.faults.service_faults import ServiceFleet
 from restate_node.sim.faults.targeted_pause import TargetedPause
-from restate_node.sim.faults.timing import CLOCKS_APART_SECONDS, ClockSkew, plan_strain_alone
+from restate_node.sim.faults.timing import CLOCKS_APART_SECONDS, ClockSkew, plan_only_timing_faults
 from restate_node.sim.formation import choose as choose_formation
 from restate_node.sim.formation_run import form_cluster
 from restate_node.sim.history.cluster import (
@@ -106,7 +106,7 @@ BOOT_SECONDS_MAX: Final = 30.0
 POLL_SECONDS: Final = 0.25
 STATUS_SECONDS: Final = 1.0
 SURVEY_SECONDS: Final = 3.0
-STRAIN_SECONDS: Final = 12.0
+TIMING_FAULTS_SECONDS: Final = 12.0
 CALM_POLLS: Final = 4
 """This many checks in a row must find the cluster healthy before the watching ends early."""
 READ_SECONDS_MAX: Final = 30.0
@@ -177,7 +177,7 @@ class SimulatedRun:
             self.recorder, loop.streams.stream("releases"), SimClock(loop).unix_ms
         )
         releases.serve_all(self.world.services)
-        self.ambush = TargetedPause(
+        self.targeted_pause = TargetedPause(
             self.world, self.recorder, loop.streams.stream("ambush"), self.world.later
         )
         batch_operations.TripService(self.recorder, SimClock(loop).unix_ms).serve(
@@ -237,21 +237,21 @@ class SimulatedRun:
             skew_seconds += CLOCKS_APART_SECONDS
         rng, load = self.loop.streams.stream("handlers"), self.stage.load
         may_pause = load is not None and load.meddling_probability > 0
-        book = self.stage.book
-        return Handlers(self.recorder, book, rng, now_ms, skew_seconds, may_pause=may_pause)
+        tracker = self.stage.tracker
+        return Handlers(self.recorder, tracker, rng, now_ms, skew_seconds, may_pause=may_pause)
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         """The probes, the ambush and the changed constants of this run."""
-        others = [*self.ambush.substitutions(), *self.scenario.pace.substitutions()]
+        others = [*self.targeted_pause.patches(), *self.scenario.pace.patches()]
         probes: list[RecordProbe] = []
         if (load := self.stage.load) is not None:
-            others += [*load.substitutions(), arrival_probe(self.recorder)]
+            others += [*load.patches(), arrival_probe(self.recorder)]
             probes += [JournalProbe(self.recorder), move_probe(self.recorder)]
             if load.limits_seed is not None:
                 probes.append(FlowProbe(self.recorder))
         if self.scenario.has_ingestion:
             others += ingestion.SMALL_SIZES
-        return [*Probes(self.recorder, probes).substitutions(), *others]
+        return [*Probes(self.recorder, probes).patches(), *others]
 
     async def main(self) -> None:
         self._tell_rule()
@@ -303,20 +303,20 @@ class SimulatedRun:
     async def _trouble(self) -> None:
         """Inject the faults. This phase lasts for the whole budget, even if there are few."""
         deadline = self.recorder.now() + self.options.budget.seconds
-        self.ambush.armed = self.options.budget.faults_max > 0
+        self.targeted_pause.armed = self.options.budget.faults_max > 0
         working = asyncio.ensure_future(self._operate())
-        leaving = asyncio.ensure_future(self._trouble_services())
+        leaving = asyncio.ensure_future(self._fail_services())
         await carry_out(self.faults, self.world, self.recorder)
         await asyncio.sleep(max(0.0, deadline - self.recorder.now()))
         working.cancel()
         leaving.cancel()
-        self.ambush.armed = False
+        self.targeted_pause.armed = False
 
     async def _operate(self) -> None:
         if self.scenario.has_operator:
             await self.operator.work()
 
-    async def _trouble_services(self) -> None:
+    async def _fail_services(self) -> None:
         load, budget = self.stage.load, self.options.budget
         if load is not None and budget.faults_max > 0:
             rng = self.loop.streams.stream("service trouble")
@@ -327,7 +327,7 @@ class SimulatedRun:
         if self.stage.load is not None and healed is not None and not self._is_beyond:
             deadline = max(healed.at + END_SECONDS_MAX, self.recorder.now())
             rng = self.loop.streams.stream("settling")
-            await QuiescenceWaiter(self.world, self.stage.book, deadline, rng).settle()
+            await QuiescenceWaiter(self.world, self.stage.tracker, deadline, rng).settle()
 
     async def _poll(self) -> None:
         """Ask for the status repeatedly, until cancelled."""
@@ -421,7 +421,7 @@ class SimulatedRun:
         if not self.scenario.quiet_seconds:
             return
         rng, hosts = self.loop.streams.stream("strain"), self.world.hosts
-        strains = plan_strain_alone(rng, hosts, STRAIN_SECONDS)
+        strains = plan_only_timing_faults(rng, hosts, TIMING_FAULTS_SECONDS)
         self.recorder.add(TimingFaultsStarted(self.recorder.now()))
         await carry_out(strains, self.world, self.recorder)
         self.recorder.add(TimingFaultsEnded(self.recorder.now()))
@@ -518,7 +518,7 @@ def known_mutants() -> Mapping[str, Mutant]:
 def run_seed(options: RunOptions, sink: Sink | None = None, bug: Sequence[Patch] = ()) -> Report:
     """A whole run. `bug` is a mutant of another simulator."""
     if options.mutant is not None and not bug:
-        bug = known_mutants()[options.mutant].substitutions
+        bug = known_mutants()[options.mutant].patches
     limits = LoopOptions(steps_max=options.steps_max, order=options.order)
     run = run_to_end(lambda loop: SimulatedRun(loop, options, sink), options.seed, bug, limits)
     return _report(options, run)

@@ -8,13 +8,13 @@ from typing import Protocol, TypeVar
 
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, SimulationFailed, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.patching import Patch, substituted
+from restate_node.runtime.simulated.patching import Patch, patched
 
 
 class Runnable(Protocol):
     """The parts of a run."""
 
-    def substitutions(self) -> Sequence[Patch]:
+    def patches(self) -> Sequence[Patch]:
         """What the run changes in the product, such as its intervals."""
         ...
 
@@ -49,12 +49,12 @@ def run_to_end(
         runs.append(run := make(loop))
         logs.listener = run.logged
         try:
-            with substituted(run.substitutions()):
+            with patched(run.patches()):
                 await run.main()
         finally:
             logs.listener = None
 
-    with logs.captured(), substituted(bug):
+    with logs.captured(), patched(bug):
         try:
             simulate(seed, main, options)
         except SimulationFailed as error:

@@ -65,7 +65,7 @@ class PollIntervals:
     repository_poll: float = 3.0
     durability: float = 0.8
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         """Replace constants of the product during a run. Its partitions have few records, so their
         buffers and turns are small, too.
         """

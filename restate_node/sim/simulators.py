@@ -54,7 +54,7 @@ class Simulator:
 def _bug(simulator: str, options: RunOptions) -> Sequence[Patch]:
     if options.mutant is None:
         return ()
-    return SIMULATORS[simulator].mutants()[options.mutant].substitutions
+    return SIMULATORS[simulator].mutants()[options.mutant].patches
 
 
 def _cluster(options: RunOptions, sink: Sink | None) -> SeedResult:

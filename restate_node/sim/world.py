@@ -121,7 +121,7 @@ class Host:
     """A machine."""
 
     name: str
-    medium: SimVolume
+    volume: SimVolume
     clock: SimClock
     step_seconds: float = 0.0
     """How long each callback of a process keeps the processor busy."""
@@ -200,8 +200,8 @@ class World:
         lost = [host for host in self.machines.values() if host.has_lost_store]
         return len(self.lives) == len(self.machines) - len(lost)
 
-    def medium(self, host: str) -> SimVolume:
-        return self.machines[host].medium
+    def volume(self, host: str) -> SimVolume:
+        return self.machines[host].volume
 
     def _started(self) -> list[str]:
         return [name for name, host in self.machines.items() if host.incarnation is not None]
@@ -249,17 +249,17 @@ class World:
         """Damage a copy that other log servers have, too. No log survives damage of the only copy,
         even if its record was not acknowledged.
         """
-        others = [self.medium(name) for name in self.machines if name != host]
+        others = [self.volume(name) for name in self.machines if name != host]
         records = [
-            medium.stores[LOG_STORE].families[RECORDS]
-            for medium in others
-            if LOG_STORE in medium.stores
+            volume.stores[LOG_STORE].families[RECORDS]
+            for volume in others
+            if LOG_STORE in volume.stores
         ]
 
         def is_elsewhere(key: bytes, value: bytes) -> bool:
             return any(rows.get(key) == value for rows in records)
 
-        struck = self.medium(host).flip_bit(LOG_STORE, RECORDS, is_elsewhere)
+        struck = self.volume(host).flip_bit(LOG_STORE, RECORDS, is_elsewhere)
         if struck is not None:
             where = f"{struck.path} {struck.family} {struck.key.hex()}"
             self.recorder.add(CopyCorrupted(self.recorder.now(), host, where))
@@ -267,9 +267,9 @@ class World:
     def lose_store(self, host: str) -> None:
         """Cut the power, and delete the log server's database, or its newest synced writes."""
         self.crash(host, CrashKind.POWER_LOST)
-        medium = self.medium(host)
-        if medium.coin() or not medium.damage_log(LOG_STORE):
-            medium.lose(LOG_STORE)
+        volume = self.volume(host)
+        if volume.coin() or not volume.damage_log(LOG_STORE):
+            volume.lose(LOG_STORE)
         self.machines[host].has_lost_store = True
         self.recorder.add(CopyCorrupted(self.recorder.now(), host, LOG_STORE))
 
@@ -314,7 +314,7 @@ class World:
         ports = Ports(
             clock=machine.clock,
             transport=self.network.transport(incarnation, address),
-            disk=SimDisk(machine.medium, incarnation),
+            disk=SimDisk(machine.volume, incarnation),
             secret_bytes=self.loop.streams.stream(f"secrets/{incarnation}").randbytes,
             rng=self.loop.streams.stream(f"node/{incarnation!r}"),
             objects=self.bucket.mount(incarnation) if self.options.scenario.snapshots else None,

@@ -15,7 +15,7 @@ from restate_node.runtime.simulated.hosts import Incarnation, SimClock, current_
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.patching import substituted
+from restate_node.runtime.simulated.patching import patched
 from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.services import SimServices
 from restate_node.testing import sdk_clock
@@ -155,11 +155,11 @@ async def _virtual(loop: SimLoop, options: ClusterOptions) -> AsyncGenerator[Clu
     )
     restate.begin(time, None)
     patches = [
-        *waits.substitutions(),
-        *sdk_clock.substitutions(time.unix_ms),
-        *threads.substitutions(),
+        *waits.patches(),
+        *sdk_clock.patches(time.unix_ms),
+        *threads.patches(),
     ]
-    with substituted(patches), _logs(parts):
+    with patched(patches), _logs(parts):
         await restate.start_all()
         explaining: list[asyncio.Task[None]] = []
 
@@ -187,20 +187,20 @@ def _end(loop: SimLoop, parts: ClusterComponents) -> None:
 
 @asynccontextmanager
 async def _real(options: ClusterOptions, seed: int) -> AsyncGenerator[Cluster]:
-    from restate_node.testing.real_environment import RealEnvironment, open_edges
+    from restate_node.testing.real_environment import RealEnvironment, open_ports
 
     loop = asyncio.get_running_loop()
     streams = RandomStreams(seed)
     services = SimServices(loop, streams.stream("services"))
     network = SimNetwork(loop, streams.stream("network"))
-    surroundings = RealEnvironment(services, options.options)
-    parts = _parts(options, AsyncioProcessRunner(), surroundings, network, services, streams)
+    environment = RealEnvironment(services, options.options)
+    parts = _parts(options, AsyncioProcessRunner(), environment, network, services, streams)
     restate = Cluster(parts)
     with _logs(parts):
         await restate.start_all()
         node = parts.machines.ready[0].node
         assert node is not None, "a machine that is ready has a node"
-        restate.begin(None, await open_edges(node))
+        restate.begin(None, await open_ports(node))
         watching = loop.create_task(restate.watch_failures())
         try:
             yield restate
@@ -215,13 +215,13 @@ async def _real(options: ClusterOptions, seed: int) -> AsyncGenerator[Cluster]:
 def _parts(
     options: ClusterOptions,
     processes: ProcessRunner,
-    surroundings: Environment,
+    environment: Environment,
     network: SimNetwork,
     services: SimServices,
     streams: RandomStreams,
 ) -> ClusterComponents:
     configured = node_options(options.nodes, options.partitions, options.options)
-    machines = Machines(processes, surroundings, network, streams, configured)
+    machines = Machines(processes, environment, network, streams, configured)
     return ClusterComponents(options, machines, network, services, users=list[Incarnation]())
 
 

@@ -44,7 +44,7 @@ from restate_node.testing.errors import (
 )
 from restate_node.testing.machines import Machines
 from restate_node.testing.payloads import Form, PayloadCodec
-from restate_node.testing.replays import journals_in, misfit_line, misfit_of
+from restate_node.testing.replays import journals_in, mismatch_line, mismatch_of
 from restate_node.testing.streams import write_at
 from restate_node.testing.timer_tracker import failed_too_often, is_modest
 from restate_node.testing.tracebacks import TracebackFilter
@@ -115,7 +115,7 @@ class ClusterComponents:
     services: SimServices
     users: list[Incarnation]
     """The processes of the test and its applications."""
-    edges: NodeUrls | None = None
+    urls: NodeUrls | None = None
     log: deque[str] = field(default_factory=lambda: deque[str](maxlen=LOG_LINES_MAX))
     applications: list[Application] = field(default_factory=list[Application])
     tracebacks: TracebackFilter = field(default_factory=TracebackFilter)
@@ -169,12 +169,12 @@ class Cluster(Client):
     @property
     def ingress_url(self) -> str:
         """Address of the ingress. Only in real time."""
-        return self._edges.ingress
+        return self._urls.ingress
 
     @property
     def admin_url(self) -> str:
         """Address of the admin API. Only in real time."""
-        return self._edges.admin
+        return self._urls.admin
 
     # ------------------------------------------------------------ applications
 
@@ -236,9 +236,9 @@ class Cluster(Client):
         timeout_s = None if self._time is None else REPLAY_S_MAX  # A breakpoint may take long.
         lines: list[str] = []
         for journal in journals_in(path):
-            misfit = await self._ask(partial(misfit_of, journal=journal, timeout_s=timeout_s))
+            misfit = await self._ask(partial(mismatch_of, journal=journal, timeout_s=timeout_s))
             if misfit is not None:
-                lines.append(misfit_line(journal, misfit))
+                lines.append(mismatch_line(journal, misfit))
         if lines:
             error = DoesNotFit(lines[0])
             for line in lines[1:]:
@@ -310,9 +310,9 @@ class Cluster(Client):
             SETTLE_S_MAX,
         )
 
-    def begin(self, time: VirtualTime | None, edges: NodeUrls | None) -> None:
+    def begin(self, time: VirtualTime | None, urls: NodeUrls | None) -> None:
         """Complete the start."""
-        self._time, self._parts.edges = time, edges
+        self._time, self._parts.urls = time, urls
 
     @contextmanager
     def waited_for(self) -> Generator[None]:
@@ -430,10 +430,10 @@ class Cluster(Client):
         return PayloadCodec(handler.output.content_type, found, form, on_doubt)
 
     @property
-    def _edges(self) -> NodeUrls:
-        if self._parts.edges is None:
+    def _urls(self) -> NodeUrls:
+        if self._parts.urls is None:
             raise NotPossible("there are no ports in virtual time: use time='real'")
-        return self._parts.edges
+        return self._parts.urls
 
     async def _register(self, uri: str, *, use_http_11: bool = False) -> None:
         wanted = Registration(address=DeploymentAddress(uri, use_http_11, {}), force=True)

@@ -90,7 +90,7 @@ class Machine:
     """One machine, with its running process if there is one."""
 
     name: str
-    medium: SimVolume
+    volume: SimVolume
     incarnation: Incarnation | None = None
     node: Node | None = None
     process: asyncio.Task[Any] | None = None
@@ -111,7 +111,7 @@ class Machines:
     """All machines of a cluster."""
 
     processes: ProcessRunner
-    surroundings: Environment
+    environment: Environment
     network: SimNetwork
     streams: RandomStreams
     options: Sequence[NodeOptions]
@@ -184,13 +184,13 @@ class Machines:
 
     def _ports(self, machine: Machine, incarnation: Incarnation, options: NodeOptions) -> Ports:
         return Ports(
-            clock=self.surroundings.clock(machine.name),
+            clock=self.environment.clock(machine.name),
             transport=self.network.transport(incarnation, str(options.advertised_address)),
-            disk=SimDisk(machine.medium, incarnation),
+            disk=SimDisk(machine.volume, incarnation),
             rng=Random(self.streams.stream(f"node/{incarnation}").getrandbits(64)),
-            services=self.surroundings.services(incarnation),
+            services=self.environment.services(incarnation),
             secret_bytes=self.streams.stream(f"secrets/{incarnation}").randbytes,
-            start_query_process=self.surroundings.query_program(),
+            start_query_process=self.environment.query_program(),
         )
 
     # ------------------------------------------------------------ network

@@ -31,7 +31,7 @@ from restate_node.types.options.node import NodeOptions
 LOOPBACK: Final = "127.0.0.1"
 
 
-async def open_edges(node: Node) -> NodeUrls:
+async def open_ports(node: Node) -> NodeUrls:
     """Open the ingress and the admin port of a ready node. They close together with the node."""
     admin = admin_server(node, ListenAddress(LOOPBACK, 0))
     ingress = main_ingress_server(node, ListenAddress(LOOPBACK, 0))

@@ -28,7 +28,7 @@ def journals_in(path: str | PathLike[str]) -> Iterator[Journal]:
         raise NotPossible(f"cannot replay {path}: {error}") from None
 
 
-async def misfit_of(node: Node, journal: Journal, timeout_s: float | None) -> Mismatch | None:
+async def mismatch_of(node: Node, journal: Journal, timeout_s: float | None) -> Mismatch | None:
     """Replay a journal against the latest deployment of its service. Raises NotPossible."""
     assert node.ports.services is not None, "every node under test can call services"
     schema, target = node.cache.schema.value, journal.target
@@ -43,7 +43,7 @@ async def misfit_of(node: Node, journal: Journal, timeout_s: float | None) -> Mi
     return verdict
 
 
-def misfit_line(journal: Journal, misfit: Mismatch) -> str:
+def mismatch_line(journal: Journal, misfit: Mismatch) -> str:
     """The invocation, and why it does not fit."""
     detail = f" ({misfit.detail})" if misfit.detail else ""
     return f"{journal.target} {id_text(journal.invocation)}: {misfit}{detail}"

@@ -79,7 +79,7 @@ class TimestampRewriter:
         return max(1, self._virtual_ms() + distance_ms)
 
 
-def substitutions(virtual_ms: Callable[[], int]) -> list[Patch]:
+def patches(virtual_ms: Callable[[], int]) -> list[Patch]:
     """The replacements in the SDK for Python, if it is loaded: they record durations and give
     handlers the virtual time.
     """

@@ -37,7 +37,7 @@ class LibraryThreads:
     def are_busy(self) -> bool:
         return any(process is None or process.alive for process in self._waiting)
 
-    def substitutions(self) -> Iterator[Patch]:
+    def patches(self) -> Iterator[Patch]:
         if "anyio" in sys.modules:
             backend = import_module("anyio._backends._asyncio").AsyncIOBackend
             yield replaced(backend, "run_sync_in_worker_thread", self._run_on_loop)

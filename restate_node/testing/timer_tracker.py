@@ -46,7 +46,7 @@ class TimerTracker:
         self.given_up: set[InvocationRun] = set()
         """Runs that have interrupted their test once."""
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         """The replacements. They must be active before the first node starts."""
         return [
             Patch(TimerService, "run", self._watch),
@@ -68,7 +68,7 @@ class TimerTracker:
         runs = (run for run in self._alive() if isinstance(run, InvocationRun))
         return [run for run in runs if self._keeps_raising(run) and run not in self.given_up]
 
-    def nudge(self, now_ms: int) -> None:
+    def wakeup(self, now_ms: int) -> None:
         """Wake the tasks that are due now, although their monotonic timers have not expired."""
         for watched in self._alive():
             due = _due_ms(watched)

@@ -173,7 +173,7 @@ class VirtualTime:
             self._alarm.cancel()
             self._alarm = None
         now_ms = self.unix_ms()
-        self._waits.nudge(now_ms)
+        self._waits.wakeup(now_ms)
         due_ms = self._waits.earliest_ms(now_ms)
         if due_ms is None or due_ms > now_ms + POLL_S * 1000:
             return

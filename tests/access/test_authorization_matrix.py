@@ -48,7 +48,7 @@ def actions(settings: Settings, secret: str) -> set[str]:
     """All that the owner of the token may do."""
     live = LiveSettings(OPTIONS, RealClock(), Meters())
     live.apply(settings)
-    caller = live.gates.workers.identify(secret.encode())
+    caller = live.authenticators.workers.identify(secret.encode())
     assert isinstance(caller, Principal)
     may = {role: not caller.denial(AccessRole(role)) for role in ("read", "operate", "admin")}
     for service in ("Cart", "Billing"):
@@ -109,7 +109,7 @@ def test_what_cannot_be_verified_now_is_retryable() -> None:
     live = LiveSettings(OPTIONS, RealClock(), Meters())
 
     def statuses(secret: str, *times_ms: int, grace_ms: int = 0) -> list[int]:
-        ring = live.gates.admin.keyring
+        ring = live.authenticators.admin.keyring
         callers = (ring.by_token(secret.encode(), now_ms, grace_ms) for now_ms in times_ms)
         denials = (caller.denial(AccessRole.READ) for caller in callers)
         return [denial.status if denial else 200 for denial in denials]

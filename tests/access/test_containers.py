@@ -106,7 +106,7 @@ async def test_signed_tokens_at_the_ports(tmp_path: Path) -> None:
     lines = [f'auth.jwt.{key} = "{value}"' for key, value in table.items()]
     browser = build_opener(ProxyHandler({}), HTTPCookieProcessor(jar))
 
-    def visit(path: str, body: object = None) -> bytes:
+    def auth(path: str, body: object = None) -> bytes:
         data = None if body is None else json.dumps(body).encode()
         with browser.open(
             Request(node.admin + path, data, {"content-type": "application/json"})
@@ -117,10 +117,10 @@ async def test_signed_tokens_at_the_ports(tmp_path: Path) -> None:
         for padding, cookies in ((12_080, 5), (3_000, 2), (0, 1)):
             token = signer.token(roles=["read"], groups="x" * padding)
             assert len(token) <= SIGNED_BYTES_MAX
-            visit("/ui/api/login", {"token": token})
+            auth("/ui/api/login", {"token": token})
             assert [len(one.name + (one.value or "")) <= 4096 for one in jar] == [True] * cookies
-            assert b"services" in visit("/services")
-        visit("/ui/api/logout", {})
+            assert b"services" in auth("/services")
+        auth("/ui/api/logout", {})
         assert not list(jar)
         weak = {"authorization": f"Bearer {signer.token(roles=['Read', 'staff'])}"}
         async with Client() as client:

@@ -58,7 +58,7 @@ async def server(habit: Callable[[str], bytes]) -> AsyncGenerator[str]:
         yield f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
 
 
-HABITS: dict[str, Callable[[str], bytes]] = {
+QUIRKS: dict[str, Callable[[str], bytes]] = {
     "Kubernetes": lambda head: answer(status=200 if "application/jwk-set+json" in head else 406),
     "firewall": lambda head: answer(status=200 if "user-agent: restate-node/" in head else 403),
     "slash": lambda head: answer() if "/keys/ " in head else answer(b"", 301, "location: keys/"),
@@ -75,10 +75,10 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("habit", HABITS)
+@pytest.mark.parametrize("habit", QUIRKS)
 async def test_habits(habit: str) -> None:
     """Goal: the keys arrive. How: providers that answer only some requests."""
-    async with server(HABITS[habit]) as url:
+    async with server(QUIRKS[habit]) as url:
         assert await download_key_set(f"{url}/keys") == KEYS
 
 
@@ -140,7 +140,7 @@ async def test_withdrawn_keys(monkeypatch: pytest.MonkeyPatch) -> None:
             await (keys := JwksRefresher(live))._refresh(jwt)
             facts = keys.facts()
             assert facts is None if said == answer() else facts and facts.has_keys is is_accepted
-            assert isinstance(live.gates.admin.identify(token), Principal) is is_accepted
+            assert isinstance(live.authenticators.admin.identify(token), Principal) is is_accepted
             assert live.settings.value.is_provider_down is (is_accepted and said != answer())
 
 

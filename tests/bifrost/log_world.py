@@ -127,7 +127,7 @@ class Host:
             world.network.transport(self.process, self.address), self.cache, self.tasks, rng
         )
         self.clock = SimClock(world.loop)
-        store = LogStore.open(SimDisk(world.medium(self.id), self.process))
+        store = LogStore.open(SimDisk(world.volume(self.id), self.process))
         self.log_store = store
         self.log_server = LogServer(store, self.fabric, self.tasks)
         self.log_server.start(self.mode)
@@ -209,7 +209,7 @@ class World(SimWorld):
     def address(self, number: int) -> str:
         return f"http://node-{number}:5122/"
 
-    def medium(self, node: PlainNodeId) -> SimVolume:
+    def volume(self, node: PlainNodeId) -> SimVolume:
         if (name := self.name(node)) not in self._media:
             self._media[name] = SimVolume(name, self.loop.streams.stream(f"disk-{node}"))
         return self._media[name]

@@ -20,7 +20,7 @@ def test_a_repair_turns_to_another_log_server() -> None:
 
     async def story(world: World) -> None:
         params, writer, sealer = world.params(sequencer=3), world.hosts[3], world.hosts[2]
-        world.medium(node_id(1)).stall(FOREVER_S)
+        world.volume(node_id(1)).stall(FOREVER_S)
         world.network.cut(world.name(2), world.name(3), both_ways=True)
         writer.spawn(appended(writer.loglet(params), batch("alone")))
         await asyncio.sleep(0.5)
@@ -45,7 +45,7 @@ def test_a_writer_leaves_a_segment_open_that_it_cannot_seal() -> None:
         request = SegmentRequest(ReplicationProperty.of_nodes(1), (node_id(1), node_id(2)))
         await former.run(former.bifrost.reconfigure(LOG, first.index, request))
         world.learn()
-        world.medium(node_id(1)).stall(FOREVER_S)
+        world.volume(node_id(1)).stall(FOREVER_S)
         writer.hung = {node_id(1)}
         opened = await writer.run(writer.bifrost.open_segment(LOG, None))
         assert (await writer.run(appended(opened.loglet, batch("a")))).first_offset == 1

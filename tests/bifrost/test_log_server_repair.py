@@ -82,7 +82,7 @@ async def lose(world: World, number: int, death: CrashKind = CrashKind.KILLED) -
     """Replace the host's disk by an empty one. The next process waits for a repair."""
     host = world.hosts[number]
     world.kill(number, death)
-    world.medium(host.id).wipe()
+    world.volume(host.id).wipe()
     return await world.restart(number, StorageState.DATA_LOSS, StartMode.AWAITING_REPAIR)
 
 
@@ -399,11 +399,11 @@ def test_a_target_whose_disk_is_full() -> None:
         book = Book(world)
         await book.write(40, size=60_000)
         host = await lose(world, 3)
-        medium = world.medium(host.id)
-        medium.capacity_bytes = 1_000_000
+        volume = world.volume(host.id)
+        volume.capacity_bytes = 1_000_000
         assert "its disk is full" in await refused(host)
         assert state_of(host) is StorageState.DATA_LOSS
-        medium.capacity_bytes = None
+        volume.capacity_bytes = None
         world.kill(3)
         host = await world.restart(3, StorageState.DATA_LOSS, StartMode.AWAITING_REPAIR)
         progress = await repair(host)
@@ -422,7 +422,7 @@ def test_a_target_that_is_busy_is_only_late() -> None:
             await book.write(20)
             await book.next_segment()
         host = await lose(world, 3)
-        world.medium(host.id).faults = DiskFaults(busy_probability=0.7)
+        world.volume(host.id).faults = DiskFaults(busy_probability=0.7)
         progress = await repair(host)
         assert (progress.phase, progress.problems) == (RepairPhase.DONE, [])
         assert await held_by(host, world.hosts[1]) == book.records
@@ -442,11 +442,11 @@ def test_a_damaged_copy_is_not_a_copy() -> None:
             await book.next_segment()
         host = await lose(world, 3)
         for _ in range(10):
-            world.medium(world.hosts[2].id).flip_bit("log-store")
+            world.volume(world.hosts[2].id).flip_bit("log-store")
         assert (await repair(host)).phase is RepairPhase.DONE
         assert await held_by(host, world.hosts[1]) == book.records
         world.kill(3)
-        image = world.medium(host.id).stores["log-store"].families["data"]
+        image = world.volume(host.id).stores["log-store"].families["data"]
         image.put(image.key_at(4), b"garbage that is long enough")
         host = await world.restart(3, StorageState.READ_ONLY)
         assert "cannot read its own copy" in await refused(host)

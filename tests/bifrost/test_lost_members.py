@@ -37,7 +37,7 @@ async def bereaved(world: World) -> Writer:
     streaming = host.spawn(writer.stream(BURST, 0.0005))
     await asyncio.sleep(world.rng.uniform(0.02, 0.03))
     world.kill(2)
-    world.medium(PlainNodeId(2)).wipe()
+    world.volume(PlainNodeId(2)).wipe()
     await streaming
     assert len(writer.written.lsns) < BURST + 5, "the burst was over too soon"
     return writer

@@ -54,13 +54,13 @@ def test_groups_keep_their_order_while_the_disk_is_full() -> None:
     """Goal: refused groups are sent again. How: appends before and after the writer's pause."""
 
     async def story(world: World) -> None:
-        host, medium, loglet = world.hosts[1], world.medium(node_id(1)), own_loglet(world)
-        medium.capacity_bytes, appends = 0, []
+        host, volume, loglet = world.hosts[1], world.volume(node_id(1)), own_loglet(world)
+        volume.capacity_bytes, appends = 0, []
         for text in "abcdef":
             appends.append(host.spawn(appended(loglet, batch(text))))
             await asyncio.sleep(1)
         assert not any(one.done() for one in appends)
-        medium.capacity_bytes = None
+        volume.capacity_bytes = None
         assert [one.first_offset for one in await asyncio.gather(*appends)] == [1, 2, 3, 4, 5, 6]
         assert await host.run(read(loglet, 1, 7)) == list("abcdef")
 
@@ -71,7 +71,7 @@ def test_a_failed_disk_confirms_nothing() -> None:
     """Goal: no answer is given without a sync. How: each sync fails."""
 
     async def story(world: World) -> None:
-        world.medium(node_id(1)).faults = DiskFaults(sync_error_probability=1.0)
+        world.volume(node_id(1)).faults = DiskFaults(sync_error_probability=1.0)
         ended = world.hosts[1].spawn(appended(own_loglet(world), batch("a")))
         await asyncio.sleep(5)
         assert not ended.done() or ended.result().status is not AppendStatus.OK

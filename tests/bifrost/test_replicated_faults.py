@@ -252,13 +252,13 @@ def test_a_failed_disk_acknowledges_nothing_more() -> None:
     async def story(world: World) -> None:
         host = world.hosts[1]
         loglet = host.loglet(world.params())
-        world.medium(world.hosts[3].id).faults = DiskFaults(sync_error_probability=1.0)
+        world.volume(world.hosts[3].id).faults = DiskFaults(sync_error_probability=1.0)
         for text in "ab":
             assert (await host.run(appended(loglet, batch(text)))).status is AppendStatus.OK
         await asyncio.sleep(0.5)
         assert world.hosts[3].log_server.state is LogServerState.FAIL_SAFE
         assert (await host.run(appended(loglet, batch("c")))).status is AppendStatus.OK
-        world.medium(world.hosts[2].id).faults = DiskFaults(write_error_probability=1.0)
+        world.volume(world.hosts[2].id).faults = DiskFaults(write_error_probability=1.0)
         ended = host.spawn(appended(loglet, batch("d")))
         await asyncio.sleep(5)
         assert not ended.done() or ended.result().status is not AppendStatus.OK
@@ -274,7 +274,7 @@ def test_a_busy_disk_is_only_late() -> None:
         host = world.hosts[1]
         loglet = host.loglet(world.params())
         for number in (1, 2, 3):
-            world.medium(world.hosts[number].id).faults = DiskFaults(busy_probability=0.5)
+            world.volume(world.hosts[number].id).faults = DiskFaults(busy_probability=0.5)
         for number in range(20):
             assert (await host.run(appended(loglet, batch(f"r{number}")))).status is AppendStatus.OK
         await host.run(loglet.trim(LogletOffset(10)))
@@ -296,7 +296,7 @@ def test_a_damaged_row_is_read_from_another_log_server() -> None:
         await asyncio.sleep(0.1)
         reader = world.hosts[2]
         for _ in range(20):
-            world.medium(reader.id).flip_bit("log-store")
+            world.volume(reader.id).flip_bit("log-store")
         expected = [f"record {number}" for number in range(10)]
         assert await reader.run(read(reader.loglet(world.params()), 1, 11)) == expected
 

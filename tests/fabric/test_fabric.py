@@ -481,15 +481,15 @@ def test_silent_strangers_shut_nobody_out(monkeypatch: pytest.MonkeyPatch) -> No
     """Goal: connections without a greeting are bounded, and other nodes get in. How: one more
     than there may be; the oldest ends before its time to greet does.
     """
-    monkeypatch.setattr(fabric, "STRANGERS_MAX", 2)
+    monkeypatch.setattr(fabric, "HANDSHAKES_MAX", 2)
 
     async def story(world: FabricWorld) -> None:
         transport = world.network.transport(world.loop.boot("stranger"), "http://stranger:1/")
-        strangers = [Stranger() for _ in range(3)]
-        for stranger in strangers:
+        unidentified = [Stranger() for _ in range(3)]
+        for stranger in unidentified:
             await transport.connect(address(2), Swimlane.GENERAL, stranger)
-        await asyncio.wait_for(strangers[0].lost, 1)
-        assert not strangers[1].lost.done() and not strangers[2].lost.done()
+        await asyncio.wait_for(unidentified[0].lost, 1)
+        assert not unidentified[1].lost.done() and not unidentified[2].lost.done()
         world.two.fabric.router.on(GetLogletInfo, lambda _, request, reply: reply(INFO))
         assert await call(world.one) == INFO
 

@@ -31,9 +31,9 @@ def test_sweeps_follow_the_deadlines(deadlines: list[float], sweeps: list[float]
             times.append(now - began)
             return min((began + at for at in deadlines if began + at > now), default=inf)
 
-        sweep = DeadlineTimer(expire)
+        deadline_timer = DeadlineTimer(expire)
         for deadline in deadlines:
-            sweep.plan(began + deadline)
+            deadline_timer.plan(began + deadline)
         await asyncio.sleep(10)
 
     simulate(1, main)

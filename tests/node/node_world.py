@@ -70,7 +70,7 @@ class NodeWorld(SimWorld):
         ports = Ports(
             SimClock(self.loop),
             self.network.transport(life, address),
-            SimDisk(self.medium(name), life),
+            SimDisk(self.volume(name), life),
             self.loop.streams.stream(f"{name} {life.number}"),
             services=self.services.mount(life),
         )

@@ -129,7 +129,7 @@ def test_a_stored_name_serves_a_single_host_behind_nat() -> None:
         start("node-1")
         await world.ready("node-1")
         world.kill("node-1")
-        world.medium("clone").restore(world.medium("node-1").copy())
+        world.volume("clone").restore(world.volume("node-1").copy())
         start("node-1", InferredOptions(is_name_stored=True))
         await world.ready("node-1")
         start("clone", InferredOptions(is_name_stored=True))
@@ -155,12 +155,12 @@ def test_all_nodes_start_at_other_addresses(hosts: tuple[str, ...]) -> None:
         await until(lambda: len(_voters(world)) == 3)
         for name in names:
             world.kill(name)
-        disks = [world.medium(name).copy() for name in names]
+        disks = [world.volume(name).copy() for name in names]
         for host, name, disk in zip(hosts, names, disks, strict=True):
-            world.medium(host).restore(disk)
+            world.volume(host).restore(disk)
             start(host, node_name=name, metadata_client=seed)
         for host in sorted(set(names) - set(hosts)):
-            world.medium(host).wipe()
+            world.volume(host).wipe()
             world.start(host, cluster_name="other", auto_provision=False)
         await world.ready(*hosts)
         await until(lambda: sum(map(world.leads, hosts)) == 2)

@@ -18,7 +18,7 @@ from restate_node.roles.worker.backup.control_plane import BackupSvc
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.patching import Original, around, replaced, substituted
+from restate_node.runtime.simulated.patching import Original, around, patched, replaced
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.harness import PACE, Harness
 from restate_node.sim.restoring.site import BACKUP, URL, Site, SiteOptions, until
@@ -58,8 +58,8 @@ class Case(Harness):
         return now_ms
 
     async def take_full(self, site: Site) -> str:
-        keeper = site.agent.keeper
-        return (await site.ask(site.world.hosts[0], lambda _: keeper.take_full(Progress()))).name
+        scheduler = site.agent.scheduler
+        return (await site.ask(site.world.hosts[0], lambda _: scheduler.take_full(Progress()))).name
 
     def new(self, host: str = "m1", **options: object) -> Site:
         return self.site(SiteOptions((host,), **{"backup": RARELY, **options}), beside=self.old)
@@ -81,8 +81,8 @@ class Case(Harness):
         await asyncio.sleep(0.1)
         with pytest.raises(BackupError) as error:
             await site.restore(order)
-        medium = site.world.medium(site.world.hosts[0])
-        assert not [path for path in (*medium.files, *medium.stores) if "restore" in path]
+        volume = site.world.volume(site.world.hosts[0])
+        assert not [path for path in (*volume.files, *volume.stores) if "restore" in path]
         assert not site.world.lives and "\n" not in str(error.value)
         return str(error.value)
 
@@ -108,7 +108,7 @@ def simulated(scenario: Callable[[Case], Awaitable[None]]) -> Callable[[], None]
             await scenario(case)
             assert not case.findings
 
-        with logs.captured(), substituted(PACE.substitutions()):
+        with logs.captured(), patched(PACE.patches()):
             simulate(1, main)
 
     test.__doc__ = scenario.__doc__
@@ -152,7 +152,7 @@ async def test_files_of_a_round_travel_side_by_side(case: Case) -> None:
     for _ in range(5):
         now_ms = await case.transfer(case.old, is_uploaded=False)
     uploader, began_ms = case.old.agent.uploader, case.clock.unix_ms()
-    with substituted(
+    with patched(
         [replaced(record_files, "FILE_BYTES", 1), around(ClusterArchive, "write_file", slowly)]
     ):
         increment = await case.old.ask("n1", lambda _: uploader.upload_all())
@@ -409,12 +409,12 @@ async def test_a_cold_copy_begins_a_new_series(case: Case) -> None:
     """
     await case.begin(partitions=1)
     case.old.lose()
-    medium = case.old.world.medium("n1")
-    copy = deepcopy((medium.files, medium.stores))
+    volume = case.old.world.volume("n1")
+    copy = deepcopy((volume.files, volume.stores))
     for is_copy in (False, True):
         if is_copy:
             case.old.lose()
-            medium.files, medium.stores = copy
+            volume.files, volume.stores = copy
             case.bank.transfers[:] = [replace(t, acknowledged_ms=None) for t in case.bank.transfers]
         case.bucket.outage = is_copy
         case.old.start()

@@ -181,7 +181,7 @@ def test_a_difference_holds_until_an_operator_chooses() -> None:
             await rebuild(world, "node-2")
 
         order = await rebuild(world, "node-2", "node-3")
-        assert order.kept_in in world.medium("node-2").stores
+        assert order.kept_in in world.volume("node-2").stores
         assert status(world, "node-2").differs_at_lsn == verdict.lsn
         assert (await compare(world)).result is ComparisonStatus.EQUAL
         await until(lambda: {status(world, name).differs_at_lsn for name in NAMES} == {None})
@@ -201,7 +201,7 @@ def test_a_damaged_replica_waits_for_a_choice_during_a_difference() -> None:
         await compare(world)
         await asyncio.sleep(1)
         world.kill("node-3")
-        world.medium("node-3").stores["db/0"].is_damaged = True
+        world.volume("node-3").stores["db/0"].is_damaged = True
         await start(world, 3, copies=3)
         await asyncio.sleep(10)
         assert "damaged" in status(world, "node-3").problem
@@ -246,14 +246,14 @@ def test_the_only_replica_is_rebuilt_only_from_a_whole_log(is_trimmed: bool) -> 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, worker=SOON if is_trimmed else WorkerOptions())
         await write_keys(world)
-        image = world.medium("node-1").stores["db/0"]
+        image = world.volume("node-1").stores["db/0"]
         if is_trimmed:
             await trimmed(world)
             with pytest.raises(RpcFailure, match="stays as it is"):
                 await rebuild(world, "node-1")
         else:
             assert (await rebuild(world, "node-1")).is_done
-        assert (world.medium("node-1").stores["db/0"] is image) is is_trimmed
+        assert (world.volume("node-1").stores["db/0"] is image) is is_trimmed
         await until(lambda: not leftovers(world))
         await write_keys(world)
 
@@ -265,11 +265,11 @@ def test_the_old_store_returns_if_the_source_dies() -> None:
 
     async def scenario(world: NodeWorld) -> None:
         await three(world)
-        image = world.medium("node-2").stores["db/0"]
+        image = world.volume("node-2").stores["db/0"]
         ordering = processor(world, "node-2").rebuild(number(world, "node-3"))
         order = await world.run("node-2", ordering)
         world.kill("node-3")
         await until(lambda: order.failure is not None and has_all_keys(world, "node-2"))
-        assert world.medium("node-2").stores["db/0"] is image and not order.is_done
+        assert world.volume("node-2").stores["db/0"] is image and not order.is_done
 
     run(scenario)

@@ -18,20 +18,20 @@ def test_the_reserved_file_is_given_back_and_made_again() -> None:
     """
 
     async def scenario(world: NodeWorld) -> None:
-        medium = world.medium("node-1")
-        disk = SimDisk(medium, world.loop.boot("node-1"))
+        volume = world.volume("node-1")
+        disk = SimDisk(volume, world.loop.boot("node-1"))
         watch = DiskSpaceMonitor(disk, SimClock(world.loop))
         watching = asyncio.create_task(watch.run())
         await until(lambda: disk.exists(RESERVED_FILE))
         assert watch.no_room() is None
-        reserved_bytes = medium.used_bytes
-        medium.capacity_bytes = medium.used_bytes + 1
+        reserved_bytes = volume.used_bytes
+        volume.capacity_bytes = volume.used_bytes + 1
         await until(lambda: not disk.exists(RESERVED_FILE))
         assert "full" in (watch.no_room() or "")
-        medium.capacity_bytes = 3 * reserved_bytes - 1
+        volume.capacity_bytes = 3 * reserved_bytes - 1
         await asyncio.sleep(10)
         assert not watch.has_room and not disk.exists(RESERVED_FILE)
-        medium.capacity_bytes = 3 * reserved_bytes
+        volume.capacity_bytes = 3 * reserved_bytes
         await until(lambda: disk.exists(RESERVED_FILE))
         assert watch.has_room
         assert DiskSpaceMonitor(disk, SimClock(world.loop)).has_room and not disk.exists(
@@ -48,10 +48,10 @@ def test_new_work_does_not_wait_for_the_next_look() -> None:
     """
 
     async def scenario(world: NodeWorld) -> None:
-        medium = world.medium("node-1")
-        watch = DiskSpaceMonitor(SimDisk(medium, world.loop.boot("node-1")), SimClock(world.loop))
+        volume = world.volume("node-1")
+        watch = DiskSpaceMonitor(SimDisk(volume, world.loop.boot("node-1")), SimClock(world.loop))
         assert watch.no_room() is None
-        medium.capacity_bytes = 1
+        volume.capacity_bytes = 1
         await asyncio.sleep(POLL_S / 10)
         assert "full" in (watch.no_room() or "")
 
@@ -66,11 +66,11 @@ def test_a_node_survives_a_full_disk() -> None:
     async def scenario(world: NodeWorld) -> None:
         world.start("node-1")
         await world.ready("node-1")
-        node, medium = world.nodes["node-1"], world.medium("node-1")
-        medium.capacity_bytes = 0
+        node, volume = world.nodes["node-1"], world.volume("node-1")
+        volume.capacity_bytes = 0
         await asyncio.sleep(30)
         assert not node.disk_watch.has_room and world.leads("node-1") < 2
-        medium.capacity_bytes = None
+        volume.capacity_bytes = None
         await until(lambda: world.leads("node-1") == 2)
         assert node.disk_watch.has_room and not world.causes and not world.errors
 
@@ -87,11 +87,11 @@ def test_a_node_starts_on_a_full_disk() -> None:
         await world.ready("node-1")
         await until(lambda: world.leads("node-1") == 2)
         world.kill("node-1")
-        world.medium("node-1").capacity_bytes = 0
+        world.volume("node-1").capacity_bytes = 0
         world.start("node-1")
         await asyncio.sleep(30)
         assert not world.nodes["node-1"].ready.value and not world.causes and not world.errors
-        world.medium("node-1").capacity_bytes = None
+        world.volume("node-1").capacity_bytes = None
         await world.ready("node-1")
         await until(lambda: world.leads("node-1") == 2)
 
@@ -110,7 +110,7 @@ def test_others_lead_while_a_disk_is_full() -> None:
         servers = [world.nodes[name].metadata_server for name in names]
         await until(lambda: all(len(server.status().voters) == 3 for server in servers))
         full = max(names, key=world.leads)
-        world.medium(full).capacity_bytes = 0
+        world.volume(full).capacity_bytes = 0
         others = [name for name in names if name != full]
         await until(lambda: sum(map(world.leads, others)) == 2 and not world.leads(full))
         assert not world.causes and not world.errors

@@ -95,14 +95,14 @@ def has_all_keys(world: NodeWorld, name: str) -> bool:
     found, store = status(world, name), world.nodes[name].partitions.stores().get(P0)
     if found is None or found.replay_status is not ReplayStatus.ACTIVE:
         return False
-    if world.medium(name).stores["db/0"].is_damaged:
+    if world.volume(name).stores["db/0"].is_damaged:
         return False
     return {entry.owner.key for entry in tables.all_state(store)} == KEYS
 
 
 def leftovers(world: NodeWorld) -> list[str]:
-    media = [world.medium(name) for name in world.nodes]
-    paths = [path for medium in media for path in (*medium.files, *medium.stores)]
+    media = [world.volume(name) for name in world.nodes]
+    paths = [path for volume in media for path in (*volume.files, *volume.stores)]
     return [path for path in paths if path.startswith(("db-", "pp-"))]
 
 
@@ -211,7 +211,7 @@ def test_a_log_server_that_missed_a_trim_deletes_the_segment() -> None:
         await start(world, 1, 2, 3, copies=2, worker=replace(SOON, trim_delay_interval_ms=8000))
         await write_keys(world)
         chain = world.nodes["node-1"].cache.logs.value.chain(LogId(0))
-        rows = world.medium("node-3").stores["log-store"].families["data"]
+        rows = world.volume("node-3").stores["log-store"].families["data"]
         first = rows.key_at(0)
         world.kill("node-3")
         bifrost = world.nodes["node-1"].parts.log.bifrost
@@ -234,7 +234,7 @@ def test_a_damaged_store_is_replaced_by_that_of_a_peer(is_running: bool) -> None
         await start(world, 1, 2, 3, copies=3)
         await write_keys(world)
         await trimmed(world)
-        world.medium("node-2").stores["db/0"].is_damaged = True
+        world.volume("node-2").stores["db/0"].is_damaged = True
         if is_running:
             await write_keys(world)
         else:
@@ -256,7 +256,7 @@ def test_a_query_that_meets_damage_is_sent_to_the_next_leader() -> None:
         node = world.nodes[leader]
         rows = PartitionRows(node.cache, node.parts.membership, node.fabric, MemoryBudget(2**20))
         await until(lambda: status(world, leader).durable_lsn >= len(KEYS))
-        world.medium(leader).stores["db/0"].is_damaged = True
+        world.volume(leader).stores["db/0"].is_damaged = True
         page = await world.run(leader, rows.page(ReadRows(P0, "state")))
         assert len(page.rows) == len(KEYS)
 
@@ -276,11 +276,11 @@ def test_the_only_replica_is_rebuilt_from_its_log_or_stays(is_trimmed: bool) -> 
         await write_keys(world)
         await (trimmed(world) if is_trimmed else asyncio.sleep(2))
         world.kill("node-1")
-        damaged = world.medium("node-1").stores["db/0"]
+        damaged = world.volume("node-1").stores["db/0"]
         damaged.is_damaged = True
         await start(world, 1, worker=worker)
         await asyncio.sleep(10)
-        assert (world.medium("node-1").stores["db/0"] is damaged) is is_trimmed
+        assert (world.volume("node-1").stores["db/0"] is damaged) is is_trimmed
         assert has_all_keys(world, "node-1") is not is_trimmed
         assert ("out of reach" in (status(world, "node-1").problem or "")) is is_trimmed
         assert not leftovers(world)

@@ -177,7 +177,7 @@ def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
         world.start("node-1")
         await world.ready("node-1")
         world.kill("node-1")
-        rows = world.medium("node-1").stores[LOG_STORE].families[METADATA]
+        rows = world.volume("node-1").stores[LOG_STORE].families[METADATA]
         rows.put(b"storage-marker", encode_marker(StorageMarker(PlainNodeId(1), "", format=9)))
         world.start("node-1")
         await until(lambda: "node-1" in world.causes)
@@ -190,14 +190,14 @@ def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
     run(scenario)
 
 
-def wipe(medium: SimVolume) -> None:
-    medium.wipe()
+def wipe(volume: SimVolume) -> None:
+    volume.wipe()
 
 
-def damage(medium: SimVolume) -> None:
+def damage(volume: SimVolume) -> None:
     """Damage the store only once: the second start must rely on what the first recorded."""
-    if not medium.stores[LOG_STORE].lost_writes:
-        medium.stores[LOG_STORE].damage(1)
+    if not volume.stores[LOG_STORE].lost_writes:
+        volume.stores[LOG_STORE].damage(1)
 
 
 @pytest.mark.parametrize("lose", [wipe, damage])
@@ -218,7 +218,7 @@ def test_lost_records_are_noticed_and_stop_the_node(lose: Callable[[SimVolume], 
         await world.ready("node-1", "node-2")
         world.kill("node-2")
         for _ in range(2):
-            lose(world.medium("node-2"))
+            lose(world.volume("node-2"))
             world.start("node-2", roles=(Role.LOG_SERVER,))
             await until(lambda: "node-2" in world.causes)
             assert line in world.causes["node-2"].reason
@@ -241,7 +241,7 @@ def test_a_metadata_server_that_lost_synced_entries_does_not_vote() -> None:
         world.start("node-1")
         await world.ready("node-1")
         world.kill("node-1")
-        world.medium("node-1").stores[METADATA_STORE].damage(1)
+        world.volume("node-1").stores[METADATA_STORE].damage(1)
         for _ in range(2):
             world.start("node-1")
             await until(lambda: "node-1" in world.causes)
@@ -278,7 +278,7 @@ def test_reborn_cluster_of_the_same_name_is_refused() -> None:
         await world.ready("node-1", "node-2")
         world.kill("node-1")
         world.kill("node-2")
-        world.medium("node-1").wipe()
+        world.volume("node-1").wipe()
         world.start("node-1")
         await world.ready("node-1")
         world.start("node-2", roles=(Role.LOG_SERVER,))
@@ -295,7 +295,7 @@ def test_one_process_per_data_directory() -> None:
         world.start("node-1")
         await world.ready("node-1")
         node = world.nodes["node-1"]
-        disk = SimDisk(world.medium("node-1"), world.loop.boot("intruder"))
+        disk = SimDisk(world.volume("node-1"), world.loop.boot("intruder"))
         with pytest.raises(StoreLocked):
             disk.lock()
         assert node.ports.disk.read_file(MARKER_FILE) is not None

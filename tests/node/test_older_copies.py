@@ -42,7 +42,7 @@ async def start(world: NodeWorld, *names: str) -> None:
 
 async def copy_and_restart(world: NodeWorld) -> VolumeSnapshot:
     world.kill("node-1")
-    copy = world.medium("node-1").copy()
+    copy = world.volume("node-1").copy()
     await start(world, "node-1")
     return copy
 
@@ -75,7 +75,7 @@ def test_an_older_copy_forms_no_majority_with_a_node_that_was_away(seed: int) ->
         copy = await copy_and_restart(world)
         for name in ALL:
             world.kill(name)
-        world.medium("node-1").restore(copy)
+        world.volume("node-1").restore(copy)
         world.start("node-1")
         world.start("node-3")
         await asyncio.sleep(10)
@@ -96,7 +96,7 @@ def test_an_older_log_store_has_lost_its_data_at_every_start() -> None:
         await start(world, *ALL)
         copy = await copy_and_restart(world)
         world.kill("node-1")
-        world.medium("node-1").restore(copy, LOG_STORE)
+        world.volume("node-1").restore(copy, LOG_STORE)
         for _ in range(2):
             world.start("node-1")
             assert LOST in await error_of(world, "node-1")
@@ -116,7 +116,7 @@ def test_an_older_metadata_store_does_not_vote_at_any_start() -> None:
         await start(world, *ALL)
         copy = await copy_and_restart(world)
         world.kill("node-1")
-        world.medium("node-1").restore(copy, METADATA_STORE)
+        world.volume("node-1").restore(copy, METADATA_STORE)
         for _ in range(2):
             world.start("node-1")
             await world.ready("node-1")
@@ -136,12 +136,12 @@ def test_a_single_node_with_one_older_store_stops(store: str, text: str) -> None
         await start(world, "node-1")
         copy = await copy_and_restart(world)
         world.kill("node-1")
-        world.medium("node-1").restore(copy, store)
+        world.volume("node-1").restore(copy, store)
         world.start("node-1")
         error = await error_of(world, "node-1")
         assert text in error and "whole data directory" in error
         world.kill("node-1")
-        world.medium("node-1").restore(copy)
+        world.volume("node-1").restore(copy)
         await start(world, "node-1")
 
     run(scenario)
@@ -156,9 +156,9 @@ def test_a_cold_copy_of_all_nodes_starts() -> None:
             await start(world, *ALL)
             for name in ALL:
                 world.kill(name)
-            copies.append({name: world.medium(name).copy() for name in ALL})
+            copies.append({name: world.volume(name).copy() for name in ALL})
         for name, copy in copies[0].items():
-            world.medium(name).restore(copy)
+            world.volume(name).restore(copy)
         await start(world, *ALL)
 
     run(scenario)
@@ -237,9 +237,9 @@ def test_the_right_disk_may_return_after_starts_with_an_empty_one() -> None:
     async def scenario(world: NodeWorld) -> None:
         await start(world, *ALL)
         world.kill("node-1")
-        medium = world.medium("node-1")
-        copy = medium.copy()
-        medium.wipe()
+        volume = world.volume("node-1")
+        copy = volume.copy()
+        volume.wipe()
         peer = replace(
             world.nodes["node-2"].options.metadata_client, addresses=("http://node-2:5122/",)
         )
@@ -247,7 +247,7 @@ def test_the_right_disk_may_return_after_starts_with_an_empty_one() -> None:
             world.start("node-1", metadata_client=peer, auto_provision=False)
             assert LOST in await error_of(world, "node-1")
             world.kill("node-1")
-        medium.restore(copy)
+        volume.restore(copy)
         await edit_first_node(world, "node-2", storage_state=StorageState.READ_WRITE)
         await start(world, "node-1")
 

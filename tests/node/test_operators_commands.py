@@ -314,16 +314,16 @@ def test_a_repair_restores_the_vote(loss: str) -> None:
 
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3, copies=2)
-        medium = world.medium("node-3")
+        volume = world.volume("node-3")
         world.kill("node-3")
-        copy = medium.copy()
+        copy = volume.copy()
         await start(world, 3)
         keys = await write(world, "node-1")
         world.kill("node-3")
         if loss == "wiped":
-            medium.wipe()
+            volume.wipe()
         else:
-            medium.restore(copy, *([METADATA_STORE] if loss.startswith("only") else []))
+            volume.restore(copy, *([METADATA_STORE] if loss.startswith("only") else []))
         repairable = LogServerOptions(repair_after_data_loss=True)
         world.start("node-3", log_server=repairable, metadata_client=PEERS)
         await world.ready("node-3")
@@ -339,7 +339,7 @@ def test_a_repair_restores_the_vote(loss: str) -> None:
             assert (progress.phase, progress.vote_restored) == ("done", True), progress
             assert not (dry_run and votes(world, "node-3"))
         assert progress.storage_state == StorageState.READ_WRITE.value
-        aside = [path for path in medium.stores if path.startswith(f"{METADATA_STORE}-older")]
+        aside = [path for path in volume.stores if path.startswith(f"{METADATA_STORE}-older")]
         assert len(aside) == (loss != "wiped")
         world.kill("node-3")
         await start(world, 3)
@@ -356,10 +356,10 @@ def test_an_older_metadata_store_stays_without_a_majority() -> None:
     async def scenario(world: NodeWorld) -> None:
         await start(world, 1, 2, 3)
         world.kill("node-3")
-        copy = world.medium("node-3").copy()
+        copy = world.volume("node-3").copy()
         await start(world, 3)
         world.kill("node-3")
-        world.medium("node-3").restore(copy, METADATA_STORE)
+        world.volume("node-3").restore(copy, METADATA_STORE)
         world.start("node-3")
         await world.ready("node-3")
         world.kill("node-2")

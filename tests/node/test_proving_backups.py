@@ -17,7 +17,7 @@ from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.control_plane import BackupSvc
 from restate_node.roles.worker.replica.buffered_rows import FAMILY
 from restate_node.runtime.simulated.objects import ObjectStoreQuirks
-from restate_node.runtime.simulated.patching import around, replaced, substituted
+from restate_node.runtime.simulated.patching import around, patched, replaced
 from restate_node.sim.restoring.site import URL, Site, SiteOptions, until
 from restate_node.types.archives.backups import Progress, history_name
 from restate_node.types.messages.backups import (
@@ -61,7 +61,7 @@ async def test_times_after_a_wrong_clock_are_exact(case: Case) -> None:
     that lists in any order.
     """
     await case.begin(partitions=1)
-    case.bucket.habits = ObjectStoreQuirks(lists_unordered=True)
+    case.bucket.quirks = ObjectStoreQuirks(lists_unordered=True)
     case.old.world.turn_clock("n1", HOUR_MS)
     during_ms = await case.transfer(case.old, is_uploaded=False)
     await asyncio.sleep(3)
@@ -151,16 +151,16 @@ async def test_a_drill_compares_with_the_cluster(case: Case) -> None:
     done = await ordered(case.old, BackupSvc.drill_backup, DrillResult)
     assert (done.found.problems, done.compared, done.partitions) == ([], 3, 3)
     assert done.found.replayed_records > 20 and case.old.agent.status.verified.problem is None
-    medium = case.old.world.medium("n1")
-    assert not [path for path in (*medium.files, *medium.stores) if "verification" in path]
+    volume = case.old.world.volume("n1")
+    assert not [path for path in (*volume.files, *volume.stores) if "verification" in path]
     busy.cancel()
     with (
-        substituted([replaced(workspace, "room_needed", lambda *_, **__: 2**60)]),
+        patched([replaced(workspace, "room_needed", lambda *_, **__: 2**60)]),
         pytest.raises(GrpcError, match="MiB free: make space"),
     ):
         await ordered(case.old, BackupSvc.drill_backup, DrillResult)
     assert await backup_findings(case.old) == []
-    medium.stores["db/1"].families[FAMILY].put(b"zz stray", b"row")
+    volume.stores["db/1"].families[FAMILY].put(b"zz stray", b"row")
     (problem,) = (await ordered(case.old, BackupSvc.drill_backup, DrillResult)).found.problems
     assert "rows of partition 1 differ" in problem
 
@@ -228,15 +228,15 @@ async def test_an_unreadable_manifest_expires_in_its_turn(case: Case) -> None:
     assert set(files) <= set(case.bucket.objects) and await backup_findings(case.old) == []
     await asyncio.sleep(8)
     await case.take_full(case.old)
-    keeper = case.old.agent.keeper
-    await case.old.ask("n1", lambda _: keeper.expire(8000, Progress(), is_dry_run=False))
+    scheduler = case.old.agent.scheduler
+    await case.old.ask("n1", lambda _: scheduler.expire(8000, Progress(), is_dry_run=False))
     assert not set(files) & set(case.bucket.objects)
 
 
 @simulated
 async def test_a_leader_without_a_destination_is_named(case: Case) -> None:
     """Goal: the error says which option is missing. How: its worker serves no copies."""
-    with substituted([around(Router, "serve", unless_copies)]):
+    with patched([around(Router, "serve", unless_copies)]):
         site = case.site(SiteOptions(("n1",), 1, RARELY))
         await until(lambda: site.has_replicas(1) and site.agent.status.problem, "the failure")
     assert "set backup.destination on every worker" in site.agent.status.problem
@@ -251,15 +251,15 @@ def unless_copies(serve: Callable[..., None], router: Router, kind: type, *more:
 async def test_a_lasting_refusal_shows_the_words_of_the_service(case: Case) -> None:
     """Goal: it is no lost race, and ends nothing. How: a policy, then expired credentials."""
     await case.begin(partitions=1)
-    for habits, words in (
+    for quirks, words in (
         (ObjectStoreQuirks(refuses_writes_with=412), "412 a policy forbids"),
         (ObjectStoreQuirks(has_expired_credentials=True), "ExpiredToken"),
     ):
-        case.bucket.habits = habits
+        case.bucket.quirks = quirks
         await asyncio.sleep(4)
         assert words in case.old.agent.status.problem and case.has_logged(words)
         assert await backup_findings(case.old) == ["backup-fails"]
-        case.bucket.habits = ObjectStoreQuirks()
+        case.bucket.quirks = ObjectStoreQuirks()
         await until(lambda: not case.old.agent.status.problem, "the recovery")
 
 
@@ -268,9 +268,7 @@ async def test_full_backups_follow_the_load(case: Case) -> None:
     """Goal: the replay stays short, the bucket does not grow, and all times stay restorable.
     How: each record counts as 10 ms.
     """
-    with substituted(
-        [replaced(restore_time, "work_ms", lambda records=0, size_bytes=0: 10 * records)]
-    ):
+    with patched([replaced(restore_time, "work_ms", lambda records=0, size_bytes=0: 10 * records)]):
         await case.begin(partitions=1, backup=replace(RARELY, replay_ms_max=3000))
         first_ms = await case.transfer(case.old)
         busy, names = asyncio.ensure_future(case.bank.keep_busy(case.old, 0.2)), set()

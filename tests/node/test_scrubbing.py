@@ -50,13 +50,13 @@ async def start_three(world: NodeWorld, *numbers: int, **options: Any) -> None:
 
 
 def keys(world: NodeWorld, name: str, family: str = DATA) -> list[bytes]:
-    rows = world.medium(name).stores[DIRECTORY].families[family]
+    rows = world.volume(name).stores[DIRECTORY].families[family]
     return [rows.key_at(index) for index in range(len(rows))]
 
 
 def records(world: NodeWorld, name: str) -> dict[tuple[int, int], bytes]:
     """All records by loglet and offset. Raises CorruptStore."""
-    rows = world.medium(name).stores[DIRECTORY].families[DATA]
+    rows = world.volume(name).stores[DIRECTORY].families[DATA]
     return {
         (position_of(key)[0], offset): bytes(record)
         for key in keys(world, name)
@@ -67,7 +67,7 @@ def records(world: NodeWorld, name: str) -> dict[tuple[int, int], bytes]:
 
 
 def spoil(world: NodeWorld, name: str, how: str, chosen: slice) -> None:
-    image = world.medium(name).stores[DIRECTORY]
+    image = world.volume(name).stores[DIRECTORY]
     for key in keys(world, name)[chosen]:
         if how == "block":
             image.bad_blocks.add((DATA, key))
@@ -83,7 +83,7 @@ def damage(world: NodeWorld, name: str) -> LogDamage:
 def is_readable(world: NodeWorld, name: str) -> bool:
     with suppress(CorruptStore):
         records(world, name)
-        return not world.medium(name).stores[DIRECTORY].bad_blocks
+        return not world.volume(name).stores[DIRECTORY].bad_blocks
     return False
 
 
@@ -91,7 +91,7 @@ async def healed(world: NodeWorld, name: str) -> None:
     found = damage(world, name)
     await until(lambda: found.found > 0)
     await until(lambda: not found and is_readable(world, name))
-    await until(lambda: rewrite.DAMAGED not in world.medium(name).stores)
+    await until(lambda: rewrite.DAMAGED not in world.volume(name).stores)
 
 
 async def reported(world: NodeWorld, name: str) -> str | None:
@@ -148,7 +148,7 @@ def test_damage_is_reported_until_a_copy_returns(how: str) -> None:
         spoil(world, VICTIM, how, slice(5, 6))
         await until(lambda: "Start one" in (damage(world, VICTIM).text or ""))
         assert "LSN 6 of log 0" in await reported(world, VICTIM)
-        assert (rewrite.DAMAGED in world.medium(VICTIM).stores) is (how == "block")
+        assert (rewrite.DAMAGED in world.volume(VICTIM).stores) is (how == "block")
         await start_three(world, 1, 3)
         await healed(world, VICTIM)
         assert records(world, VICTIM).items() >= before.items()
@@ -178,11 +178,11 @@ def test_damaged_seals_leave_the_store_as_it_is() -> None:
     async def scenario(world: NodeWorld) -> None:
         await start_three(world)
         await write_keys(world)
-        image = world.medium(VICTIM).stores[DIRECTORY]
+        image = world.volume(VICTIM).stores[DIRECTORY]
         image.bad_blocks.add((METADATA, keys(world, VICTIM, METADATA)[0]))
         await until(lambda: "move the directory" in (damage(world, VICTIM).text or ""))
         await write_keys(world)
-        assert world.medium(VICTIM).stores[DIRECTORY] is image
+        assert world.volume(VICTIM).stores[DIRECTORY] is image
 
     run(scenario)
 
@@ -210,7 +210,7 @@ def test_a_rewrite_survives_a_crash_between_its_renames(renames: int, monkeypatc
         await start_three(world, 2)
         await healed(world, VICTIM)
         assert records(world, VICTIM).items() >= before.items()
-        assert COMPLETE_COPY not in world.medium(VICTIM).stores
+        assert COMPLETE_COPY not in world.volume(VICTIM).stores
 
     run(scenario)
 
@@ -224,12 +224,12 @@ def test_the_scrubber_finds_damage_in_a_partition_store(interval_ms: int) -> Non
         await start(world, 1, 2, 3, copies=3, worker=worker)
         await write_keys(world)
         await asyncio.sleep(3)
-        image = world.medium(VICTIM).stores["db/0"]
+        image = world.volume(VICTIM).stores["db/0"]
         rows = image.families["data"]
         state = next(key for key in map(rows.key_at, range(len(rows))) if key[:2] == b"st")
         image.bad_blocks.add(("data", state))
         await asyncio.sleep(6)
-        assert (world.medium(VICTIM).stores["db/0"] is image) is (interval_ms == 0)
+        assert (world.volume(VICTIM).stores["db/0"] is image) is (interval_ms == 0)
         assert not leftovers(world)
 
     run(scenario)

@@ -17,7 +17,7 @@ from restate_node.roles.worker.backup.uploader import Uploader
 from restate_node.runtime.ports import ObjectStoreDenied
 from restate_node.runtime.simulated.hosts import CrashKind, current_incarnation
 from restate_node.runtime.simulated.objects import SimBucket
-from restate_node.runtime.simulated.patching import Original, Patch, around, replaced, substituted
+from restate_node.runtime.simulated.patching import Original, Patch, around, patched, replaced
 from restate_node.sim.restoring.bank import Bank
 from restate_node.sim.restoring.site import SiteOptions, until
 from restate_node.types.archives.backups import Increment, LogPosition, Progress
@@ -70,7 +70,7 @@ class Cluster:
         """Make transfers, and upload them at the first try. Returns the writers of the files."""
         await self.work()
         uploader, began_s = self.agent("n1").uploader, self.case.loop.time()
-        with substituted([*TINY, *changes]):
+        with patched([*TINY, *changes]):
             increment = await self.site.ask("n1", lambda _: uploader.upload())
         self.took_s = self.case.loop.time() - began_s
         assert increment is not None and increment.is_whole
@@ -219,9 +219,9 @@ async def test_late_files_do_no_harm_and_expire(cluster: Cluster) -> None:
     assert all(cluster.bucket.objects.get(key, content) == content for key, content in late.items())
     cluster.bucket.objects |= late
     assert cluster.unnamed_files() and await cluster.case.problems(cluster.site) == []
-    keeper = cluster.agent("n1").keeper
-    await cluster.site.ask("n1", lambda _: keeper.take_full(Progress()))
-    await cluster.site.ask("n1", lambda _: keeper.expire(0, Progress(), is_dry_run=False))
+    scheduler = cluster.agent("n1").scheduler
+    await cluster.site.ask("n1", lambda _: scheduler.take_full(Progress()))
+    await cluster.site.ask("n1", lambda _: scheduler.expire(0, Progress(), is_dry_run=False))
     assert not cluster.unnamed_files()
 
 
@@ -232,7 +232,7 @@ async def test_two_uploaders_share_the_same_round(cluster: Cluster) -> None:
     second = Uploader(other.context, other._schemas, other._rule_books)
     uploaders = {"n1": cluster.agent("n1").uploader, "n2": second}
     await cluster.work()
-    with substituted(TINY):
+    with patched(TINY):
         rounds = (cluster.site.ask(h, lambda _, u=u: u.upload()) for h, u in uploaders.items())
         assert Counter(map(bool, await asyncio.gather(*rounds))) == {True: 1, False: 1}
     assert "n3" in {cluster.writers[file.name] for file in cluster.increments()[-1].files}

@@ -10,7 +10,7 @@ from tests.process.node_processes import NodeProcess
 MARKUP = "<img src=x onerror=alert(1)>'/?#%&"
 
 
-def visit(page: Page, node: NodeProcess, view: str) -> None:
+def auth(page: Page, node: NodeProcess, view: str) -> None:
     page.goto(f"{node.admin}/ui/#/{view}")
 
 
@@ -34,7 +34,7 @@ def card(page: Page, title: str) -> Locator:
 def check_views(page: Page, node: NodeProcess, views: dict[str, str]) -> None:
     """Each view shows its text, makes no element of markup, and is not wider than any screen."""
     for view, expected in views.items():
-        visit(page, node, view)
+        auth(page, node, view)
         see(page, expected)
         assert page.locator("main img").count() == 0, view
         for size in (

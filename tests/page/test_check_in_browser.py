@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Page, Route, expect
 
 from tests.page.shop import WITHIN_S, register, send
-from tests.page.steps import MARKUP, card, press, see, visit
+from tests.page.steps import MARKUP, auth, card, press, see
 from tests.ports import free_ports
 from tests.process.node_processes import NodeProcess, eventually
 from tests.replay.orders import Shop
@@ -30,7 +30,7 @@ def test_the_check_names_what_would_break(page: Page, node: NodeProcess) -> None
     address = register(node, old.serve())
     order = send(node, "Order/1/run", "waits")
     eventually(lambda: "charge" in old.steps, WITHIN_S, "the order waits", [node])
-    visit(page, node, "services")
+    auth(page, node, "services")
     row = card(page, "Deployments").get_by_role("row", name=address)
     row.get_by_role("link", name="Check new code").click()
     see(page, f"Against the open invocations of {address}")
@@ -46,7 +46,7 @@ def test_the_check_names_what_would_break(page: Page, node: NodeProcess) -> None
     assert new.steps == []
 
     register(node, Shop("step added at the end").serve())
-    visit(page, node, "services")
+    auth(page, node, "services")
     expect(row.get_by_role("cell", name="1", exact=True)).to_be_visible()
     row.get_by_role("link", name="Move…").click()
     press(page, "Move")
@@ -72,7 +72,7 @@ def test_pages_add_up(page: Page, node: NodeProcess) -> None:
         route.fulfill(content_type="application/json", body=json.dumps(body))
 
     page.route("**/deployments/check", answer)
-    visit(page, node, "check")
+    auth(page, node, "check")
     check(page, node.admin)
     see(page, "Checked: 6 fit, 4 do not, 4 not proven.")
     see(page, "A/c: skipped 8 invocations")

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import Page, Route, expect
 
 from tests.page.shop import PEAR, call, faults, limit, schedule
-from tests.page.steps import MARKUP, card, check_views, confirm, press, see, visit
+from tests.page.steps import MARKUP, auth, card, check_views, confirm, press, see
 from tests.process.node_processes import NodeProcess, http
 
 pytestmark = pytest.mark.process
@@ -22,7 +22,7 @@ def stored(node: NodeProcess, name: str) -> Any:
 
 def test_a_rule_is_made_used_and_changed(page: Page, node: NodeProcess) -> None:
     """Goal: the view shows what a rule holds back, and a change or a pause has its effect."""
-    visit(page, node, "flow?name=bank")
+    auth(page, node, "flow?name=bank")
     press(page, "New rule…")
     page.keyboard.type("bank/*")
     page.keyboard.press("Tab")
@@ -57,7 +57,7 @@ def test_a_rule_is_made_used_and_changed(page: Page, node: NodeProcess) -> None:
 def test_a_rule_is_not_overwritten_unseen(page: Page, node: NodeProcess) -> None:
     """Goal: a form refuses a bad, known or changed rule, keeps a rate, and can remove it."""
     limit(node, "post", rate={"count": 5, "per": "hour", "burst": 3})
-    visit(page, node, "flow?name=post")
+    auth(page, node, "flow?name=post")
     press(page, "New rule…")
     for pattern, refusal in {"a b": "invalid pattern", "post": "exists already"}.items():
         page.get_by_label("Pattern").fill(pattern)
@@ -82,7 +82,7 @@ def test_a_rule_is_not_overwritten_unseen(page: Page, node: NodeProcess) -> None
 
 def test_a_schedule_from_creation_to_deletion(page: Page, node: NodeProcess) -> None:
     """Goal: each button does what it says, and the runs appear with their outcomes."""
-    visit(page, node, "schedules")
+    auth(page, node, "schedules")
     page.get_by_role("link", name="New schedule").click()
     page.get_by_label("Name").fill("pay")
     page.get_by_label("Service").select_option("Payment")
@@ -108,7 +108,7 @@ def test_a_schedule_from_creation_to_deletion(page: Page, node: NodeProcess) -> 
     press(page.get_by_role("dialog"), "Run now")
     see(page, "wait for it, or cancel it")
 
-    visit(page, node, "schedules")
+    auth(page, node, "schedules")
     row = page.get_by_role("row", name="pay Payment/charge")
     expect(row).to_contain_text("Retrying")
     for verb, status in {"Pause": "Paused", "Resume": "Active"}.items():
@@ -128,7 +128,7 @@ def test_a_change_keeps_the_other_fields(page: Page, node: NodeProcess) -> None:
     fields = {"start": "2090-01-01T00:00:00.250Z", "jitter": "5s", "scope": "eu", "limit_key": "a"}
     schedule(node, "refill", "Cart/a/b/add", body=body, cron="@daily", overlap="queue", **fields)
     before = stored(node, "refill")
-    visit(page, node, "schedule-form?name=refill")
+    auth(page, node, "schedule-form?name=refill")
     page.get_by_label("When").select_option("every")
     page.get_by_label("Every").fill("2h")
     press(page, "Save")
@@ -169,7 +169,7 @@ def test_hostile_text_and_a_reader(page: Page, node: NodeProcess) -> None:
     page.route("**/ui/api/cluster", as_reader)
     see(page, "may not change")
     for view, expected in views.items():
-        visit(page, node, view)
+        auth(page, node, view)
         see(page, expected)
         assert page.locator("main :is(button, a.button)").count() == 0, view
     page.unroute_all(behavior="ignoreErrors")

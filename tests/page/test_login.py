@@ -19,7 +19,7 @@ from tests.access.guarded_node import (
     write_tokens,
 )
 from tests.page.shop import register, send
-from tests.page.steps import check_views, confirm, press, see, visit
+from tests.page.steps import auth, check_views, confirm, press, see
 from tests.process.node_processes import NodeProcess
 
 pytestmark = pytest.mark.process
@@ -53,7 +53,7 @@ def test_an_operator(page: Page, node: NodeProcess) -> None:
     """Goal: the page asks, says why a token does not do, hides it from scripts, and names who has
     acted. How: log in at the address of an invocation, kill it, and log out.
     """
-    visit(page, node, f"invocations/{send(node, 'Greeter/linger')}")
+    auth(page, node, f"invocations/{send(node, 'Greeter/linger')}")
     for name, said in (("wrong", "not known"), ("invoke", "the role read"), ("expired", "expired")):
         log_in(page, name)
         expect(page.get_by_role("alert")).to_contain_text(said)
@@ -66,7 +66,7 @@ def test_an_operator(page: Page, node: NodeProcess) -> None:
     confirm(page, "Kill")
     see(page, "was killed by operate")
     assert logged(node, "audit who=operate", "kill", "via=page") and not logged(node, "rst_")
-    visit(page, node, "services")
+    auth(page, node, "services")
     see(page, "Greeter")
     expect(page.get_by_role("link", name="Register a deployment")).to_have_count(0)
     press(page, "Log out")
@@ -77,14 +77,14 @@ def test_an_operator(page: Page, node: NodeProcess) -> None:
 def test_a_reader(page: Page, node: NodeProcess) -> None:
     """Goal: it sees all, and is offered only what it may. How: it may also call one service."""
     lingering = send(node, "Greeter/linger")
-    visit(page, node, "")
+    auth(page, node, "")
     log_in(page, LONG)
     check_views(page, node, {f"invocations/{lingering}": "Timeline"})
     expect(page.get_by_role("button", name="Kill")).to_have_count(0)
-    visit(page, node, "services/Greeter")
+    auth(page, node, "services/Greeter")
     expect(page.get_by_role("button", name="Call", exact=True)).to_be_disabled()
     see(page, "Authorization: Bearer $RESTATE_AUTH_TOKEN")
-    visit(page, node, "services/Payment")
+    auth(page, node, "services/Payment")
     press(page, "Call")
     wait_for_line(node, f"audit who={LONG}", "what=send", "result=ok")
 
@@ -92,7 +92,7 @@ def test_a_reader(page: Page, node: NodeProcess) -> None:
 def test_a_token_expires(page: Page, node: NodeProcess) -> None:
     """Goal: the page asks again, and keeps what was typed. How: let it expire while editing."""
     reload(node, *KNOWN, entry("brief", "read"))
-    visit(page, node, "sql")
+    auth(page, node, "sql")
     log_in(page, "brief")
     page.locator("textarea").fill("select 4711")
     reload(node, *KNOWN, entry("brief", "read", expires_at_ms=1000))

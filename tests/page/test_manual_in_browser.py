@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from restate_node.runtime.manual import page_files, sections
-from tests.page.steps import visit
+from tests.page.steps import auth
 from tests.process.node_processes import NodeProcess
 
 pytestmark = pytest.mark.process
@@ -14,10 +14,10 @@ pytestmark = pytest.mark.process
 
 def test_a_link_leads_to_its_section(page: Page, node: NodeProcess) -> None:
     """Goal: the index, a page, and the address of a finding work. How: follow them."""
-    visit(page, node, "manual")
+    auth(page, node, "manual")
     page.locator("article a[href='#/manual/troubleshooting']").first.click()
     expect(page.get_by_role("heading", name="Troubleshooting")).to_be_visible()
-    visit(page, node, "manual/troubleshooting?section=awaits-restore")
+    auth(page, node, "manual/troubleshooting?section=awaits-restore")
     expect(page.get_by_role("heading", name="awaits-restore")).to_be_in_viewport()
 
 
@@ -27,7 +27,7 @@ def test_each_page_is_shown(page: Page, node: NodeProcess) -> None:
     markup outside of code.
     """
     for name, path in page_files().items():
-        visit(page, node, f"manual/{name}")
+        auth(page, node, f"manual/{name}")
         found = list(sections(path.read_text("utf-8")))
         expect(page.locator("article h1")).to_have_id(f"manual-{found[0].anchor}")
         shown = page.locator("article [id]").evaluate_all("all => all.map((one) => one.id)")

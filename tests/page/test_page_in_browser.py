@@ -26,7 +26,7 @@ from tests.page.shop import (
     register,
     send,
 )
-from tests.page.steps import MARKUP, card, check_views, confirm, press, see, visit
+from tests.page.steps import MARKUP, auth, card, check_views, confirm, press, see
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_here
 
@@ -65,7 +65,7 @@ def test_changed_code_at_a_known_address(page: Page, node: NodeProcess) -> None:
     growing.handler("old")(handler)
     address = register(node, serve_here(growing))
     growing.handler("wave")(handler)
-    visit(page, node, "register")
+    auth(page, node, "register")
     page.get_by_label("Address of the service").fill(address)
     press(page, "Check")
     see(page, "This address is registered already. Nothing changes until you overwrite it.")
@@ -75,7 +75,7 @@ def test_changed_code_at_a_known_address(page: Page, node: NodeProcess) -> None:
 def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
     """Goal: the overview leads to the cause, and the invocation ends on a fixed deployment."""
     failing_checkout(node, "anna", "no such column")
-    visit(page, node, "")
+    auth(page, node, "")
     page.get_by_role("row").filter(has_text="no such column").get_by_role("link").click()
     see(page, "has failed once in the step debit card: ValueError")
     press(page, "Retry now…")
@@ -104,7 +104,7 @@ def test_a_fix_reaches_all_that_retry(page: Page, node: NodeProcess) -> None:
     """Goal: after a registration the page leads to those that retry, and moves them to the fix."""
     faults["gus"] = "wrong currency"
     sent = send(node, "Payment/charge", "gus")
-    visit(page, node, "services")
+    auth(page, node, "services")
     page.get_by_role("link", name="retrying invocation").click()
     see(page, faults["gus"])
     del faults["gus"]
@@ -112,7 +112,7 @@ def test_a_fix_reaches_all_that_retry(page: Page, node: NodeProcess) -> None:
     press(page, "Retry now…")
     page.get_by_label("Move them").check()
     confirm(page, "Retry all")
-    visit(page, node, f"invocations/{sent}")
+    auth(page, node, f"invocations/{sent}")
     see(page, "This invocation succeeded")
     see(page, address)
 
@@ -121,7 +121,7 @@ def test_a_fix_reaches_all_that_retry(page: Page, node: NodeProcess) -> None:
 def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     """Goal: one sentence names the holder of a key and its failure; a kill names its reach."""
     failing_checkout(node, "ben", "card declined")
-    visit(page, node, f"invocations/{send(node, 'Cart/ben/add', PEAR)}")
+    auth(page, node, f"invocations/{send(node, 'Cart/ben/add', PEAR)}")
     see(page, "held by Cart/ben/checkout, which waits for Payment/charge, which has failed")
     page.get_by_role("link", name="Cart/ben/checkout").click()
     page.get_by_role("button", name="call Payment/charge").click()
@@ -130,7 +130,7 @@ def test_a_wait_is_traced_to_its_cause(page: Page, node: NodeProcess) -> None:
     see(page, "also reaches 1 call")
     confirm(page, "Kill")
     see(page, "was killed, and has undone nothing")
-    visit(page, node, f"invocations/{send(node, 'Cart/ben/reenter')}")
+    auth(page, node, f"invocations/{send(node, 'Cart/ben/reenter')}")
     see(page, "wait for each other")
 
 
@@ -138,7 +138,7 @@ def test_a_wait_for_a_limit_is_explained(page: Page, node: NodeProcess) -> None:
     """Goal: the sentence names the limit, also behind a key, and leads to its rule."""
     limit(node, "mail", rate={"count": 1, "per": "hour"})
     sent = [call(node, "restate/scope/mail/send/Cart/finn/add", PEAR) for _ in range(3)]
-    visit(page, node, f"invocations/{sent[-1]['invocationId']}")
+    auth(page, node, f"invocations/{sent[-1]['invocationId']}")
     see(page, "held by Cart/finn/add, which waits for rate limit mail: 1 per hour, 0 before it.")
     page.locator(".why").get_by_role("link", name="mail").click()
     expect(card(page, "Rules")).to_contain_text("1 per hour")
@@ -149,7 +149,7 @@ def test_a_filter_selects_what_is_cancelled(page: Page, node: NodeProcess) -> No
     """Goal: search works by keyboard, a filter is an address, and an action keeps to it."""
     for key in ("bulk-1", "bulk-1", "bulk-2"):
         send(node, f"Cart/{key}/add?delay=1h", PEAR)
-    visit(page, node, "cluster")
+    auth(page, node, "cluster")
     see(page, "Nodes")
     page.keyboard.type("/bulk-\n")
     see(page, "3 invocations")
@@ -172,7 +172,7 @@ def test_an_action_takes_all_that_match(page: Page, node: NodeProcess) -> None:
     """Goal: more than the 1,000 rows that the list can show, and not one that came later."""
     with ThreadPoolExecutor(16) as callers:
         list(callers.map(lambda _: send(node, "Cart/guest/count?delay=1h", 1), range(1001)))
-    visit(page, node, "invocations?service=Cart&key=guest")
+    auth(page, node, "invocations?service=Cart&key=guest")
     press(page, "Kill…")
     see(page, "This changes 1,001 invocations")
     send(node, "Cart/guest/count?delay=1h", 1)
@@ -196,7 +196,7 @@ def test_state_is_edited_in_its_scope(page: Page, node: NodeProcess) -> None:
     """Goal: an edit keeps all digits, and leaves the same key outside its scope alone."""
     call(node, "Cart/cleo/add", PEAR)
     call(node, "restate/scope/eu/call/Cart/cleo/add", PEAR)
-    visit(page, node, "state?service=Cart&key=cleo&scope=eu&find=cleo")
+    auth(page, node, "state?service=Cart&key=cleo&scope=eu&find=cleo")
     press(page, "Edit")
     page.get_by_label("New value of total").fill("9007199254740993")
     press(page, "Review…")
@@ -220,7 +220,7 @@ def test_a_stale_edit_is_refused(page: Page, node: NodeProcess) -> None:
         route.continue_()
 
     call(node, "Cart/dora/add", PEAR)
-    visit(page, node, "state?service=Cart&key=dora")
+    auth(page, node, "state?service=Cart&key=dora")
     edit()
     page.route("**/services/Cart/state", overtake)
     confirm(page, "Save 1 change")
@@ -234,7 +234,7 @@ def test_a_stale_edit_is_refused(page: Page, node: NodeProcess) -> None:
 def test_sql_console(page: Page, node: NodeProcess) -> None:
     """Goal: the examples run, a download is exact, and too large an answer names a filter."""
     call(node, "Cart/emil/add", PEAR)
-    visit(page, node, "sql")
+    auth(page, node, "sql")
     see(page, "sys_journal_events")
     for example in page.locator("button.chip").all():
         example.click()
@@ -298,7 +298,7 @@ def test_input_is_checked_against_its_schema(page: Page, node: NodeProcess) -> N
         ({"a": 1}, {"additionalProperties": False}, ["input.a is not allowed."]),
         (1, {"allOf": [{"$ref": "#"}]}, []),
     ]
-    visit(page, node, "cluster")
+    auth(page, node, "cluster")
     check = "async (given) => (await import('./json_schema.js')).violations(...given)"
     for value, schema, expected in rows:
         assert page.evaluate(check, [value, schema]) == expected
@@ -310,7 +310,7 @@ def test_the_page_outlives_its_node(page: Page, tmp_path: Path) -> None:
         url = f"{second.admin}/ui/api/cluster"
         eventually(lambda: first.admin.encode() in http(url, b"")[1], WITHIN_S, "a peer", [second])
         page.route(f"{first.admin}/**", lambda route: route.abort())  # until the notice is read
-        visit(page, second, "cluster")
+        auth(page, second, "cluster")
         see(page, "Cluster healthy")
         see(page, "No backup is configured")
         second.kill()

@@ -7,7 +7,7 @@ import restate
 from playwright.sync_api import Page, expect
 
 from tests.page.shop import register, send
-from tests.page.steps import MARKUP, confirm, press, see, visit
+from tests.page.steps import MARKUP, auth, confirm, press, see
 from tests.process.node_processes import NodeProcess
 from tests.process.sdk_services import serve_here
 
@@ -28,7 +28,7 @@ def test_a_workflow_continues_under_a_new_key(page: Page, node: NodeProcess) -> 
         await ctx.run_typed("charge", charge)
 
     register(node, serve_here(order))
-    visit(page, node, f"invocations/{send(node, 'Order/first/run')}")
+    auth(page, node, f"invocations/{send(node, 'Order/first/run')}")
     see(page, "This invocation failed")
     page.get_by_role("button", name="charge").click()
     press(page, "Restart from this step…")
@@ -64,7 +64,7 @@ def test_all_failures_of_a_filter_are_restarted(page: Page, node: NodeProcess) -
     register(node, serve_here(invoice))
     for customer in ("unlucky", "lucky"):
         send(node, f"Invoice/{customer}/collect", customer)
-    visit(page, node, "invocations?service=Invoice")
+    auth(page, node, "invocations?service=Invoice")
     expect(page.get_by_text("the bank declined")).to_have_count(2)
     outage.clear()
     press(page, "Restart…")
@@ -79,9 +79,9 @@ def test_all_failures_of_a_filter_are_restarted(page: Page, node: NodeProcess) -
     press(page, "Restart…")
     expect(page.get_by_role("button", name="Restart all")).to_be_disabled()
     press(page, "Close")
-    visit(page, node, "")
+    auth(page, node, "")
     see(page, "Nothing fails.")
-    visit(page, node, "services/Invoice")
+    auth(page, node, "services/Invoice")
     see(page, "Hook for failures")
 
 
@@ -97,7 +97,7 @@ def test_a_refused_restart_is_not_offered(page: Page, node: NodeProcess) -> None
         ctx.set("count", before + 1)
 
     register(node, serve_here(meter))
-    visit(page, node, f"invocations/{send(node, 'Meter/a/count')}")
+    auth(page, node, f"invocations/{send(node, 'Meter/a/count')}")
     see(page, "This invocation succeeded")
     page.get_by_role("button", name="report").click()
     see(page, "No restart from this step: the state of its object has changed")

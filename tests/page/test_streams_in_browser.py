@@ -19,7 +19,7 @@ import restate_node
 from restate_node.embedding import stream_client
 from tests.embedding.embedded_nodes import end_node
 from tests.page.shop import WITHIN_S, register, send
-from tests.page.steps import MARKUP, see, visit
+from tests.page.steps import MARKUP, auth, see
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import NodeProcess, eventually, guarded, http
 from tests.process.sdk_services import serve_here
@@ -47,7 +47,7 @@ def test_the_page_shows_a_stream_live(page: Page, node: NodeProcess) -> None:
         await ctx.run_typed("answer", answer)
 
     register(node, serve_here(agent))
-    visit(page, node, f"invocations/{send(node, 'Agent/ask')}")
+    auth(page, node, f"invocations/{send(node, 'Agent/ask')}")
     see(page, "first thoughts")
     is_seen.set()
     expect(page.locator(".card:has(h2:text-is('Stream')) pre")).to_have_text(MARKUP + '{"n":1}')

@@ -11,7 +11,7 @@ import pytest
 
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
-from restate_node.runtime.simulated.patching import substituted
+from restate_node.runtime.simulated.patching import patched
 from restate_node.sim.checkers import no_split_brain
 from restate_node.sim.formation import SHARED_NAME, EarlyCrash, Formation, choose
 from restate_node.sim.formation_run import form_cluster
@@ -111,5 +111,5 @@ def test_a_late_answer_does_not_replace_newer_words(seed: int) -> None:
 @pytest.mark.parametrize("name", [mutant.name for mutant in (name_is_one_node, hasty_founder)])
 def test_planted_bugs_are_found(name: str) -> None:
     """Goal: these checks have teeth. How: seeds until one fails."""
-    with substituted(MUTANTS[name].substitutions):
+    with patched(MUTANTS[name].patches):
         assert any(form(choose(HOSTS, Random(seed)), seed) for seed in range(30))

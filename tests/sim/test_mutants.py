@@ -9,7 +9,7 @@ from inspect import getclosurevars, signature
 import pytest
 
 from restate_node.runtime.simulated.hosts import CrashKind
-from restate_node.runtime.simulated.patching import Patch, substituted
+from restate_node.runtime.simulated.patching import Patch, patched
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.faults.nemesis import Crash, Direction, Isolation, Pause
@@ -49,8 +49,8 @@ def louder(inner: Callable[[Speaker], str]) -> Callable[[Speaker], str]:
 def test_substitutes_wrap_and_are_taken_away() -> None:
     """Goal: nothing of a mutant stays. How: two substitutes on one function, and an error."""
     original = Speaker.say
-    substitution = Patch(Speaker, "say", louder)
-    with pytest.raises(RuntimeError), substituted([substitution, substitution]):
+    patch = Patch(Speaker, "say", louder)
+    with pytest.raises(RuntimeError), patched([patch, patch]):
         assert Speaker().say() == "plain!!"
         raise RuntimeError
     assert Speaker.say is original
@@ -61,11 +61,11 @@ def test_mutants_fit_into_the_product(name: str) -> None:
     """Goal: a renamed function is noticed. How: put each mutant in place."""
     mutant = MUTANTS[name]
     assert mutant.mistake
-    for substitution in mutant.substitutions:
-        before = getattr(substitution.owner, substitution.name)
-        with substituted([substitution]):
-            assert getattr(substitution.owner, substitution.name) is not before
-        assert getattr(substitution.owner, substitution.name) is before
+    for patch in mutant.patches:
+        before = getattr(patch.owner, patch.name)
+        with patched([patch]):
+            assert getattr(patch.owner, patch.name) is not before
+        assert getattr(patch.owner, patch.name) is before
 
 
 @pytest.mark.parametrize("name", MUTANTS)
@@ -73,10 +73,10 @@ def test_mutants_take_the_arguments_of_the_product(name: str) -> None:
     """Goal: a mutant does not count as found because it raises a TypeError. How: bind the
     parameters of the original function to it.
     """
-    for substitution in MUTANTS[name].substitutions:
-        captured = getclosurevars(substitution.make).nonlocals
+    for patch in MUTANTS[name].patches:
+        captured = getclosurevars(patch.make).nonlocals
         if "value" not in captured:
-            original = getattr(substitution.owner, substitution.name)
+            original = getattr(patch.owner, patch.name)
             signature(captured["substitute"]).bind(original, *signature(original).parameters)
 
 

@@ -51,7 +51,7 @@ class Office:
         self.world = World(loop, options, self.recorder, self.findings.append, self._serve)
         rng = loop.streams.stream("operator")
         self.console = Console(self.world, rng, self.findings.append)
-        self.desk = OperatorState(self.console, self.findings.append, DataLossKind.NONE)
+        self.operator_state = OperatorState(self.console, self.findings.append, DataLossKind.NONE)
         self.operator = Operator(self.world, rng, self.findings.append, DataLossKind.NONE)
 
     @property
@@ -117,7 +117,7 @@ def test_a_change_that_nobody_can_satisfy_must_be_refused(monkeypatch: pytest.Mo
 
     async def story(office: Office) -> None:
         for _ in range(40):
-            await set_configuration(office.desk)
+            await set_configuration(office.operator_state)
 
     assert any("not refused although" in text for text in tell(story).findings)
 
@@ -127,7 +127,7 @@ def test_members_are_not_removed() -> None:
 
     async def story(office: Office) -> None:
         with pytest.raises(OperationRefused, match="member of the metadata cluster"):
-            await remove_node(office.desk)
+            await remove_node(office.operator_state)
 
     assert tell(story).findings == []
 
@@ -141,7 +141,9 @@ def test_order_is_restored_after_everything() -> None:
         before = await read_configuration(office.console)
         for command, _ in COMMANDS:
             for _ in range(3):
-                await office.operator.give(command.__name__, partial(command, office.desk))
+                await office.operator.give(
+                    command.__name__, partial(command, office.operator_state)
+                )
         await office.operator.restore()
         assert await read_configuration(office.console) == before
         for node in (await read_nodes(office.console)).all_nodes():

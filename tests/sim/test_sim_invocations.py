@@ -113,15 +113,15 @@ def test_loads_differ() -> None:
 
 def test_all_that_is_wished_is_registered() -> None:
     """Goal: all handlers that clients call are registered. How: many wishes of each kind."""
-    book = CallTracker()
+    tracker = CallTracker()
     registered = schema(Load(ALL))
     for kind in ALL:
-        planned_calls = CallPlanner(Load((kind,)), book, random.Random(7), "n1#1")
+        planned_calls = CallPlanner(Load((kind,)), tracker, random.Random(7), "n1#1")
         made = [planned for _ in range(50) if (planned := planned_calls.next()) is not None]
         assert len(made) == 50
         assert all(registered.handler(planned.service, planned.handler) for planned in made)
-    assert book.workflows and book.counters
-    assert {planned.handler for planned in book.planned_calls} == {"confirm"}
+    assert tracker.workflows and tracker.counters
+    assert {planned.handler for planned in tracker.planned_calls} == {"confirm"}
 
 
 def test_single_results_are_named_by_what_makes_them_single() -> None:

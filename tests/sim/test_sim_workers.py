@@ -38,5 +38,5 @@ def test_a_seed_holds_and_decides_everything() -> None:
 )
 def test_the_planted_bug_is_found(mutant: str, code: str) -> None:
     """Goal: each by its own invariant. How: seeds until one fails."""
-    outcomes = (run_seed(seed, MUTANTS[mutant].substitutions) for seed in range(1, 11))
+    outcomes = (run_seed(seed, MUTANTS[mutant].patches) for seed in range(1, 11))
     assert any(line.startswith(code) for outcome in outcomes for line in outcome.findings)

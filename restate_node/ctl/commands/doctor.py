@@ -92,8 +92,8 @@ async def settled_facts(cluster: ClusterClient, wait_s: float = 0) -> ClusterFac
         facts = await collect_facts(cluster)
         diagnosis, waited_s = judge(facts), loop.time() - began_s
         codes = [one.code for one in diagnosis.findings if one.severity is not Severity.NOTE]
-        patience_s = max(wait_s, SETTLE_S if PASSING.issuperset(codes[:1]) else 0)
-        if diagnosis.verdict is Verdict.HEALTHY or waited_s >= patience_s:
+        timeout_s = max(wait_s, SETTLE_S if PASSING.issuperset(codes[:1]) else 0)
+        if diagnosis.verdict is Verdict.HEALTHY or waited_s >= timeout_s:
             return facts
         if wait_s and codes[0] != shown:
             shown = codes[0]

@@ -69,17 +69,17 @@ class Admission:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._gate = node.live.gates.workers
+        self._authenticator = node.live.authenticators.workers
         self._registry = SchemaRegistry(
             node.cache, node.client, node.workers, node.clock, node.ports.stream(), node.synchronize
         )
 
     def identify(self, credentials: Credentials, grace_ms: int = 0) -> Principal:
         """The owner of the token; see `Keyring.by_token`. Raises NotAdmitted."""
-        if not self._gate.is_enforcing:
+        if not self._authenticator.is_enforcing:
             return _ANYBODY
         token = bearer_token((credentials.authorization or "").encode())
-        caller = NO_TOKEN if token is None else self._gate.identify(token, grace_ms)
+        caller = NO_TOKEN if token is None else self._authenticator.identify(token, grace_ms)
         if isinstance(caller, Unauthenticated):
             raise self.refused(caller.name, credentials, caller.denial(AccessRole.SERVE))
         return caller
@@ -95,7 +95,7 @@ class Admission:
 
     def refused(self, who: str, credentials: Credentials, denial: Denial) -> NotAdmitted:
         """Report a refusal, and return it for the worker."""
-        self._gate.refusals.report(who, credentials.address, "connect", denial)
+        self._authenticator.refusals.report(who, credentials.address, "connect", denial)
         return NotAdmitted(denial.status, denial.reason)
 
     async def admit(self, candidate: Candidate) -> Worker:

@@ -22,10 +22,10 @@ NO_ADMIN: Final = "this node lacks the role admin: connect to nodes that have it
 class LinkApis:
     """The interfaces of a node that is ready. Callers abort the stream afterwards."""
 
-    def __init__(self, node: Node, gate: Authenticator) -> None:
+    def __init__(self, node: Node, authenticator: Authenticator) -> None:
         self.node = node
-        self.gate = gate
-        self._ingress = ingress_api(node, gate)
+        self.authenticator = authenticator
+        self._ingress = ingress_api(node, authenticator)
         self._admin: AsgiApplication | None = None
         self.request_count = 0
 
@@ -46,7 +46,9 @@ class LinkApis:
             respond(stream, 501, NO_ADMIN)
             return
         if self._admin is None:
-            self._admin = LazyApplication(ADMIN_MODULE, partial(_admin_api, self.node, self.gate))
+            self._admin = LazyApplication(
+                ADMIN_MODULE, partial(_admin_api, self.node, self.authenticator)
+            )
         await answer_with(self._admin, scope, stream)
 
     async def metrics(self, scope: Scope, stream: LinkStream) -> None:
@@ -60,14 +62,14 @@ class LinkApis:
     def refuses(self, scope: Scope, stream: LinkStream, role: AccessRole) -> bool:
         """Answer with a refusal unless the caller has the role."""
         try:
-            self.gate.visit(scope).require(role)
+            self.authenticator.authenticate(scope).require(role)
         except AccessDenied as denied:
             respond(stream, denied.status, str(denied))
             return True
         return False
 
 
-def _admin_api(node: Node, gate: Authenticator) -> AsgiApplication:
+def _admin_api(node: Node, authenticator: Authenticator) -> AsgiApplication:
     from restate_node.node.serving.admin_api import admin_api
 
-    return admin_api(node, gate)
+    return admin_api(node, authenticator)

@@ -68,7 +68,7 @@ class WorkersPort:
     def __init__(self, node: Node, guests_max: int = GUESTS_MAX) -> None:
         self.node = node
         self.admission = Admission(node)
-        self.apis = LinkApis(node, node.live.gates.workers)
+        self.apis = LinkApis(node, node.live.authenticators.workers)
         self._first_checks = FirstChecks(node)
         self._guests_max = guests_max
         self._strangers = ConnectionSlots[Guest](STRANGERS_MAX)

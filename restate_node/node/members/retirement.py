@@ -19,7 +19,7 @@ from restate_node.node.base_node import BaseNode
 from restate_node.node.marker import MARKER_FILE
 from restate_node.node.running_node import RunningNode
 from restate_node.protocol.controller.retirement import RetirementStep
-from restate_node.protocol.member_plan import MemberAction, fate_of
+from restate_node.protocol.member_plan import MemberAction, action_for
 from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.runtime.ports import StoreError
 from restate_node.types.cluster.hosts import member_directory, member_name
@@ -53,7 +53,7 @@ class MemberRetirement:
         """The member's entry in the nodes configuration."""
         return self._first.cache.nodes.value.by_name(self._name)
 
-    async def fate(self, *, is_wanted: bool) -> MemberAction:
+    async def action(self, *, is_wanted: bool) -> MemberAction:
         """Decide by the newest nodes configuration, and mark it if it retires. Its process MUST
         have ended. Raises FAILURES.
         """
@@ -61,16 +61,16 @@ class MemberRetirement:
         stored = await first.client.get(KEY_OF[kind])
         assert stored is not None, "the first member has joined"
         first.cache.install_blob(kind, stored.data)
-        fate = fate_of(
+        action = action_for(
             is_wanted=is_wanted,
             is_in_cluster=self.node is not None,
             is_marked=disk.exists(self._mark),
             has_data=disk.exists(f"{self._directory}/{MARKER_FILE}"),
         )
-        if fate is MemberAction.RETIRE and not disk.exists(self._mark):
+        if action is MemberAction.RETIRE and not disk.exists(self._mark):
             disk.write_file(self._mark, b"")
             logger.info("member retires", name=self._name)
-        return fate
+        return action
 
     async def empty(self) -> None:
         """Move everything off the running member. No step is taken while it counts as dead, because

@@ -218,9 +218,9 @@ class MemberSupervisor:
         has_started = partial(self._has_started, number)
         if number in self._members:
             has_started()  # Its last process has ended.
-        fate = await self._await_fate(number, leaving, log)
+        action = await self._await_action(number, leaving, log)
         # A service manager may signal all processes at once, and so end a member during the stop.
-        if fate is MemberAction.DELETE or self._first.tasks.is_stopping:
+        if action is MemberAction.DELETE or self._first.tasks.is_stopping:
             has_started()
             return None
         try:
@@ -228,27 +228,27 @@ class MemberSupervisor:
         except OSError:
             has_started()
             raise
-        retiring = leaving if fate is MemberAction.RETIRE else None
+        retiring = leaving if action is MemberAction.RETIRE else None
         self._members[number] = _Member(self._first, process, retiring, has_started)
         return self._members[number]
 
-    async def _await_fate(
+    async def _await_action(
         self, number: int, leaving: MemberRetirement, log: FilteringBoundLogger
     ) -> MemberAction:
         """Returns when the member can start, or is deleted and not wanted."""
         is_wanted, logged = number <= self._plan.wanted, None
         while True:
             try:
-                fate = await leaving.fate(is_wanted=is_wanted)
-                if fate is MemberAction.DELETE:
+                action = await leaving.action(is_wanted=is_wanted)
+                if action is MemberAction.DELETE:
                     await leaving.delete()
                     if is_wanted:
                         continue
-                    return fate
-                if fate is MemberAction.RETIRE and await leaving.remove_if_empty():
+                    return action
+                if action is MemberAction.RETIRE and await leaving.remove_if_empty():
                     continue
-                if (obstacle := self._obstacle(fate, leaving)) is None:
-                    return fate
+                if (obstacle := self._obstacle(action, leaving)) is None:
+                    return action
             except FAILURES as error:
                 obstacle = str(error)
             if obstacle != logged:
@@ -257,8 +257,8 @@ class MemberSupervisor:
             self._has_started(number)
             await asyncio.sleep(POLL_AGAIN_S)
 
-    def _obstacle(self, fate: MemberAction, leaving: MemberRetirement) -> str | None:
-        if fate is MemberAction.LEAVE_ALONE:
+    def _obstacle(self, action: MemberAction, leaving: MemberRetirement) -> str | None:
+        if action is MemberAction.LEAVE_ALONE:
             return REMOVED
         if leaving.node is None:
             return why_no_members(self._first.cache.nodes.value, self._first.options.node_name)

@@ -47,14 +47,14 @@ class LiveSettings:
         self.settings = Watch(Settings(options))
         self.options = options
         """Those of `settings`."""
-        self.gates = Authenticators(clock, meters)
+        self.authenticators = Authenticators(clock, meters)
         self.lacks_key = False
         """A token has named a key that the key set lacks. The task that fetches keys resets it."""
         self._unknown = UnknownCredentialCache()
         self._followers: list[Callable[[NodeOptions], None]] = []
         self.handler_defaults = self.part(HandlerDefaults.of)
         """One object for all callers: the schema caches resolved handlers for each object."""
-        self._configure_gates()
+        self._configure_authenticators()
 
     def follow(self, apply: Callable[[NodeOptions], None]) -> None:
         """Call `apply` after each reload, until the process ends. It MUST NOT raise."""
@@ -72,11 +72,11 @@ class LiveSettings:
         """
         self.settings.value, self.options = settings, settings.options
         self.settings.touch()
-        self._configure_gates()
+        self._configure_authenticators()
         for follower in self._followers:
             follower(settings.options)
 
-    def _configure_gates(self) -> None:
+    def _configure_authenticators(self) -> None:
         settings = self.settings.value
         auth = settings.options.auth
         known = [token.digest for token in settings.tokens]
@@ -92,7 +92,7 @@ class LiveSettings:
         self._unknown.set_known(known)
         is_current = bool(settings.key_set) and not settings.is_provider_down
         keyring = Keyring(auth, settings.tokens, verify, self._unknown, are_keys_current=is_current)
-        self.gates.configure(settings.options, keyring)
+        self.authenticators.configure(settings.options, keyring)
 
     def _miss_key(self) -> None:
         self.lacks_key = True

@@ -48,7 +48,7 @@ OPERATOR_CHARACTERS_MAX = 128
 """Of the name that `restatectl` claims: each invocation that it changes stores it."""
 
 
-def admin_api(node: Node, gate: Authenticator | None = None) -> AsgiApplication:
+def admin_api(node: Node, authenticator: Authenticator | None = None) -> AsgiApplication:
     """The admin API of a node that is ready, by default behind the gate of the admin port."""
     registry, admin = _registry(node), node.parts.admin
     listed = InvocationList(node.parts.calls, node.cache.partition_table, node.cluster_format)
@@ -61,7 +61,7 @@ def admin_api(node: Node, gate: Authenticator | None = None) -> AsgiApplication:
                 node.ports.signer.public_key,
             ),
             defaults=node.live.handler_defaults,
-            gate=gate or node.live.gates.admin,
+            authenticator=authenticator or node.live.authenticators.admin,
             nodes=node.cache.nodes,
             registry=registry,
             services=node.workers,
@@ -76,7 +76,7 @@ def admin_api(node: Node, gate: Authenticator | None = None) -> AsgiApplication:
             and WorkerRoutes(
                 ClusterRows(admin.sources), node.workers, registry, node.cluster_format
             ),
-            page_rule=_page_rule(node.options),
+            origin_policy=_origin_policy(node.options),
             query=query_endpoint(_query_engine(node)),
             no_room=node.disk_watch.no_room,
         )
@@ -93,7 +93,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
         PageSources(
             node_name=node.options.node_name or "",
             read_only=node.options.admin.web_ui_read_only,
-            rule=_page_rule(node.options),
+            rule=_origin_policy(node.options),
             cluster=admin.sources,
             cluster_format=node.cluster_format,
             facts=node.doctor.recent,
@@ -109,8 +109,8 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
                 lambda: node.ready.value,
             ),
             clock=node.clock,
-            gates=node.live.gates,
-            ingress=ingress_api(node, node.live.gates.page_calls),
+            authenticators=node.live.authenticators,
+            ingress=ingress_api(node, node.live.authenticators.page_calls),
             admin_api=admin_api(node),
         )
     )
@@ -163,7 +163,7 @@ def _controls(node: Node) -> InvocationControl:
     return InvocationControl(node.parts.calls, node.ports.stream(), node.cluster_format)
 
 
-def _page_rule(options: NodeOptions) -> OriginPolicy:
+def _origin_policy(options: NodeOptions) -> OriginPolicy:
     listeners = (options, options.admin, options.ingress)
     addresses = [str(listener.advertised_address or "") for listener in listeners]
     hosts = [urlsplit(address).hostname or "" for address in addresses]

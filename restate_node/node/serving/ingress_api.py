@@ -35,7 +35,7 @@ RECORD_OVERHEAD_BYTES: Final = 256 * 1024
 READERS_SHARE_MAX: Final = 0.75
 
 
-def ingress_api(node: Node, gate: Authenticator | None = None) -> Ingress:
+def ingress_api(node: Node, authenticator: Authenticator | None = None) -> Ingress:
     """The application of a node that is ready, by default behind the gate of the ingress port."""
     live, parts, rng = node.live, node.parts, node.ports.stream()
     cluster_format, tracer = node.cluster_format, node.ports.tracer
@@ -75,7 +75,7 @@ def ingress_api(node: Node, gate: Authenticator | None = None) -> Ingress:
         meters=node.ports.meters,
         ingestion=IngestionService(ingestion),
         spans=None if tracer is None else RequestSpans(tracer, rng, cluster_format),
-        gate=gate or live.gates.ingress,
+        authenticator=authenticator or live.authenticators.ingress,
         streams=_stream_routes(node),
     )
 

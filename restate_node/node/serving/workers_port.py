@@ -36,12 +36,12 @@ async def serve_workers(node: Node, address: ListenAddress, tls: ServerTls | Non
     port = WorkersPort(node, min(GUESTS_MAX, open_files_max() // FILES_PART))
     options = MultiplexerOptions(unidentified_max=STRANGERS_MAX)
     accept_other = partial(_accept_other, Tunnels(port))
-    front = PortMultiplexer(
+    multiplexer = PortMultiplexer(
         address, partial(_accept_link, port), accept_other, options, MAGIC, tls=tls
     )
     node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
-    node.tasks.spawn(TaskKind.INGRESS, "workers port", front.run())
-    await front.started.wait()
+    node.tasks.spawn(TaskKind.INGRESS, "workers port", multiplexer.run())
+    await multiplexer.started.wait()
 
 
 def _accept_link(port: WorkersPort, transport: asyncio.Transport, head: bytes) -> asyncio.Protocol:

@@ -20,7 +20,7 @@ from restate_node.types.messages.backups import PendingWork
 _RUN_HANDLERS: Final = (TimerKind.START, TimerKind.SLEEP, TimerKind.SCHEDULE, TimerKind.RETRY)
 
 
-def add_outlook(outlook: PendingWork, rows: TableReader, now_ms: int) -> Steps[None]:
+def add_pending_work(outlook: PendingWork, rows: TableReader, now_ms: int) -> Steps[None]:
     """Add the work of one partition. Raises CorruptTable."""
     page = running(rows)
     while page:

@@ -26,7 +26,7 @@ class BackupReason(Enum):
     ORDER = "an operator has ordered it"
 
 
-def occasion_for_full(
+def full_backup_reason(
     catalog: Catalog,
     proof: VerificationRecord,
     options: BackupOptions,

@@ -144,7 +144,7 @@ class PeerRecord:
     def judge(self, at: float, rules: DetectorTimeouts, *, may_accuse: bool) -> bool:
         """Decide the state of the peer. Returns whether it changed."""
         before = self.state
-        if at - self.silent_since <= self._patience_s(rules):
+        if at - self.silent_since <= self._timeout_s(rules):
             self.state = self._audible(at, rules)
         elif may_accuse:
             self.state = NodeLiveness.DEAD
@@ -152,7 +152,7 @@ class PeerRecord:
             self._probation_until = None
         return self.state is not before
 
-    def _patience_s(self, rules: DetectorTimeouts) -> float:
+    def _timeout_s(self, rules: DetectorTimeouts) -> float:
         return rules.busy_until_s if self.is_connected else rules.dead_after_s
 
     def _audible(self, at: float, rules: DetectorTimeouts) -> NodeLiveness:

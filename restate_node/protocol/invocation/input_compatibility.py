@@ -44,7 +44,7 @@ _MAY_REJECT: Final = not_proven(
 )
 
 
-def input_misfit(
+def input_mismatch(
     value: bytes, new: InputRules, old: InputRules | None, *, is_replaced: bool = False
 ) -> Mismatch | None:
     """None if the code can read the value. It may take long, so call it in a thread.

@@ -75,16 +75,16 @@ def apply(
     """Apply the record at that LSN, which MUST be the one after the last applied."""
     if not _admit(partition.id, lsn, envelope.dedup, transaction):
         return []
-    machine = ApplyContext(partition, codec, transaction, envelope.at_ms)
-    machine.messages.append((envelope.partition_key, envelope.command))
-    for partition_key, command in machine.messages:  # each may append further ones
-        machine.partition_key = partition_key
-        _COMMANDS[type(command)](machine, command)
-    if machine.large_values:
-        values.release_sent(machine, envelope.dedup)
-    if machine.scheduler is not None:
-        start_admitted(machine)
-    return machine.effects
+    context = ApplyContext(partition, codec, transaction, envelope.at_ms)
+    context.messages.append((envelope.partition_key, envelope.command))
+    for partition_key, command in context.messages:  # each may append further ones
+        context.partition_key = partition_key
+        _COMMANDS[type(command)](context, command)
+    if context.large_values:
+        values.release_sent(context, envelope.dedup)
+    if context.scheduler is not None:
+        start_admitted(context)
+    return context.effects
 
 
 def raise_format(partition: PartitionId, written: int, transaction: Transaction) -> None:

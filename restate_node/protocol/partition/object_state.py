@@ -24,19 +24,19 @@ _INDEX: Final = struct.Struct(">Q")
 
 
 def replace_state(
-    machine: ApplyContext, owner: StateOwner, new_state: dict[str, bytes], expected: str | None
+    context: ApplyContext, owner: StateOwner, new_state: dict[str, bytes], expected: str | None
 ) -> None:
     """Write the new state, or reject it without a change."""
-    present = list(tables.state_of(machine.rows, owner))
-    contents = (replace(entry, value=whole(machine.rows, entry.value)) for entry in present)
+    present = list(tables.state_of(context.rows, owner))
+    contents = (replace(entry, value=whole(context.rows, entry.value)) for entry in present)
     if expected is not None and (found := state_version(contents)) != expected:
-        machine.effects.append(PatchRejected(owner.service, owner.key, expected, found))
+        context.effects.append(PatchRejected(owner.service, owner.key, expected, found))
         return
     gone = [entry.name for entry in present if entry.name not in new_state]
-    machine.put(*(tables.write_state(owner, name, None) for name in gone))
+    context.put(*(tables.write_state(owner, name, None) for name in gone))
     for name, value in new_state.items():
-        machine.put(tables.write_state(owner, name, value))
-    machine.effects.append(StatePatched(owner.service, owner.key))
+        context.put(tables.write_state(owner, name, value))
+    context.effects.append(StatePatched(owner.service, owner.key))
 
 
 def state_version(entries: Iterable[StateEntry]) -> str:

@@ -90,8 +90,8 @@ def update_of(
 def next_runs(new: NewSchedule, zones: Zones, now_ms: int) -> list[datetime]:
     """When the first runs after now would start, with their jitter. Raises InvalidSchedule."""
     _check_texts(new)
-    timetable, moments = Recurrence(new.name, _timing(new), zones), list[FireTime]()
-    while len(moments) < NEXT_RUNS_MAX and (moment := timetable.after(now_ms)):
+    recurrence, moments = Recurrence(new.name, _timing(new), zones), list[FireTime]()
+    while len(moments) < NEXT_RUNS_MAX and (moment := recurrence.after(now_ms)):
         moments.append(moment)
         now_ms = moment.at_ms
     return [utc_of(moment.due_ms) for moment in moments]

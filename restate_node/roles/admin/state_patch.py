@@ -23,14 +23,14 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
 
-PATIENCE: Final = CallTimeouts(unanswered_s=10.0, pause_s=0.05, pause_s_max=0.05)
+TIMEOUTS: Final = CallTimeouts(unanswered_s=10.0, pause_s=0.05, pause_s_max=0.05)
 
 
 class StatePatcher:
     """Sends patches from this node; any number at once."""
 
     def __init__(self, metadata: MetadataCache, leaders: LeaderView, fabric: Fabric) -> None:
-        self._calls = PartitionClient(metadata, leaders, fabric, PATIENCE)
+        self._calls = PartitionClient(metadata, leaders, fabric, TIMEOUTS)
         self._cluster_format = CachedClusterFormat(lambda: metadata.nodes.value)
 
     async def patch(

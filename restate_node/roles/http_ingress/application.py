@@ -129,7 +129,7 @@ class Ingress:
         spans: RequestSpans | None = None,
         cut_off: Callable[[], str | None] = lambda: None,
         *,
-        gate: Authenticator,
+        authenticator: Authenticator,
         streams: StreamRoutes,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
@@ -143,7 +143,7 @@ class Ingress:
         self._body_bytes_max = body_bytes_max
         self._no_room = no_room
         self._cut_off = cut_off
-        self._gate = gate
+        self._authenticator = authenticator
         self._streams = streams
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
         self._ingestion = ingestion
@@ -168,9 +168,11 @@ class Ingress:
         if scope["type"] != "http":
             return None
         if self._ingestion is not None and is_grpc(scope):
-            await self._ingestion.serve(scope, GrpcCall(receive, send), self._gate)
+            await self._ingestion.serve(scope, GrpcCall(receive, send), self._authenticator)
             return None
-        request = IngressRequest(scope, None if self._gate.is_idle else self._gate.visit(scope))
+        request = IngressRequest(
+            scope, None if self._authenticator.is_idle else self._authenticator.authenticate(scope)
+        )
         began_s = self._metrics.admitted()
         with self._memory.share() as memory:
             try:
@@ -217,10 +219,10 @@ class Ingress:
         """`memory` is for the body of the request, and then for that of the answer."""
         if request.method == "OPTIONS":
             return _preflight(request)
-        if request.visit is None:
+        if request.auth is None:
             path = parse_path(request.raw_path, self._type_of)
         else:
-            path = self._permitted_path(request, request.visit)
+            path = self._permitted_path(request, request.auth)
         match path:
             case CallPath():
                 return await self._call(path, request, receive, memory)
@@ -244,23 +246,23 @@ class Ingress:
                 if (cut_off := self._cut_off()) is not None:
                     raise IngressError(503, cut_off)
                 _check_room(self._no_room())
-                return json_answer(200, {"services": self._services_for(request.visit)})
+                return json_answer(200, {"services": self._services_for(request.auth)})
             case _:
                 assert_never(path)
 
     # ------------------------------------------------------------ roles
 
-    def _permitted_path(self, request: IngressRequest, visit: AuthContext) -> RequestPath:
+    def _permitted_path(self, request: IngressRequest, auth: AuthContext) -> RequestPath:
         """Parse the path. Only a caller that may invoke learns its faults; others get
         AccessDenied.
         """
         try:
             path = parse_path(request.raw_path, self._type_of)
         except Exception:
-            visit.require(AccessRole.INVOKE)
+            auth.require(AccessRole.INVOKE)
             raise
         if path.role is not None:
-            visit.require(path.role, path.service if isinstance(path, CallPath) else None)
+            auth.require(path.role, path.service if isinstance(path, CallPath) else None)
         return path
 
     async def _is_in_reach(self, request: IngressRequest, invocation: RawInvocationId) -> bool:
@@ -269,19 +271,19 @@ class Ingress:
         False if it cannot be checked because there is no such invocation: one may begin at any
         moment.
         """
-        visit = request.visit
-        if visit is None or not visit.is_limited:
+        auth = request.auth
+        if auth is None or not auth.is_limited:
             return True
         service = await answered(self._client.service_of(invocation))
-        visit.require(AccessRole.INVOKE, service)
-        return service is not None or not self._gate.is_enforcing
+        auth.require(AccessRole.INVOKE, service)
+        return service is not None or not self._authenticator.is_enforcing
 
-    def _services_for(self, visit: AuthContext | None) -> Sequence[str]:
+    def _services_for(self, auth: AuthContext | None) -> Sequence[str]:
         """The health page is open, but the names of the services are not."""
         names = self._schema.value.service_names()
-        if visit is None or visit.may(AccessRole.READ):
+        if auth is None or auth.may(AccessRole.READ):
             return names
-        return [name for name in names if visit.may(AccessRole.INVOKE, name)]
+        return [name for name in names if auth.may(AccessRole.INVOKE, name)]
 
     # ------------------------------------------------------------ calls
 
@@ -372,8 +374,8 @@ class Ingress:
         invocation = self._invocation_of(path.invocation)
         id_field = id_header(invocation)
         wait = path.wanted is RequestedInfo.OUTCOME
-        if request.visit is not None and not isinstance(path.invocation, bytes):
-            request.visit.require(AccessRole.INVOKE, path.invocation.service)
+        if request.auth is not None and not isinstance(path.invocation, bytes):
+            request.auth.require(AccessRole.INVOKE, path.invocation.service)
         if not await self._is_in_reach(request, invocation):
             return _unknown(id_field, wait)
         attaching = self._client.fetch(invocation, memory, wait=wait)
@@ -397,8 +399,8 @@ class Ingress:
 
     async def _stream(self, path: InvocationPath, request: IngressRequest) -> IngressResponse:
         name, invocation = path.invocation, self._invocation_of(path.invocation)
-        if request.visit is not None and not isinstance(name, bytes):
-            request.visit.require(AccessRole.INVOKE, name.service)
+        if request.auth is not None and not isinstance(name, bytes):
+            request.auth.require(AccessRole.INVOKE, name.service)
         if path.wanted is RequestedInfo.STREAM:
             return await self._streams.read(invocation, name, request)
         if isinstance(name, bytes) and not await self._is_in_reach(request, invocation):

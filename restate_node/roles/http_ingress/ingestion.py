@@ -97,18 +97,20 @@ class IngestionService:
         """End all streams, because the node stops."""
         self._stopping.set()
 
-    async def serve(self, scope: Scope, call: GrpcCall, gate: Authenticator) -> None:
+    async def serve(self, scope: Scope, call: GrpcCall, authenticator: Authenticator) -> None:
         """Serve one call until it ends. All methods need the role invoke."""
         context, path = self._context, scope["path"]
         with suppress(ClientDisconnected), context.memory.share() as memory:
             await call.begin()
-            if (refusal := _denial(gate, scope) or self._refusal(path)) is not None:
+            if (refusal := _denial(authenticator, scope) or self._refusal(path)) is not None:
                 await call.end(*refusal)
                 return
             self._streams += 1
             try:
                 if path == PATH:
-                    await _IngestionStream(context, call, memory, gate, scope).run(self._stopping)
+                    await _IngestionStream(context, call, memory, authenticator, scope).run(
+                        self._stopping
+                    )
                 else:
                     await serve_last_records(call, memory, context.metadata, context.calls)
             finally:
@@ -140,11 +142,11 @@ class _IngestionStream:
         context: IngestionContext,
         call: GrpcCall,
         memory: Reservation,
-        gate: Authenticator,
+        authenticator: Authenticator,
         scope: Scope,
     ) -> None:
         self._context = context
-        self._gate = gate
+        self._authenticator = authenticator
         self._scope = scope
         self._call = call
         self._memory = memory
@@ -264,9 +266,9 @@ class _IngestionStream:
         """Check the token again, or raise AccessDenied: a stream may outlive the token and the
         mode.
         """
-        visit = self._gate.visit(self._scope)
-        visit.require(AccessRole.INVOKE)
-        self._factory.set_caller(visit.name, partial(visit.require, AccessRole.INVOKE))
+        auth = self._authenticator.authenticate(self._scope)
+        auth.require(AccessRole.INVOKE)
+        self._factory.set_caller(auth.name, partial(auth.require, AccessRole.INVOKE))
 
     @property
     def _held_bytes(self) -> int:
@@ -313,9 +315,9 @@ class _IngestionStream:
         raise StreamError(ErrorKind.UNAVAILABLE, text)
 
 
-def _denial(gate: Authenticator, scope: Scope) -> tuple[StatusCode, str] | None:
+def _denial(authenticator: Authenticator, scope: Scope) -> tuple[StatusCode, str] | None:
     try:
-        gate.visit(scope).require(AccessRole.INVOKE)
+        authenticator.authenticate(scope).require(AccessRole.INVOKE)
     except AccessDenied as denied:
         return _status(denied)
     return None

@@ -60,16 +60,16 @@ class IngressRequest:
         "_parameters",
         "_query",
         "_scope",
+        "auth",
         "call",
         "headers",
         "method",
         "raw_path",
-        "visit",
     )
 
-    def __init__(self, scope: Scope, visit: AuthContext | None = None) -> None:
+    def __init__(self, scope: Scope, auth: AuthContext | None = None) -> None:
         self._scope = scope
-        self.visit = visit
+        self.auth = auth
         """None while no port checks tokens."""
         self.method: str = scope["method"]
         self.raw_path: bytes = scope.get("raw_path") or scope["path"].encode()
@@ -142,10 +142,10 @@ class IngressRequest:
         if self._query:
             path += b"?" + self._query
         passed = [Header(_INGRESS_PATH, path.decode("latin-1"))]
-        visit = self.visit
-        if visit is not None and (caller := visit.name) is not None:
+        auth = self.auth
+        if auth is not None and (caller := auth.name) is not None:
             passed.append(Header(CALLER_HEADER, caller))
-        for name, value in self._scope["headers"] if visit is None else visit.headers:
+        for name, value in self._scope["headers"] if auth is None else auth.headers:
             if name not in _NOT_PASSED_ON and not name.startswith((_RESERVED, b":")):
                 passed.append(Header(name.decode("latin-1"), _text(value)))
         return tuple(passed)

@@ -82,8 +82,8 @@ class StreamRoutes:
         allow(request, "GET")
         self._check_format()
         reading, events = await self._begin(invocation, request, not isinstance(name, bytes))
-        if request.visit is not None:
-            request.visit.require(AccessRole.INVOKE, reading.service)
+        if request.auth is not None:
+            request.auth.require(AccessRole.INVOKE, reading.service)
         return self._response(request, reading, events)
 
     async def sign(self, invocation: RawInvocationId, request: IngressRequest) -> IngressResponse:

@@ -66,11 +66,11 @@ class MetadataServer(Participant):
         await self.open()
         self._serve()
         self._tasks.spawn(
-            TaskKind.METADATA_SERVER, "metadata membership keeper", self._keeper.run()
+            TaskKind.METADATA_SERVER, "metadata membership keeper", self._reconciler.run()
         )
 
     @cached_property
-    def _keeper(self) -> VoterReconciler:
+    def _reconciler(self) -> VoterReconciler:
         return VoterReconciler(self)
 
     def _serve(self) -> None:
@@ -141,7 +141,7 @@ class MetadataServer(Participant):
 
     async def join_now(self) -> ChangeReply:
         """Make this node a voter, for an operator."""
-        return await self._keeper.rejoin()
+        return await self._reconciler.rejoin()
 
     @property
     def has_lost_vote(self) -> bool:

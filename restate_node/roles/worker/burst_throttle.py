@@ -58,8 +58,8 @@ class _State(Enum):
 class BurstBudget:
     """What the paces of a node share. One per worker."""
 
-    def __init__(self, loop_processor_s: Callable[[], float] = lambda: 0.0) -> None:
-        self.loop_processor_s = loop_processor_s
+    def __init__(self, loop_cpu_s: Callable[[], float] = lambda: 0.0) -> None:
+        self.loop_cpu_s = loop_cpu_s
         self.waiting_surges = 0
         self.small_until_s = -inf
         self.of_timers = BurstThrottle(self)
@@ -127,9 +127,9 @@ class BurstThrottle:
         return _State.HAS_ROOM if self._units >= SMALL_UNITS else _State.WAITING
 
     async def _is_loop_idle(self) -> bool:
-        used_s = self._portions.loop_processor_s()
+        used_s = self._portions.loop_cpu_s()
         await asyncio.sleep(POLL_S)
-        return self._portions.loop_processor_s() - used_s < BUSY_S_MIN
+        return self._portions.loop_cpu_s() - used_s < BUSY_S_MIN
 
     def _begin_portion(self, partition: PartitionId) -> None:
         self._owner, self._began_s = partition, asyncio.get_running_loop().time()

@@ -121,7 +121,7 @@ class WorkerContext:
     """Held while a processor reads its whole store."""
     comparing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a leader compares its replicas."""
-    drain_pace: DrainThrottle = field(default_factory=DrainThrottle)
+    drain_throttle: DrainThrottle = field(default_factory=DrainThrottle)
     turn_budget: LoopBudget = field(default_factory=LoopBudget)
     exporting: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(EXPORTS_MAX))
     """Held while a processor exports and uploads a snapshot."""

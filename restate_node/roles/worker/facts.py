@@ -61,7 +61,7 @@ class WorkerFacts:
 
     def _replica(self, number: PartitionId, processor: PartitionProcessor) -> ReplicaFacts:
         facts, life = replica_of(processor.status()), processor.life
-        progress = replace(facts.progress, is_writing=life is not None and life.duty.is_writing)
+        progress = replace(facts.progress, is_writing=life is not None and life.elector.is_writing)
         trend, now_s = self._progress[number], self._context.clock.monotonic()
         trend.note(progress, now_s)
         return replace(
@@ -81,9 +81,9 @@ class WorkerFacts:
         for processor in self._processors().values():
             await budget.room_for(PARTITION_S_MAX)
             began_s, life = clock.monotonic(), processor.life
-            if life is not None and life.duty.leadership.is_leader:
+            if life is not None and life.elector.leadership.is_leader:
                 with suppress(StoreError, CorruptTable):  # the processor reports it
-                    work.read(life.store, life.duty.work)
+                    work.read(life.store, life.elector.work)
             budget.spend(clock.monotonic() - began_s)
         self._last_work, facts = work, work.facts()
         if not facts.backlog:

@@ -181,7 +181,7 @@ class PartitionManager:
         for leader in leaders:
             running = self._running.get(leader.partition)
             if running is not None and running.processor.life is not None:
-                running.processor.life.duty.yield_to(leader.epoch)
+                running.processor.life.elector.yield_to(leader.epoch)
 
     def follow_hold(self) -> None:
         """Stop the attempts when a hold begins, and start the waiting runs when it ends."""

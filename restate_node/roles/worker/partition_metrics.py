@@ -53,7 +53,7 @@ class PartitionMetrics:
         """Read all within one turn of the loop."""
         processors = self._processors()
         lives = {n: life for n, one in processors.items() if (life := one.life) is not None}
-        leaders = [life for life in lives.values() if life.duty.leadership.is_leader]
+        leaders = [life for life in lives.values() if life.elector.leadership.is_leader]
         statuses = [life.replay.status for life in lives.values()]
         yield metrics.OPEN_STORES, len(lives)
         yield metrics.ACTIVE_PARTITIONS, statuses.count(ReplayStatus.ACTIVE)
@@ -95,7 +95,7 @@ class PartitionMetrics:
         for line in () if pool is None else pool.waiting():
             by_uri[line.uri] += line.attempts
         for life in leaders:
-            for service, length, _ in life.duty.work.invoker.queued():
+            for service, length, _ in life.elector.work.invoker.queued():
                 if (latest := schema.latest_deployment(service)) is not None:
                     by_uri[latest.uri] += length
         for application in applications(schema):
@@ -109,7 +109,10 @@ class PartitionMetrics:
         oldest_ms = dict.fromkeys(map(label, registered), now_ms)
         lengths, paused = Counter[str](), Counter[str]()
         for life in leaders:
-            for name, length, since_ms in (*_inboxed(life.store), *life.duty.work.invoker.queued()):
+            for name, length, since_ms in (
+                *_inboxed(life.store),
+                *life.elector.work.invoker.queued(),
+            ):
                 service = label(name)
                 lengths[service] += length
                 oldest_ms[service] = min(since_ms, oldest_ms.get(service, now_ms))

@@ -60,17 +60,17 @@ class RealDisk:
         self,
         base: Path,
         memory: StoreMemory | None = None,
-        courtesy: IoThrottle | None = None,
+        throttle: IoThrottle | None = None,
         *,
         direct_io: bool = True,
     ) -> None:
-        """`memory` is shared by the stores opened here, `courtesy` by the transfers; give one of
+        """`memory` is shared by the stores opened here, `throttle` by the transfers; give one of
         each to several disks of a process. Without `direct_io`, all stores use the page cache.
         """
         self._base = base.absolute()
         self._direct_io = direct_io
         self.memory = memory or StoreMemory()
-        self.courtesy = courtesy or IoThrottle()
+        self.throttle = throttle or IoThrottle()
         self._lock_descriptor: int | None = None
         self._stores: WeakValueDictionary[str, RocksStore] = WeakValueDictionary()
         with _mapped_errors(f"create data directory {base}"):
@@ -138,7 +138,7 @@ class RealDisk:
         if options.direct_io:
             options = replace(options, direct_io=self._direct_io and supports_direct_io(local))
         store = self._stores[path] = RocksStore(
-            local, options, self.memory, self._local_path, self.courtesy.synced
+            local, options, self.memory, self._local_path, self.throttle.synced
         )
         return store
 
@@ -211,7 +211,7 @@ class RealDisk:
 
     def read_pieces(self, path: str) -> Pieces:
         """The content of a file in pieces. Blocks. Raises StoreError."""
-        self.courtesy.observe()
+        self.throttle.observe()
         return self._pieces(path)
 
     def _pieces(self, path: str) -> Pieces:
@@ -220,7 +220,7 @@ class RealDisk:
             buffer = memoryview(bytearray(FILE_PIECE_BYTES_MAX))
             while size_bytes := file.readinto(buffer):
                 yield buffer[:size_bytes]
-                self.courtesy.wait(size_bytes)
+                self.throttle.wait(size_bytes)
 
     async def in_thread(self, work: Callable[[], Result]) -> Result:
         """Run work that blocks. If cancelled, it first completes."""
@@ -231,14 +231,14 @@ class RealDisk:
         local = self._local_path(path)
         beside = local.with_name(f".{local.name}.new")
         doing = f"write {path}"
-        self.courtesy.observe()
+        self.throttle.observe()
         with _mapped_errors(doing):
             file = await finish_in_thread(lambda: self._open_beside(beside))
 
         def write(piece: Piece) -> None:
             with _mapped_errors(doing):
                 write_piece(file.fileno(), piece)
-            self.courtesy.wait(len(piece))
+            self.throttle.wait(len(piece))
 
         try:
             with file:

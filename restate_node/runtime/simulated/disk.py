@@ -1,4 +1,4 @@
-"""The Disk port of a simulated process, on the medium of its host (`medium`)."""
+"""The Disk port of a simulated process, on the medium of its host (`volume`)."""
 
 from __future__ import annotations
 
@@ -25,72 +25,72 @@ from restate_node.runtime.simulated.volume import SimVolume, is_below, normal
 class SimDisk:
     """The Disk port of one incarnation."""
 
-    def __init__(self, medium: SimVolume, incarnation: Incarnation) -> None:
-        medium.attach(incarnation)
-        self._medium = medium
+    def __init__(self, volume: SimVolume, incarnation: Incarnation) -> None:
+        volume.attach(incarnation)
+        self._volume = volume
         self._incarnation = incarnation
 
     def lock(self) -> None:
         self._check_alive()
-        owner = self._medium.owner
+        owner = self._volume.owner
         if owner is not None and owner is not self._incarnation:
             raise StoreLocked(f"{owner} uses this data directory; stop it first")
-        self._medium.owner = self._incarnation
+        self._volume.owner = self._incarnation
 
     def space(self) -> DiskSpace:
         self._check_alive()
-        return self._medium.space
+        return self._volume.space
 
     async def probe(self) -> None:
         self._check_alive()
-        await self._medium.probe()
+        await self._volume.probe()
 
     async def reserve(self, path: str, size_bytes: int) -> None:
-        await asyncio.sleep(self._medium.sync_seconds())
+        await asyncio.sleep(self._volume.sync_seconds())
         self._check_alive()
         path = normal(path)
-        self._medium.check_space(path, size_bytes)
-        self._medium.files[path] = bytes(size_bytes)
+        self._volume.check_space(path, size_bytes)
+        self._volume.files[path] = bytes(size_bytes)
 
     def open_store(self, path: str, options: StoreOptions) -> SimStore:
         self._check_alive()
         path = normal(path)
-        image = self._medium.image_at(path, options)
+        image = self._volume.image_at(path, options)
         if image.owner is not None:
             raise StoreLocked(f"{path}: open in {image.owner}; close it first")
-        self._medium.check_space(path, 1)
+        self._volume.check_space(path, 1)
         image.owner = self._incarnation
         image.write_ahead_log = options.write_ahead_log
         for family in options.families:
             image.families.setdefault(family, SortedMap())
-        return SimStore(self._medium, self._incarnation, path, image)
+        return SimStore(self._volume, self._incarnation, path, image)
 
     def exists(self, path: str) -> bool:
         self._check_alive()
         path = normal(path)
-        names = [*self._medium.files, *self._medium.stores]
+        names = [*self._volume.files, *self._volume.stores]
         return any(is_below(name, path) for name in names)
 
     def read_file(self, path: str) -> bytes | None:
         self._check_alive()
-        return self._medium.files.get(normal(path))
+        return self._volume.files.get(normal(path))
 
     def write_file(self, path: str, content: bytes) -> None:
         self._check_alive()
         path = normal(path)
-        former = len(self._medium.files.get(path, b""))
-        self._medium.check_space(path, len(content) - former)
-        broken = self._medium.file_breaks()
-        if not broken or self._medium.coin():
-            self._medium.files[path] = bytes(content)
-        self._medium.trace(f"file {path} {len(content)} bytes")
+        former = len(self._volume.files.get(path, b""))
+        self._volume.check_space(path, len(content) - former)
+        broken = self._volume.file_breaks()
+        if not broken or self._volume.coin():
+            self._volume.files[path] = bytes(content)
+        self._volume.trace(f"file {path} {len(content)} bytes")
         if broken:
             raise StoreError(f"{path}: write failed; the old or the new content is there")
 
     def remove_tree(self, path: str) -> None:
         self._check_alive()
         path = normal(path)
-        stores, files = self._medium.stores, self._medium.files
+        stores, files = self._volume.stores, self._volume.files
         for name in [name for name in stores if is_below(name, path)]:
             if stores[name].owner is not None:
                 raise StoreError(f"{name}: still open; close it before removing {path}")
@@ -102,7 +102,7 @@ class SimDisk:
     def list_files(self, path: str) -> list[FileEntry]:
         self._check_alive()
         path = normal(path)
-        files = self._medium.files
+        files = self._volume.files
         names = sorted(name for name in files if name.rpartition("/")[0] == path)
         return [FileEntry(name.rpartition("/")[2], len(files[name])) for name in names]
 
@@ -113,17 +113,17 @@ class SimDisk:
             raise StoreError(f"rename {source}: something is at {target}; remove it first")
         if not self.exists(source):
             raise StoreError(f"rename {source}: it is not there")
-        stores, files = self._medium.stores, self._medium.files
+        stores, files = self._volume.stores, self._volume.files
         for name in [name for name in stores if is_below(name, source)]:
             assert stores[name].owner is None, f"{name} is open: close it before it is moved"
             stores[target + name[len(source) :]] = stores.pop(name)
         for name in [name for name in files if is_below(name, source)]:
             files[target + name[len(source) :]] = files.pop(name)
-        self._medium.trace(f"rename {source} to {target}")
+        self._volume.trace(f"rename {source} to {target}")
 
     async def discard(self, path: str) -> None:
         try:
-            await asyncio.sleep(self._medium.sync_seconds())
+            await asyncio.sleep(self._volume.sync_seconds())
         except asyncio.CancelledError:
             if self._incarnation.alive:
                 self.remove_tree(path)
@@ -139,14 +139,14 @@ class SimDisk:
             yield content[start : start + FILE_PIECE_BYTES_MAX]
 
     async def in_thread(self, work: Callable[[], Result]) -> Result:
-        await asyncio.sleep(self._medium.sync_seconds())
+        await asyncio.sleep(self._volume.sync_seconds())
         return work()
 
     async def write_pieces(self, path: str, fill: Callable[[Write], Awaitable[None]]) -> None:
         normal(path)
         content = bytearray()
         await fill(content.extend)
-        await asyncio.sleep(self._medium.sync_seconds())
+        await asyncio.sleep(self._volume.sync_seconds())
         self.write_file(path, bytes(content))
 
     def _check_alive(self) -> None:

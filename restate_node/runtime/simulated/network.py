@@ -189,7 +189,7 @@ class SimNetwork:
 
     # ------------------------------------------------------------ connecting
 
-    def knock(self, source: str, address: str, lane: Swimlane) -> ConnectResult:
+    def try_connect(self, source: str, address: str, lane: Swimlane) -> ConnectResult:
         """The result that a connection attempt from `source` would have now."""
         listener = self._transports.get(authority(address))
         if listener is None or not listener.me.machine.powered:
@@ -303,7 +303,7 @@ class SimTransport:
         deadline = context.now() + context.options.connect_seconds_max
         while True:
             await self._travel(address)
-            match network.knock(self.me.host, address, lane):
+            match network.try_connect(self.me.host, address, lane):
                 case ConnectResult.LISTENING:
                     return
                 case ConnectResult.REFUSED:

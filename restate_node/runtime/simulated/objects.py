@@ -13,7 +13,7 @@ Legal faults, and why:
     slow        other tenants
 
 Those strike single requests. `ObjectStoreQuirks` are traits of real services, and last until a
-nemesis changes `habits`.
+nemesis changes `quirks`.
 
 Not legal, hence impossible here: half a put, an upload that is visible before it is complete, a
 stale read, two winners of one conditional put. All supported services exclude these.
@@ -101,7 +101,7 @@ class SimBucket:
     ) -> None:
         self.objects: dict[str, bytes] = {}
         self.faults = ObjectFaults()
-        self.habits = ObjectStoreQuirks()
+        self.quirks = ObjectStoreQuirks()
         self.archived: set[str] = set()
         """The keys of objects that are listed, but cannot be read."""
         self.outage = False
@@ -147,13 +147,13 @@ class SimBucket:
 
     def listing(self, prefix: str) -> list[ListedObject]:
         keys = sorted(key for key in self.objects if key.startswith(prefix))
-        if self.habits.lists_unordered:
+        if self.quirks.lists_unordered:
             self._randomness.shuffle(keys)
         return [ListedObject(key, len(self.objects[key])) for key in keys]
 
     async def carry(self, size_bytes: int) -> None:
         """Wait until the link has carried these bytes. Transfers take turns, a chunk at a time."""
-        while size_bytes > 0 and (speed := self.habits.link_bytes_per_second):
+        while size_bytes > 0 and (speed := self.quirks.link_bytes_per_second):
             now, chunk_bytes = asyncio.get_running_loop().time(), min(size_bytes, CHUNK_BYTES)
             self._link_free_at = max(self._link_free_at, now) + chunk_bytes / speed
             await asyncio.sleep(self._link_free_at - now)
@@ -242,7 +242,7 @@ class SimObjectStore:
         checked(key)
         await self._bucket.carry(len(content))
         await self._arrive(f"put {key}")
-        if isinstance(condition, IfMatches) and self._bucket.habits.wants_bare_etags:
+        if isinstance(condition, IfMatches) and self._bucket.quirks.wants_bare_etags:
             await self._arrive(f"put {key} with the bare etag")
         self._check_policy(key, condition)
         self._check_condition(key, condition)
@@ -281,7 +281,7 @@ class SimObjectStore:
         """Nothing is held."""
 
     def _check_policy(self, key: str, condition: PutCondition) -> None:
-        if status := self._bucket.habits.refuses_writes_with:
+        if status := self._bucket.quirks.refuses_writes_with:
             kind = ObjectStoreDenied if isinstance(condition, Unconditional) else PreconditionFailed
             raise kind(f"cannot put {key}: {status} a policy forbids the request")
 
@@ -306,7 +306,7 @@ class SimObjectStore:
         if self._bucket.refuses():
             self._bucket.trace(f"refused {request}")
             raise ObjectStoreUnavailable(f"{request}: 503 slow down; retry later")
-        if self._bucket.habits.has_expired_credentials:
+        if self._bucket.quirks.has_expired_credentials:
             raise ObjectStoreDenied(f"cannot {request}: ExpiredToken; renew the credentials")
 
     async def _answer(self, request: str) -> None:

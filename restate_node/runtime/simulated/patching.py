@@ -43,14 +43,14 @@ def around(owner: Any, name: str, substitute: Callable[..., Any]) -> Patch:
 
 
 @contextmanager
-def substituted(substitutions: Iterable[Patch]) -> Generator[None]:
+def patched(patches: Iterable[Patch]) -> Generator[None]:
     """Within the block the substitutes are in place, the later ones around the earlier ones."""
     former: list[tuple[Any, str, Any]] = []
     try:
-        for substitution in substitutions:
-            present = getattr(substitution.owner, substitution.name)
-            former.append((substitution.owner, substitution.name, present))
-            setattr(substitution.owner, substitution.name, substitution.make(present))
+        for patch in patches:
+            present = getattr(patch.owner, patch.name)
+            former.append((patch.owner, patch.name, present))
+            setattr(patch.owner, patch.name, patch.make(present))
         yield
     finally:
         for owner, name, present in reversed(former):

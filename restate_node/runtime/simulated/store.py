@@ -36,10 +36,10 @@ class GroupCommit:
     """One fsync at a time. Callers that come while it runs share the next one."""
 
     def __init__(
-        self, medium: SimVolume, syncs: int, begin: Callable[[], int], end: Finish
+        self, volume: SimVolume, syncs: int, begin: Callable[[], int], end: Finish
     ) -> None:
         """A round takes as long as `syncs` syncs of the medium."""
-        self._medium = medium
+        self._volume = volume
         self._syncs = syncs
         self._begin = begin
         self._end = end
@@ -62,13 +62,13 @@ class GroupCommit:
         self._running = True
         served, self._waiting = self._waiting, []
         covered = self._begin()
-        seconds = self._medium.sync_seconds() * self._syncs
+        seconds = self._volume.sync_seconds() * self._syncs
         loop.call_later(seconds, self._done, loop, covered, served, context=self._world)
 
     def _done(
         self, loop: asyncio.AbstractEventLoop, covered: int, served: list[asyncio.Future[None]]
     ) -> None:
-        late = self._medium.stalled_until - loop.time()
+        late = self._volume.stalled_until - loop.time()
         if late > 0:  # A stall began while the fsync was under way.
             loop.call_later(late, self._done, loop, covered, served, context=self._world)
             return
@@ -95,8 +95,8 @@ Finish = Callable[[int], StoreError | None]
 class SimStore:
     """The KeyValueStore port: one process's handle on an image."""
 
-    def __init__(self, medium: SimVolume, owner: Incarnation, path: str, image: StoreImage) -> None:
-        self._medium = medium
+    def __init__(self, volume: SimVolume, owner: Incarnation, path: str, image: StoreImage) -> None:
+        self._volume = volume
         self._owner = owner
         self._path = path
         self._image = image
@@ -108,9 +108,9 @@ class SimStore:
         self._closed = False
         self._failure: StoreError | None = None
         self.lost_writes = self._image.lost_writes
-        medium, opening = self._medium, self._openings
-        self._sync = GroupCommit(medium, 1, self._written, partial(self._synced, opening))
-        self._flush = GroupCommit(medium, 10, self._written, partial(self._flushed, opening))
+        volume, opening = self._volume, self._openings
+        self._sync = GroupCommit(volume, 1, self._written, partial(self._synced, opening))
+        self._flush = GroupCommit(volume, 10, self._written, partial(self._flushed, opening))
 
     # ------------------------------------------------------------ reading
 
@@ -170,15 +170,15 @@ class SimStore:
         self._check_writable()
         for change in batch.changes:
             self._rows(change.family)
-        self._medium.check_busy(self._path, is_logged=self._image.write_ahead_log)
+        self._volume.check_busy(self._path, is_logged=self._image.write_ahead_log)
         try:
-            self._medium.check_space(self._path, batch.size_bytes)
+            self._volume.check_space(self._path, batch.size_bytes)
         except StoreFull as full:
             self._failure = full
             raise
         batch.written = True
-        broken = self._medium.write_breaks()
-        if not broken or self._medium.coin():
+        broken = self._volume.write_breaks()
+        if not broken or self._volume.coin():
             self._image.apply(batch.changes)
         if broken:
             raise self._fail("write")
@@ -193,7 +193,7 @@ class SimStore:
 
     async def compact(self) -> None:
         self._check_writable()
-        await asyncio.sleep(self._medium.sync_seconds() * 10)
+        await asyncio.sleep(self._volume.sync_seconds() * 10)
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         assert start < end, (family, start, end)
@@ -202,7 +202,7 @@ class SimStore:
     async def checkpoint(self, path: str) -> None:
         await self.flush()
         self._check_writable()
-        self._medium.add_checkpoint(path, self._image)
+        self._volume.add_checkpoint(path, self._image)
 
     async def close(self) -> None:
         if self._closed:
@@ -217,8 +217,8 @@ class SimStore:
     async def reopen(self) -> None:
         await self.close()
         self._check_alive()
-        self._medium.check_space(self._path, 1)
-        self._image = self._medium.stores[self._path]  # the directory may have been replaced
+        self._volume.check_space(self._path, 1)
+        self._image = self._volume.stores[self._path]  # the directory may have been replaced
         self._image.owner = self._owner
         self._open()
 
@@ -226,7 +226,7 @@ class SimStore:
         """Release the image. As after a crash, pending batches may be lost."""
         if not self._closed and self._owner.alive:
             self._closed = True
-            self._medium.released(self._path, self._image)
+            self._volume.released(self._path, self._image)
 
     # ------------------------------------------------------------ durability
 
@@ -248,21 +248,21 @@ class SimStore:
 
     def _harden(self, what: str, written: int) -> None:
         count = self._image.harden(written)
-        self._medium.trace(f"{what} {self._path}: {count} batches")
+        self._volume.trace(f"{what} {self._path}: {count} batches")
 
     def _barrier_error(self, what: str, opening: int) -> StoreError | None:
         if self._closed or opening != self._openings or not self._owner.alive:
             return StoreError(f"{self._path}: closed during {what}")
         if isinstance(self._failure, StoreFull):
             return self._failure
-        if self._failure is not None or self._medium.sync_breaks():
+        if self._failure is not None or self._volume.sync_breaks():
             return self._fail(what)
         return None
 
     def _fail(self, what: str) -> StoreError:
         text = f"{self._path}: {what} failed; stop acknowledging and restart"
         self._failure = StoreError(text)
-        self._medium.trace(f"{what} {self._path} failed")
+        self._volume.trace(f"{what} {self._path} failed")
         return self._failure
 
     # ------------------------------------------------------------ checks

@@ -77,7 +77,7 @@ def _repository(scene: FaultContext) -> list[Fault]:
 async def _lose_vote(scene: FaultContext) -> None:
     world, host = scene.console.world, scene.hosts[0]
     world.crash(host, CrashKind.KILLED)
-    world.medium(host).lose(METADATA_STORE)
+    world.volume(host).lose(METADATA_STORE)
     world.start(host)
 
 
@@ -93,7 +93,7 @@ async def _raise_replication(scene: FaultContext) -> None:
 async def _damage_all_replicas(scene: FaultContext) -> None:
     world = scene.console.world
     for host in world.hosts:
-        if store := world.medium(host).stores.get(store_path(PartitionId(0))):
+        if store := world.volume(host).stores.get(store_path(PartitionId(0))):
             store.is_damaged = True
 
 

@@ -90,7 +90,7 @@ class _Trial:
         self._world = World(loop, options, recorder, lambda _: None, self._serve)
         self._console = Console(self._world, rng, self.outcome.false_alarms.append)
         now_ms = SimClock(loop).unix_ms
-        handlers = Handlers(recorder, self._stage.book, rng, now_ms, 1.0, may_pause=False)
+        handlers = Handlers(recorder, self._stage.tracker, rng, now_ms, 1.0, may_pause=False)
         ServiceFleet(self._world.services, handlers.service(), registration.ADDRESSES)
 
     def _serve(self, life: NodeIncarnation) -> None:
@@ -103,8 +103,8 @@ class _Trial:
         self._tasks.append(self._loop.spawn(life.incarnation, work, "trial"))
         return self._tasks[-1]
 
-    def substitutions(self) -> Sequence[Patch]:
-        return self.scenario.pace.substitutions()
+    def patches(self) -> Sequence[Patch]:
+        return self.scenario.pace.patches()
 
     def logged(self, who: str, level: str, text: str) -> None:
         self._timeline.add(self._recorder.now(), who, level, text)

@@ -53,14 +53,14 @@ def draw_failing_disk(rng: Random, hosts: Sequence[str], at: float, seconds: flo
     return SlowDisk(at, host, rng.choice(SLOW_SECONDS), seconds)
 
 
-async def hang(fault: HungDisk, medium: SimVolume) -> None:
-    medium.stall(fault.seconds)
-    medium.are_buffers_full = True
+async def hang(fault: HungDisk, volume: SimVolume) -> None:
+    volume.stall(fault.seconds)
+    volume.are_buffers_full = True
     await asyncio.sleep(fault.seconds)
-    medium.are_buffers_full = False
+    volume.are_buffers_full = False
 
 
-async def slow_down(fault: SlowDisk, medium: SimVolume) -> None:
-    medium.slow_seconds = fault.sync_seconds
+async def slow_down(fault: SlowDisk, volume: SimVolume) -> None:
+    volume.slow_seconds = fault.sync_seconds
     await asyncio.sleep(fault.seconds)
-    medium.slow_seconds = 0.0
+    volume.slow_seconds = 0.0

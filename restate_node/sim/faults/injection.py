@@ -95,19 +95,19 @@ async def _strike(fault: Fault, world: World) -> None:
             world.network.reset(one, other)
             world.network.reset(other, one)
         case Stall():
-            world.medium(fault.host).stall(fault.seconds)
+            world.volume(fault.host).stall(fault.seconds)
             await asyncio.sleep(fault.seconds)
         case HungDisk():
-            await hang(fault, world.medium(fault.host))
+            await hang(fault, world.volume(fault.host))
         case SlowDisk():
-            await slow_down(fault, world.medium(fault.host))
+            await slow_down(fault, world.volume(fault.host))
         case DiskError():
             await _break_disk(fault, world)
         case BusyDisk():
-            medium = world.medium(fault.host)
-            medium.faults = DiskFaults(busy_probability=fault.probability)
+            volume = world.volume(fault.host)
+            volume.faults = DiskFaults(busy_probability=fault.probability)
             await asyncio.sleep(fault.seconds)
-            medium.faults = DiskFaults()
+            volume.faults = DiskFaults()
         case ClockSkew():
             world.turn_clock(fault.host, fault.ahead_ms)
             await asyncio.sleep(fault.seconds)
@@ -117,9 +117,9 @@ async def _strike(fault: Fault, world: World) -> None:
             await asyncio.sleep(fault.seconds)
             world.slow_down(fault.host, 0.0)
         case ObjectStoreFailure():
-            await _trouble_objects(fault, world.bucket)
+            await _fail_objects(fault, world.bucket)
         case FullDisk():
-            await _fill_disk(fault, world.medium(fault.host))
+            await _fill_disk(fault, world.volume(fault.host))
         case BitRot():
             world.rot(fault.host)
         case ReplicaCorruption():
@@ -138,14 +138,14 @@ async def _strike(fault: Fault, world: World) -> None:
 
 def _damage_replica(fault: ReplicaCorruption, world: World) -> None:
     """Nothing happens unless another replica works."""
-    store = world.medium(fault.host).stores.get(path := store_path(PartitionId(fault.partition)))
+    store = world.volume(fault.host).stores.get(path := store_path(PartitionId(fault.partition)))
     working = working_replicas(world, fault.partition).values()
     if store is not None and any(other is not store for other in working):
         store.is_damaged = True
         world.recorder.add(CopyCorrupted(world.recorder.now(), fault.host, path))
 
 
-async def _trouble_objects(fault: ObjectStoreFailure, bucket: SimBucket) -> None:
+async def _fail_objects(fault: ObjectStoreFailure, bucket: SimBucket) -> None:
     p = fault.probability
     if fault.kind is ObjectFault.OUTAGE:
         bucket.outage = True
@@ -161,13 +161,13 @@ async def _trouble_objects(fault: ObjectStoreFailure, bucket: SimBucket) -> None
     bucket.faults, bucket.outage = ObjectFaults(), False
 
 
-async def _fill_disk(fault: FullDisk, medium: SimVolume) -> None:
+async def _fill_disk(fault: FullDisk, volume: SimVolume) -> None:
     """Fill the disk for a while. The node must neither end nor log an error, and must continue
     without an operator."""
-    reserved_bytes = len(medium.files.get(RESERVED_FILE, b""))
-    medium.capacity_bytes = medium.used_bytes - reserved_bytes + fault.free_bytes
+    reserved_bytes = len(volume.files.get(RESERVED_FILE, b""))
+    volume.capacity_bytes = volume.used_bytes - reserved_bytes + fault.free_bytes
     await asyncio.sleep(fault.seconds)
-    medium.capacity_bytes = None
+    volume.capacity_bytes = None
 
 
 async def _black_out(fault: PowerOutage, world: World) -> None:
@@ -210,11 +210,11 @@ async def _degrade(fault: LossyLink, network: SimNetwork) -> None:
 
 
 async def _break_disk(fault: DiskError, world: World) -> None:
-    medium = world.medium(fault.host)
+    volume = world.volume(fault.host)
     world.excuse(fault.host, True)
-    medium.faults = DISK_FAULTS[fault.operation]
+    volume.faults = DISK_FAULTS[fault.operation]
     await asyncio.sleep(fault.seconds)
     world.crash(fault.host, CrashKind.KILLED)
-    medium.faults = DiskFaults()
+    volume.faults = DiskFaults()
     world.excuse(fault.host, False)
     world.start(fault.host)

@@ -38,7 +38,7 @@ from restate_node.sim.faults.budget import FaultBudget
 from restate_node.sim.faults.disks import FailingDisk, HungDisk, SlowDisk, draw_failing_disk
 from restate_node.sim.faults.links import CutLink, plan_cut
 from restate_node.sim.faults.storage import FullDisk, StorageFault, StoreLoss, plan_storage
-from restate_node.sim.faults.timing import Strain, plan_strain
+from restate_node.sim.faults.timing import TimingFault, plan_timing_faults
 from restate_node.sim.scenario import DataLossKind, Scenario
 from restate_node.types.messages.fabric import Swimlane
 
@@ -186,7 +186,7 @@ Fault: TypeAlias = (
     | BusyDisk
     | FailingDisk
     | StorageFault
-    | Strain
+    | TimingFault
     | CutLink
 )
 
@@ -234,7 +234,7 @@ def plan_all(
     objects, losses = streams.stream("nemesis/objects"), streams.stream("nemesis/losses")
     storage = plan_storage(objects, losses, hosts, budget, scenario)
     faults += storage
-    faults += plan_strain(streams.stream("nemesis/strain"), hosts, budget)
+    faults += plan_timing_faults(streams.stream("nemesis/strain"), hosts, budget)
     faults += plan_cut(streams.stream("nemesis/cut link"), hosts, budget)
     for loss in storage:
         if type(loss) is StoreLoss and losses.random() < COMPANION_PROBABILITY:

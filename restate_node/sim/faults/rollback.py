@@ -24,11 +24,11 @@ POLLS_MAX: Final = 30
 
 async def roll_back(fault: Rollback, world: World) -> None:
     """Returns when all hosts are started again."""
-    host, medium = fault.host, world.medium(fault.host)
+    host, volume = fault.host, world.volume(fault.host)
     absent, *others = (name for name in world.hosts if name != host)
     was_whole = _all_vote(world)
     world.crash(host, CrashKind.KILLED)
-    copy = medium.copy()
+    copy = volume.copy()
     world.start(host)
     if not was_whole or not await _all_learn_of_restart(world, host):
         return
@@ -36,7 +36,7 @@ async def roll_back(fault: Rollback, world: World) -> None:
     await asyncio.sleep(fault.seconds)
     for name in (host, *others):
         world.crash(name, CrashKind.POWER_LOST)
-    medium.restore(copy, None if fault.is_whole else LOG_STORE)
+    volume.restore(copy, None if fault.is_whole else LOG_STORE)
     world.machines[host].has_lost_store = True
     world.recorder.add(CopyCorrupted(world.recorder.now(), host, LOG_STORE))
     world.start(host)

@@ -29,7 +29,7 @@ from restate_node.sim.scenario import DataLossKind, Scenario
 ROTTEN_RECORDS_MAX: Final = 4
 DAMAGED_STORES_MAX: Final = 6
 ROLLBACK_PROBABILITY: Final = 0.4
-OBJECT_TROUBLES_MAX: Final = 3
+OBJECT_FAILURES_MAX: Final = 3
 OBJECT_WEIGHTS: Final = (2, 2, 2, 2, 5, 2)
 """In the order of `ObjectFault`. Reads that end early without an error are hard to detect."""
 
@@ -128,7 +128,7 @@ def plan_storage(
     if budget.faults_max == 0:
         return faults
     if scenario.snapshots is not None:
-        faults += _object_troubles(objects, budget)
+        faults += _object_failures(objects, budget)
     match scenario.losses:
         case DataLossKind.NONE:
             pass
@@ -159,9 +159,9 @@ def plan_storage(
     return faults
 
 
-def _object_troubles(rng: Random, budget: FaultBudget) -> list[StorageFault]:
+def _object_failures(rng: Random, budget: FaultBudget) -> list[StorageFault]:
     """Plan faults one after the other, because the object store can have only one at a time."""
-    count = rng.randint(0, OBJECT_TROUBLES_MAX)
+    count = rng.randint(0, OBJECT_FAILURES_MAX)
     span = budget.seconds / max(1, count)
     return [
         ObjectStoreFailure(

@@ -33,7 +33,7 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.probes.bucket import LATEST
 from restate_node.types.options.gossip import GossipOptions
 
-AMBUSH_PROBABILITY: Final = 0.25
+TARGETED_PAUSE_PROBABILITY: Final = 0.25
 AMBUSHES_MAX: Final = 3
 _GOSSIP: Final = GossipOptions()
 DEAD_AFTER_SECONDS: Final = (
@@ -71,7 +71,7 @@ class TargetedPause:
         self._claims_left = self._puts_left = self._downloads_left = AMBUSHES_MAX
         self._slow_until: dict[str, float] = {}
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         """Functions of the product that detect the moment, and that slow the node down."""
         return [
             around(Leadership, "claimed", self._watch_claims),
@@ -104,7 +104,7 @@ class TargetedPause:
         return inner(bucket, size_bytes)
 
     def _strikes(self, left: int) -> bool:
-        return self.armed and left > 0 and self._rng.random() < AMBUSH_PROBABILITY
+        return self.armed and left > 0 and self._rng.random() < TARGETED_PAUSE_PROBABILITY
 
     def _freeze(self, host: str) -> None:
         seconds = self._rng.uniform(*FROZEN_SECONDS)

@@ -55,10 +55,12 @@ class SlowCpu:
         return f"{self.host} needs {step_ms:.1f} ms for each callback, for {self.seconds:.3f}s"
 
 
-Strain: TypeAlias = ClockSkew | SlowCpu | SlowDisk
+TimingFault: TypeAlias = ClockSkew | SlowCpu | SlowDisk
 
 
-def plan_strain(rng: Random, hosts: Sequence[str], budget: FaultBudget) -> tuple[Strain, ...]:
+def plan_timing_faults(
+    rng: Random, hosts: Sequence[str], budget: FaultBudget
+) -> tuple[TimingFault, ...]:
     """In some runs, a wrong clock, a slow processor, or both."""
     clock = _wrong_clock(rng, hosts, budget.seconds)
     processor = _slow_processor(rng, rng.choice(list(hosts)), budget.seconds)
@@ -66,7 +68,9 @@ def plan_strain(rng: Random, hosts: Sequence[str], budget: FaultBudget) -> tuple
     return chosen if budget.faults_max > 0 else ()
 
 
-def plan_strain_alone(rng: Random, hosts: Sequence[str], seconds: float) -> tuple[Strain, ...]:
+def plan_only_timing_faults(
+    rng: Random, hosts: Sequence[str], seconds: float
+) -> tuple[TimingFault, ...]:
     """All processors are slow, as in a flood of requests, and a clock is wrong. Only in some runs
     are all disks slow, too: they delay a wrong move of leaders until the run is over.
     """

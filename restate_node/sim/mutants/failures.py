@@ -11,10 +11,10 @@ from restate_node.types.execution.incidents import Incident
 
 @mutant(incidents, "_event_for")
 def pause_sends_no_event(
-    inner: Original, machine: object, report: object, record: object, incident: Incident
+    inner: Original, context: object, report: object, record: object, incident: Incident
 ) -> object:
     """Only failures reach the hook, so a paused invocation waits unnoticed (P15)."""
-    return None if incident.status == "paused" else inner(machine, report, record, incident)
+    return None if incident.status == "paused" else inner(context, report, record, incident)
 
 
 @mutant(incidents, "is_for_hook")

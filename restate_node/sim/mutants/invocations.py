@@ -120,7 +120,7 @@ async def lost_outbox_message(
 @mutant(progress, "stop")
 def lock_released_early(
     inner: Original,
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     stage: Stage,
@@ -128,10 +128,10 @@ def lock_released_early(
     """An object's key is free while its holder is suspended: another call works with the same
     state (P5, P10).
     """
-    stopped = inner(machine, invocation, record, stage)
+    stopped = inner(context, invocation, record, stage)
     if record.target.kind.is_exclusive:
         vars(lifecycle)["_pass_on"](
-            machine, invocation, stopped, lifecycle.owner_of(invocation, record)
+            context, invocation, stopped, lifecycle.owner_of(invocation, record)
         )
     return stopped
 

@@ -19,10 +19,10 @@ def move_ignores_growth(_: Original, record: InvocationRecord, change: Repinning
 
 
 @mutant(repin, "_repin")
-def move_wakes(inner: Original, machine: ApplyContext, change: Repinning) -> object:
+def move_wakes(inner: Original, context: ApplyContext, change: Repinning) -> object:
     """A move starts a suspended invocation, as a resume does (R1)."""
-    status = inner(machine, change)
-    record = find_invocation(machine.rows, change.invocation)
+    status = inner(context, change)
+    record = find_invocation(context.rows, change.invocation)
     if record is not None and record.stage is Stage.SUSPENDED:
-        run(machine, change.invocation, record)
+        run(context, change.invocation, record)
     return status

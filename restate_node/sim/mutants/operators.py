@@ -12,8 +12,8 @@ from restate_node.protocol.partition.rows.invocation_table import InvocationReco
 from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.simulated.patching import (
     Original,
+    patched,
     replaced,
-    substituted,
 )
 from restate_node.sim.mutant import mutant
 from restate_node.types.execution.invocations import RawInvocationId, Success
@@ -51,7 +51,7 @@ def _kept(*key: object) -> None:
 @mutant(invocation_control, "complete")
 def killed_keeps_key(inner: Original, *arguments: object) -> None:
     """A killed invocation never releases the key of its object (V3)."""
-    with substituted([replaced(lifecycle, "_pass_on", _kept)]):
+    with patched([replaced(lifecycle, "_pass_on", _kept)]):
         inner(*arguments)
 
 

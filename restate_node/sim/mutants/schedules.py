@@ -12,10 +12,10 @@ from restate_node.types.execution.schedules import FireTime, Resume, ScheduleRec
 
 @mutant(Recurrence, "step")
 def schedule_continues_from_now(
-    inner: Original, timetable: Recurrence, moment: FireTime, now_ms: int
+    inner: Original, recurrence: Recurrence, moment: FireTime, now_ms: int
 ) -> NextFireTimes:
     """A leader computes the next moment from its clock: moments without a leader are lost (T1)."""
-    return NextFireTimes(inner(timetable, moment, now_ms).run_ms, timetable.after(now_ms))
+    return NextFireTimes(inner(recurrence, moment, now_ms).run_ms, recurrence.after(now_ms))
 
 
 @mutant(schedules, "_resume")
@@ -29,7 +29,7 @@ def schedule_resumes_at_last_run(inner: Original, record: ScheduleRecord, change
 
 @mutant(schedules, "_update")
 def update_forgets_waiting_run(
-    inner: Original, machine: ApplyContext, record: ScheduleRecord, change: Update
+    inner: Original, context: ApplyContext, record: ScheduleRecord, change: Update
 ) -> object:
     """An update continues like a new schedule: a waiting run is lost (T1)."""
-    return inner(machine, record.with_(next=change.first), change)
+    return inner(context, record.with_(next=change.first), change)

@@ -34,10 +34,10 @@ def repeated_write_counts(_: Original, *_arguments: object) -> None:
 
 @mutant(stream_commits, "add")
 def any_result_keeps_text(
-    inner: Original, machine: object, invocation: object, write: StreamWrite
+    inner: Original, context: object, invocation: object, write: StreamWrite
 ) -> None:
     """The result of a step also keeps the text of the steps beside it (P17)."""
-    inner(machine, invocation, replace(write, step_number=None))
+    inner(context, invocation, replace(write, step_number=None))
 
 
 _BUGS: Final = (

@@ -13,7 +13,7 @@ from restate_node.sim.mutant import mutant
 from restate_node.types.messages.gossip import Gossip
 
 FUTURE_MS: Final = 1_000
-IMPATIENCE: Final = 0.2
+SHORT_TIMEOUT_FACTOR: Final = 0.2
 
 
 @mutant(Membership, "_receive")
@@ -26,12 +26,12 @@ def future_is_false(inner: Original, membership: Membership, gossip: Gossip) -> 
         inner(membership, gossip)
 
 
-@mutant(PeerRecord, "_patience_s", replaced(gossip_peer, "BUSY_FACTOR", 0))
+@mutant(PeerRecord, "_timeout_s", replaced(gossip_peer, "BUSY_FACTOR", 0))
 def slow_is_dead(_: Original, peer: PeerRecord, rules: DetectorTimeouts) -> float:
     """A node that is silent for a fifth of the configured time counts as dead, although the
     connection to it is open, and has to prove itself when it is back (C6).
     """
-    return rules.dead_after_s * IMPATIENCE
+    return rules.dead_after_s * SHORT_TIMEOUT_FACTOR
 
 
 @mutant(vars(leaders)["_Election"], "_overload")

@@ -108,7 +108,7 @@ def working_replicas(world: World, partition: int) -> dict[int, StoreImage]:
     found: dict[int, StoreImage] = {}
     hosts = {me.id: life.host for life in world.lives if (me := life.node.cache.me)}
     for node, status in _replicas(world, partition):
-        image = world.medium(hosts[node]).stores.get(store_path(status.partition))
+        image = world.volume(hosts[node]).stores.get(store_path(status.partition))
         if (
             image
             and not image.is_damaged

@@ -73,31 +73,35 @@ Command = Callable[[OperatorState], Awaitable[str]]
 # ---------------------------------------------------------------- config set
 
 
-async def set_configuration(desk: OperatorState) -> str:
+async def set_configuration(operator_state: OperatorState) -> str:
     """Change replications and nodeset size. Infeasible values must be refused unless forced."""
-    rng = desk.console.rng
-    wanted = await read_configuration(desk.console)
-    copies = [1 if desk.losses is DataLossKind.NONE else 2, 2, 3, INFEASIBLE]
+    rng = operator_state.console.rng
+    wanted = await read_configuration(operator_state.console)
+    copies = [1 if operator_state.losses is DataLossKind.NONE else 2, 2, 3, INFEASIBLE]
     before, choice, asked = configuration_text(wanted), rng.randrange(3), 0
     if choice == 0:
         asked = rng.choice(copies)
         wanted.bifrost_provider.replication_property.replication_property = str(asked)
     elif choice == 1:
-        asked = rng.choice([1, *copies[1:]] if desk.losses is DataLossKind.ROT else copies)
+        asked = rng.choice(
+            [1, *copies[1:]] if operator_state.losses is DataLossKind.ROT else copies
+        )
         wanted.partition_replication.replication_property = str(asked)
-        recorder = desk.console.world.recorder
+        recorder = operator_state.console.world.recorder
         recorder.add(ReplicationRequested(recorder.now(), asked))
     else:
         wanted.bifrost_provider.target_nodeset_size = rng.randrange(5)
-    force = desk.chance(0.2)
+    force = operator_state.chance(0.2)
     request = operator.PlanConfigurationRequest(configuration=wanted)
-    await desk.console.call(OperatorSvc.PlanConfiguration, request)
-    await write_configuration(desk.console, wanted, force=force)
+    await operator_state.console.call(OperatorSvc.PlanConfiguration, request)
+    await write_configuration(operator_state.console, wanted, force=force)
     text = configuration_text(wanted)
     # What was forced before stays as it is, and may be asked for again.
     was_forced = f"{{node: {INFEASIBLE}}}" in before
     if asked == INFEASIBLE and not force and not was_forced:
-        desk.found(f"config set was not refused although the nodes cannot satisfy it: {text}")
+        operator_state.found(
+            f"config set was not refused although the nodes cannot satisfy it: {text}"
+        )
     return f"config set {text}{' --force' if force else ''}"
 
 
@@ -136,15 +140,18 @@ def configuration_text(configuration: ClusterConfiguration) -> str:
 # ---------------------------------------------------------------- nodes
 
 
-async def set_storage_state(desk: OperatorState) -> str:
+async def set_storage_state(operator_state: OperatorState) -> str:
     """Set a log server to read-only and back, or force `data-loss` although it lost nothing."""
-    nodes = await read_nodes(desk.console)
-    node = desk.console.rng.choice(nodes.all_nodes())
-    state = desk.console.rng.choice([StorageState.READ_ONLY, StorageState.READ_WRITE])
-    may_declare = desk.losses is DataLossKind.NONE and desk.declared_lost in (None, node.name)
-    if may_declare and desk.chance(0.2):
-        return await _declare_lost(desk, node)
-    await change_storage_state(desk.console, node, state)
+    nodes = await read_nodes(operator_state.console)
+    node = operator_state.console.rng.choice(nodes.all_nodes())
+    state = operator_state.console.rng.choice([StorageState.READ_ONLY, StorageState.READ_WRITE])
+    may_declare = operator_state.losses is DataLossKind.NONE and operator_state.declared_lost in (
+        None,
+        node.name,
+    )
+    if may_declare and operator_state.chance(0.2):
+        return await _declare_lost(operator_state, node)
+    await change_storage_state(operator_state.console, node, state)
     return f"nodes set-storage-state {node.name} {state.value}"
 
 
@@ -157,22 +164,24 @@ async def change_storage_state(console: Console, node: Node, state: StorageState
     await edit_node(console, node, lambda present: replace(present, storage_state=state))
 
 
-async def _declare_lost(desk: OperatorState, node: Node) -> str:
+async def _declare_lost(operator_state: OperatorState, node: Node) -> str:
     """Set `data-loss`. A node refuses to start in that state, so its exit is expected."""
-    desk.console.world.excuse(node.name, True)
-    desk.declared_lost = node.name
+    operator_state.console.world.excuse(node.name, True)
+    operator_state.declared_lost = node.name
     await edit_node(
-        desk.console, node, lambda present: replace(present, storage_state=StorageState.DATA_LOSS)
+        operator_state.console,
+        node,
+        lambda present: replace(present, storage_state=StorageState.DATA_LOSS),
     )
     return f"nodes set-storage-state {node.name} data-loss --force"
 
 
-async def set_worker_state(desk: OperatorState) -> str:
+async def set_worker_state(operator_state: OperatorState) -> str:
     """Set a worker to draining and back."""
-    nodes = await read_nodes(desk.console)
-    node = desk.console.rng.choice(nodes.all_nodes())
-    state = desk.console.rng.choice([WorkerState.DRAINING, WorkerState.ACTIVE])
-    await change_worker_state(desk.console, node, state)
+    nodes = await read_nodes(operator_state.console)
+    node = operator_state.console.rng.choice(nodes.all_nodes())
+    state = operator_state.console.rng.choice([WorkerState.DRAINING, WorkerState.ACTIVE])
+    await change_worker_state(operator_state.console, node, state)
     return f"nodes set-worker-state {node.name} {state.value}"
 
 
@@ -185,13 +194,15 @@ async def change_worker_state(console: Console, node: Node, state: WorkerState) 
     await edit_node(console, node, lambda present: replace(present, worker_state=state))
 
 
-async def remove_node(desk: OperatorState) -> str:
+async def remove_node(operator_state: OperatorState) -> str:
     """The removal must be refused, because all these nodes hold data."""
-    nodes, logs = await read_nodes(desk.console), await read_logs(desk.console)
-    node = desk.console.rng.choice(nodes.all_nodes())
+    nodes, logs = await read_nodes(operator_state.console), await read_logs(operator_state.console)
+    node = operator_state.console.rng.choice(nodes.all_nodes())
     reason = unsafe_removal(node, logs)
     if reason is None:
-        desk.found(f"nodes remove {node.name} would be allowed, although the cluster needs it")
+        operator_state.found(
+            f"nodes remove {node.name} would be allowed, although the cluster needs it"
+        )
     _refuse(reason)
     return f"nodes remove {node.name}"
 
@@ -216,43 +227,43 @@ async def edit_node(console: Console, judged: Node, change: Callable[[Node], Nod
 # ---------------------------------------------------------------- logs
 
 
-async def reconfigure(desk: OperatorState) -> str:
+async def reconfigure(operator_state: OperatorState) -> str:
     """Open a new segment, sometimes with a nodeset, a sequencer, or a wrong segment index."""
-    rng, console = desk.console.rng, desk.console
-    log = await _some_log(desk)
+    rng, console = operator_state.console.rng, operator_state.console
+    log = await _some_log(operator_state)
     extension = ctrl.ChainExtension(provider="replicated")
-    if desk.chance(0.5):
+    if operator_state.chance(0.5):
         nodes = (await read_nodes(console)).all_nodes()
         chosen = rng.sample(nodes, rng.randint(2, len(nodes)))
         for node in chosen:
             extension.nodeset.add(id=node.id)
         extension.replication.replication_property = "2"
-        if desk.chance(0.5):
+        if operator_state.chance(0.5):
             extension.sequencer.id = rng.choice(nodes).id
-    if desk.chance(0.1):
+    if operator_state.chance(0.1):
         extension.segment_index = rng.randrange(3)
     request = ctrl.SealAndExtendChainRequest(log_id=log, extension=extension)
     await console.call(ClusterCtrlSvc.SealAndExtendChain, request)
     return f"logs reconfigure {log} [{', '.join(f'N{n.id}' for n in extension.nodeset)}]"
 
 
-async def seal(desk: OperatorState) -> str:
+async def seal(operator_state: OperatorState) -> str:
     """End the log with a marker; the next append opens a new segment."""
-    log = await _some_log(desk)
+    log = await _some_log(operator_state)
     request = ctrl.SealChainRequest(log_id=log, context={"reason": "simulated"})
-    await desk.console.call(ClusterCtrlSvc.SealChain, request)
+    await operator_state.console.call(ClusterCtrlSvc.SealChain, request)
     return f"logs seal {log}"
 
 
-async def trim(desk: OperatorState) -> str:
+async def trim(operator_state: OperatorState) -> str:
     """Trim the clients' log in its older half, or a partition's log as far as it is archived."""
-    console = desk.console
-    log = await _some_log(desk)
+    console = operator_state.console
+    log = await _some_log(operator_state)
     if log == LOG:
         found = await console.call(ClusterCtrlSvc.FindTail, ctrl.FindTailRequest(log_id=log))
         limit = found.tail_lsn // 2
     else:
-        limit = archived(desk, log)
+        limit = archived(operator_state, log)
     if limit < LSN_WORTH_IT:
         raise OperationRefused(f"log {log} has nothing to trim")
     point = console.rng.randint(1, limit)
@@ -263,24 +274,26 @@ async def trim(desk: OperatorState) -> str:
     return f"logs trim {log} {point}"
 
 
-def archived(desk: OperatorState, partition: int) -> int:
+def archived(operator_state: OperatorState, partition: int) -> int:
     """The LSN that every snapshot of a partition in the bucket reaches."""
-    return desk.console.world.bucket_watch.archived.get(partition, 0)
+    return operator_state.console.world.bucket_watch.archived.get(partition, 0)
 
 
-async def _some_log(desk: OperatorState) -> LogId:
-    logs = await read_logs(desk.console)
-    return desk.console.rng.choice([LOG, *sorted(log for log in logs.chains if log != LOG)])
+async def _some_log(operator_state: OperatorState) -> LogId:
+    logs = await read_logs(operator_state.console)
+    return operator_state.console.rng.choice(
+        [LOG, *sorted(log for log in logs.chains if log != LOG)]
+    )
 
 
 # ---------------------------------------------------------------- partitions
 
 
-async def create_snapshot(desk: OperatorState) -> str:
+async def create_snapshot(operator_state: OperatorState) -> str:
     """Take a snapshot of one partition, and sometimes trim its log, too."""
-    console = desk.console
+    console = operator_state.console
     partition = console.rng.choice(sorted((await read_table(console)).partitions))
-    trims = desk.chance(0.3)
+    trims = operator_state.chance(0.3)
     if trims:
         recorder = console.world.recorder
         recorder.add(SnapshotTrimRequested(recorder.now(), partition))
@@ -290,9 +303,9 @@ async def create_snapshot(desk: OperatorState) -> str:
     return f"snapshots create-snapshot {partition}{trimmed}: LSN {created.min_applied_lsn}"
 
 
-async def lead(desk: OperatorState) -> str:
+async def lead(operator_state: OperatorState) -> str:
     """pin, unpin, freeze or unfreeze the leadership of a partition."""
-    rng = desk.console.rng
+    rng = operator_state.console.rng
     verb = rng.choice(["pin", "pin", "unpin", "freeze", "unfreeze"])
 
     def change(present: EpochMetadata) -> EpochMetadata:
@@ -311,13 +324,13 @@ async def lead(desk: OperatorState) -> str:
                 policy = replace(policy, freeze_reason=None)
         return _with_leadership(present, policy)
 
-    partition = await change_partition(desk.console, change)
+    partition = await change_partition(operator_state.console, change)
     return f"partitions leadership {verb} {partition}"
 
 
-async def place(desk: OperatorState) -> str:
+async def place(operator_state: OperatorState) -> str:
     """freeze or unfreeze the replica set of a partition."""
-    verb = desk.console.rng.choice(["freeze", "unfreeze"])
+    verb = operator_state.console.rng.choice(["freeze", "unfreeze"])
     reason = "simulated" if verb == "freeze" else None
 
     def change(present: EpochMetadata) -> EpochMetadata:
@@ -325,7 +338,7 @@ async def place(desk: OperatorState) -> str:
         same = policy == present.placement_policy
         return present if same else present.with_placement_policy(policy)
 
-    partition = await change_partition(desk.console, change)
+    partition = await change_partition(operator_state.console, change)
     return f"partitions placement {verb} {partition}"
 
 
@@ -371,15 +384,15 @@ def _with_leadership(present: EpochMetadata, policy: LeadershipPolicy) -> EpochM
 # ---------------------------------------------------------------- nonsense
 
 
-async def nonsense(desk: OperatorState) -> str:
+async def nonsense(operator_state: OperatorState) -> str:
     """Send a request that every node must refuse with a status, at any time."""
-    method, request = desk.console.rng.choice(NONSENSE)
+    method, request = operator_state.console.rng.choice(NONSENSE)
     try:
-        await desk.console.call(method, request)
+        await operator_state.console.call(method, request)
     except OperationRefused as refusal:
         return f"{method.name} is refused: {refusal}"
     asked = str(request).replace("\n", " ")
-    desk.found(f"{method.path} ({asked}) was not refused")
+    operator_state.found(f"{method.path} ({asked}) was not refused")
     return "nonsense"
 
 

@@ -51,16 +51,16 @@ class Operator:
         self._world = world
         self._rng = rng
         self._found = found
-        self._desk = OperatorState(Console(world, rng, found), found, losses)
+        self._operator_state = OperatorState(Console(world, rng, found), found, losses)
 
     async def work(self) -> None:
         """Give random commands until cancelled."""
-        chosen = WITHOUT_A_HOST if self._desk.losses is DataLossKind.HOST else COMMANDS
+        chosen = WITHOUT_A_HOST if self._operator_state.losses is DataLossKind.HOST else COMMANDS
         commands, weights = zip(*chosen, strict=True)
         while True:
             await asyncio.sleep(self._rng.uniform(0.2, 1.8) * PAUSE_SECONDS)
             command = self._rng.choices(commands, weights)[0]
-            await self.give(command.__name__, partial(command, self._desk))
+            await self.give(command.__name__, partial(command, self._operator_state))
 
     async def restore(self) -> None:
         """Restore the initial state, with retries. It is a finding if that fails."""
@@ -73,7 +73,7 @@ class Operator:
 
     async def leave_out(self) -> None:
         """Perhaps drain one worker and take one log server out, where that is safe."""
-        if self._desk.losses in (DataLossKind.STORE, DataLossKind.HOST):
+        if self._operator_state.losses in (DataLossKind.STORE, DataLossKind.HOST):
             return
         if self._rng.random() < LEFT_OUT_PROBABILITY:
             await self.give("drain", self._drain)
@@ -93,7 +93,7 @@ class Operator:
     # ------------------------------------------------------------ inside
 
     async def _restore(self) -> str:
-        console = self._desk.console
+        console = self._operator_state.console
         wanted = await read_configuration(console)
         copies = str(self._world.options.replication)
         wanted.bifrost_provider.replication_property.replication_property = copies
@@ -105,23 +105,23 @@ class Operator:
         await write_configuration(console, wanted, force=True)
         for partition in sorted((await read_table(console)).partitions):
             await change_partition(console, free_partition, partition)
-        if self._desk.declared_lost is not None:
-            self._world.excuse(self._desk.declared_lost, False)
-            self._desk.declared_lost = None
+        if self._operator_state.declared_lost is not None:
+            self._world.excuse(self._operator_state.declared_lost, False)
+            self._operator_state.declared_lost = None
         return "everything is as it was"
 
     async def _drain(self) -> str:
         node, state = await self._some_node(), WorkerState.DRAINING
-        await change_worker_state(self._desk.console, node, state)
+        await change_worker_state(self._operator_state.console, node, state)
         return f"{node.name} stays {state.value}"
 
     async def _take_out(self) -> str:
         node, state = await self._some_node(), StorageState.READ_ONLY
-        await change_storage_state(self._desk.console, node, state)
+        await change_storage_state(self._operator_state.console, node, state)
         return f"the log server of {node.name} stays {state.value}"
 
     async def _some_node(self) -> Node:
-        return self._rng.choice((await read_nodes(self._desk.console)).all_nodes())
+        return self._rng.choice((await read_nodes(self._operator_state.console)).all_nodes())
 
 
 def _as_it_was(node: Node) -> Node:

@@ -87,7 +87,7 @@ class Probes:
         self._hashes = WeakKeyDictionary[PartitionStore, StateHash]()
         self._commits = count(1)
 
-    def substitutions(self) -> list[Patch]:
+    def patches(self) -> list[Patch]:
         return [
             around(RaftCore, "take_ready", self._take_ready),
             around(replay, "apply", self._apply),

@@ -12,12 +12,12 @@ from restate_node.sim.world import LOG_STORE, RECORDS, World
 
 def survey_disks(world: World) -> None:
     """Record all of them at one moment."""
-    disks = tuple(_disk(world.medium(life.host)) for life in world.lives)
+    disks = tuple(_disk(world.volume(life.host)) for life in world.lives)
     world.recorder.add(DisksObserved(world.recorder.now(), disks))
 
 
-def _disk(medium: SimVolume) -> DiskObserved:
-    rows = medium.stores[LOG_STORE].families[RECORDS]
+def _disk(volume: SimVolume) -> DiskObserved:
+    rows = volume.stores[LOG_STORE].families[RECORDS]
     logs = Counter(int.from_bytes(rows.key_at(index)[:4]) for index in range(len(rows)))
-    directories = {*map(dirname, medium.files), *medium.stores}
-    return DiskObserved(medium.host, tuple(sorted(logs.items())), tuple(sorted(directories)))
+    directories = {*map(dirname, volume.files), *volume.stores}
+    return DiskObserved(volume.host, tuple(sorted(logs.items())), tuple(sorted(directories)))

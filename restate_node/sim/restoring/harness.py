@@ -57,9 +57,9 @@ class Harness:
 
     async def problems(self, site: Site) -> list[str]:
         """What `restatectl backup verify --from` finds."""
-        return (await verify(self.archive(site), self.workshop(), self.clock.unix_ms())).problems
+        return (await verify(self.archive(site), self.workspace(), self.clock.unix_ms())).problems
 
-    def workshop(self) -> Workspace:
+    def workspace(self) -> Workspace:
         """An empty directory on the operator's machine."""
         disk = SimDisk(SimVolume("operator", self.rng), self.operator)
         return Workspace(disk, "replay", Progress(), StoreJobPool(disk))
@@ -81,8 +81,8 @@ class HarnessRun(Harness, ABC):
         except ConditionTimeout as failure:
             self.findings.append(f"{self.progress_code} violated: {failure}")
 
-    def substitutions(self) -> Sequence[Patch]:
-        return PACE.substitutions()
+    def patches(self) -> Sequence[Patch]:
+        return PACE.patches()
 
     def failed(self, error: SimulationFailed) -> None:
         self.findings.append(f"{type(error).__name__}: {error}")

@@ -119,11 +119,11 @@ class _RestoreRun(HarnessRun):
         return catalog
 
     async def _check_cut(self, archive: Archive, catalog: Catalog) -> None:
-        times, workshop = catalog.ranges()[-1], self.workshop()
+        times, workspace = catalog.ranges()[-1], self.workspace()
         order = RestoreSpec(URL, self.rng.randint(times.from_ms, times.to_ms))
-        restored = await restore(archive, catalog, order, workshop, self.clock.unix_ms())
+        restored = await restore(archive, catalog, order, workspace, self.clock.unix_ms())
         stores = {
-            one.partition.id: await PartitionStore.open(workshop.disk, one.partition.id, one.path)
+            one.partition.id: await PartitionStore.open(workspace.disk, one.partition.id, one.path)
             for one in restored.stores
         }
         self.findings += wrong_messages(stores)

@@ -30,7 +30,7 @@ Result = TypeVar("Result")
 URL: Final = "s3://simulated/backup"
 BACKUP: Final = BackupOptions(destination=URL, upload_interval_ms=700, full_interval_ms=4000)
 POLL_SECONDS: Final = 0.05
-PATIENCE_SECONDS: Final = 40.0
+TIMEOUT_SECONDS: Final = 40.0
 
 
 class ConditionTimeout(Exception):
@@ -173,8 +173,8 @@ class Site:
 
 async def until(condition: Callable[[], object], what: str) -> None:
     """Wait for the condition. Raises ConditionTimeout."""
-    for _ in range(int(PATIENCE_SECONDS / POLL_SECONDS)):
+    for _ in range(int(TIMEOUT_SECONDS / POLL_SECONDS)):
         if condition():
             return
         await asyncio.sleep(POLL_SECONDS)
-    raise ConditionTimeout(f"not within {PATIENCE_SECONDS:.0f} s: {what}")
+    raise ConditionTimeout(f"not within {TIMEOUT_SECONDS:.0f} s: {what}")

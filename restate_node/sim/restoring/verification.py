@@ -56,13 +56,13 @@ RECOVERY_SECONDS_MAX: Final = 240.0
 TIMES: Final = 8
 TOLERANCE_SECONDS: Final = 0.5
 STEPS_MS: Final = (3_600_000, -3_600_000, 30_000, -30_000, 400 * 86_400_000)
-HABITS: Final = {
+QUIRKS: Final = {
     "412": ObjectStoreQuirks(refuses_writes_with=412),
     "409": ObjectStoreQuirks(refuses_writes_with=409),
     "expired": ObjectStoreQuirks(has_expired_credentials=True),
     "slow": ObjectStoreQuirks(link_bytes_per_second=2000),
 }
-FAULT_NAMES: Final = (*HABITS, "clock", "clock", "clock", "lose", "lose", "tamper", "archive")
+FAULT_NAMES: Final = (*QUIRKS, "clock", "clock", "clock", "lose", "lose", "tamper", "archive")
 UNHEALTHY: Final = frozenset(
     code.text for code in (Code.BACKUP_FAILS, Code.BACKUP_DAMAGED, Code.BACKUP_BEHIND)
 )
@@ -85,7 +85,7 @@ class VerificationRun(HarnessRun):
         self._bucket = bucket = self._site.world.bucket
         self._bank = Bank(self._site, self.loop.streams.stream("bank"), self.findings)
         self._unseen_until_s = 0.0
-        self._lasting = bucket.habits = ObjectStoreQuirks(
+        self._lasting = bucket.quirks = ObjectStoreQuirks(
             lists_unordered=self.rng.random() < 0.7, wants_bare_etags=self.rng.random() < 0.5
         )
         await until(lambda: self._site.has_replicas(1), "the cluster starts")
@@ -106,10 +106,10 @@ class VerificationRun(HarnessRun):
     async def _strike(self, fault: str) -> None:
         bucket, seconds = self._bucket, self.rng.uniform(1, FAULT_SECONDS_MAX)
         self.timeline.add(self.loop.time(), "nemesis", "fault", fault)
-        if fault in HABITS:
-            bucket.habits = replace(HABITS[fault], lists_unordered=self._lasting.lists_unordered)
+        if fault in QUIRKS:
+            bucket.quirks = replace(QUIRKS[fault], lists_unordered=self._lasting.lists_unordered)
             await self._watch(seconds)
-            bucket.habits = self._lasting
+            bucket.quirks = self._lasting
         elif fault == "clock":
             step_ms = self.rng.choice(STEPS_MS)
             await self._turn_clock(step_ms)
@@ -189,19 +189,19 @@ class VerificationRun(HarnessRun):
 
     async def _restore(self, at_ms: int | None) -> _RestoredTransfers:
         """Restore from a copy of the bucket as it is now, without faults except its order."""
-        bucket, workshop = SimBucket(self.rng), self.workshop()
+        bucket, workspace = SimBucket(self.rng), self.workspace()
         bucket.objects, bucket.archived = dict(self._bucket.objects), set(self._bucket.archived)
-        bucket.habits, objects = self._lasting, bucket.mount(self.operator)
+        bucket.quirks, objects = self._lasting, bucket.mount(self.operator)
         archive = Archive(lambda url: (objects, url.rpartition("/")[2]), URL)
         self.restores += 1
         try:
             order, now_ms = RestoreSpec(URL, at_ms), self.clock.unix_ms()
-            restored = await restore(archive, await find_catalog(archive), order, workshop, now_ms)
+            restored = await restore(archive, await find_catalog(archive), order, workspace, now_ms)
         except FAILURES as error:
             self.timeline.add(self.loop.time(), "operator", "refused", str(error))
             return _RestoredTransfers(frozenset(), str(error))
         stores = [
-            await PartitionStore.open(workshop.disk, one.partition.id, one.path)
+            await PartitionStore.open(workspace.disk, one.partition.id, one.path)
             for one in restored.stores
         ]
         # A clock that is ahead ends the retention of invocations, but their bookings stay.

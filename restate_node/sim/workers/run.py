@@ -83,7 +83,7 @@ class _WorkersRun(HarnessRun):
         self._has_unproven = False
         self.fault_count = 0
 
-    def substitutions(self) -> Sequence[Patch]:
+    def patches(self) -> Sequence[Patch]:
         """None: frequent trims would only cost time here."""
         return ()
 
@@ -107,7 +107,7 @@ class _WorkersRun(HarnessRun):
         await until(lambda: not self.shop.has_open_calls, "the calls end after orderly stops")
         await self._under_load(ORDERS, self._interrupt)
         self.shop.steps.may_leases_expire = True
-        await self._under_load(ORDERS, self._make_trouble)
+        await self._under_load(ORDERS, self._inject_faults)
         await self._settle()
         self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
         await Rollouts(self._world, self.clock).play()
@@ -180,7 +180,7 @@ class _WorkersRun(HarnessRun):
         self._world.start(life.host)
         await until(lambda: self._site.has_replicas(COPIES), f"{life.host} returns")
 
-    async def _make_trouble(self) -> None:
+    async def _inject_faults(self) -> None:
         rng = self.loop.streams.stream("nemesis")
         faults = (*plan(rng, NODES, BUDGET), *plan_cut(rng, NODES, BUDGET))
         self.fault_count += len(faults)
@@ -188,11 +188,11 @@ class _WorkersRun(HarnessRun):
             self._version = "v2"
         await asyncio.gather(
             carry_out(faults, self._world, self._recorder),
-            *map(self._trouble_machine, (*WORKERS, *CALLERS)),
+            *map(self._fail_machine, (*WORKERS, *CALLERS)),
         )
         self._world.heal()
 
-    async def _trouble_machine(self, host: str) -> None:
+    async def _fail_machine(self, host: str) -> None:
         """A worker ends at least once, and so gets the new version."""
         rng = self.loop.streams.stream(f"nemesis/{host}")
         faults = [rng.choice((self._freeze, self._cut, self._cut, self._reset)), self._reset]

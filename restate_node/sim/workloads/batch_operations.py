@@ -46,7 +46,7 @@ UNDO_MS: Final = 500
 PAUSE_SECONDS: Final = 0.3
 NEW_TRIP_PROBABILITY: Final = 0.3
 RECENT_TRIPS: Final = 3
-PATIENCE_SECONDS: Final = (0.01, 0.05, 5.0, 5.0)
+TIMEOUT_SECONDS: Final = (0.01, 0.05, 5.0, 5.0)
 """After this time the operator breaks a batch off."""
 _FIRST_HANDLERS: Final = {BatchAction.CANCEL: "plan", BatchAction.RESTART: "buy"}
 
@@ -145,7 +145,7 @@ class _TripClient:
         rng = self._life.rng
         trip, action = rng.choice(self._trips[-RECENT_TRIPS:])
         with suppress(LeaderTimeout, ApiError, TimeoutError):
-            async with asyncio.timeout(rng.choice(PATIENCE_SECONDS)):
+            async with asyncio.timeout(rng.choice(TIMEOUT_SECONDS)):
                 rows = [row for row in await self._rows(trip) if _needs(row, action)]
                 request = BatchRequest(action, Selection(service=SERVICE))
                 plan = await self._batches.plan_for(request, rows, [])

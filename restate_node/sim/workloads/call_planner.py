@@ -23,9 +23,9 @@ SAME_PROBABILITY: Final = 0.6
 class CallPlanner:
     """The random calls of one client. `name` makes its tokens and values unique."""
 
-    def __init__(self, load: Load, book: CallTracker, rng: Random, name: str) -> None:
+    def __init__(self, load: Load, tracker: CallTracker, rng: Random, name: str) -> None:
         self._load = load
-        self._book = book
+        self._tracker = tracker
         self._rng = rng
         self._name = name
         self._made = 0
@@ -60,7 +60,7 @@ class CallPlanner:
 
     def _counter(self) -> str:
         key = f"c{self._rng.randrange(self._load.keys_max)}"
-        self._book.counters[key] = None
+        self._tracker.counters[key] = None
         return key
 
     def _register(self) -> PlannedCall | None:
@@ -68,23 +68,23 @@ class CallPlanner:
         time in it.
         """
         key = f"r{self._rng.randrange(self._load.keys_max)}"
-        if self._book.under_way("Register", key) >= REGISTER_CALLS_MAX:
+        if self._tracker.under_way("Register", key) >= REGISTER_CALLS_MAX:
             return None
         choice = self._rng.random()
         if choice < 0.3:
             return PlannedCall("Register", "set", key, self._token())
         if choice < 0.6:
             return PlannedCall("Register", "get", key)
-        expected = self._book.values.get(key, "")
+        expected = self._tracker.values.get(key, "")
         return PlannedCall("Register", "swap", key, f"{expected}>{self._token()}")
 
     def _workflow(self) -> PlannedCall:
-        known = self._book.workflows
+        known = self._tracker.workflows
         if not known or self._rng.random() >= SAME_PROBABILITY:
             known.append(f"w{len(known)}")
             if self._rng.random() < CONFIRMATION_PROBABILITY:
                 planned = PlannedCall("Signup", "confirm", known[-1], self._token())
-                self._book.planned_calls.append(planned)
+                self._tracker.planned_calls.append(planned)
         key = self._rng.choice(known[-self._load.keys_max :])
         if self._rng.random() < CONFIRM_PROBABILITY:
             return PlannedCall("Signup", "confirm", key, self._token())
@@ -99,7 +99,7 @@ class CallPlanner:
         kinds = ["draw", "draw", "sleep", "add", "later", "signal", "named", "both", "stop"]
         if depth < DEPTH_MAX:
             kinds += ["child", "attach"]
-        if self._book.workflows:
+        if self._tracker.workflows:
             kinds.append("workflow")
         kind = self._rng.choice(kinds)
         match kind:
@@ -116,6 +116,6 @@ class CallPlanner:
             case "child" | "attach":
                 return [kind, self._program(depth + 1)]
             case "workflow":
-                return [kind, self._rng.choice(self._book.workflows)]
+                return [kind, self._rng.choice(self._tracker.workflows)]
             case _:
                 return [kind]

@@ -65,7 +65,7 @@ class Handlers:
     def __init__(
         self,
         recorder: Recorder,
-        book: CallTracker,
+        tracker: CallTracker,
         rng: Random,
         now_ms: Callable[[], int],
         skew_seconds: float,
@@ -73,7 +73,7 @@ class Handlers:
         may_pause: bool = False,
     ) -> None:
         self._recorder = recorder
-        self._book = book
+        self._tracker = tracker
         self._may_pause = may_pause
         self._rng = rng
         self._now_ms = now_ms
@@ -102,13 +102,13 @@ class Handlers:
         """Record the start and the result of a handler."""
 
         async def noted(ctx: SdkContext) -> bytes:
-            self._book.met(ctx.id, path)
+            self._tracker.met(ctx.id, path)
             again = f"version {ctx.version}, seed {ctx.seed}, in {ctx.scope} {ctx.limit_key}"
             self._recorder.add(StepObserved(self._recorder.now(), ctx.invocation, ALWAYS, again))
             value = await handler(ctx)
             now = self._recorder.now()
             self._recorder.add(HandlerReturned(now, ctx.invocation, value.decode()))
-            self._book.left(ctx.id)
+            self._tracker.left(ctx.id)
             return value
 
         return noted

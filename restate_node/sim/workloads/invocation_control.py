@@ -70,12 +70,12 @@ class ControlClient:
         control = rng.choices(controls, weights)[0]
         found = self._find(stage, control, about_a_call=rng.random() < CALL_PROBABILITY)
         if control is ControlAction.RESTART_AS_NEW:
-            if stage.book.ended:
-                await self._again(stage.book, rng.choice(stage.book.ended))
+            if stage.tracker.ended:
+                await self._again(stage.tracker, rng.choice(stage.tracker.ended))
         elif found:
             await self.order(control, rng.choice(found))
 
-    async def _again(self, book: CallTracker, before: Invocation) -> None:
+    async def _again(self, tracker: CallTracker, before: Invocation) -> None:
         """Restart an ended call. The new invocation counts as acknowledged, and clients ask for its
         outcome.
         """
@@ -89,18 +89,18 @@ class ControlClient:
         where = (now, name, number, id_text(again.id))
         recorder.add(InvocationCalled(*where, path, target.key, argument, ""))
         recorder.add(InvocationAcknowledged(now, name, number))
-        book.open[number] = PendingCall(number, again, False, None, True, now)
+        tracker.open[number] = PendingCall(number, again, False, None, True, now)
 
     def _find(
         self, stage: WorkloadContext, control: ControlAction, *, about_a_call: bool
     ) -> list[RawInvocationId]:
         is_purge = control in (ControlAction.PURGE, ControlAction.PURGE_JOURNAL)
         if not (about_a_call or is_purge):
-            return list(stage.book.running)
-        calls = [call for call in stage.book.open.values() if _is_fair_game(call)]
+            return list(stage.tracker.running)
+        calls = [call for call in stage.tracker.open.values() if _is_fair_game(call)]
         if is_purge:
             limit = self._life.recorder.now() - SETTLED_SECONDS
-            ended = [c for c in calls if c.invocation.id in stage.book.returned]
+            ended = [c for c in calls if c.invocation.id in stage.tracker.returned]
             calls = [c for c in ended if c.acknowledged_at < limit and not c.is_single]
         return [call.invocation.id for call in calls]
 
@@ -115,8 +115,8 @@ async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     """Send orders only during the writing phase, because paused invocations must end in time."""
     load = stage.load
     assert load is not None, "operators need a load"
-    meddler = ControlClient(life)
+    control_client = ControlClient(life)
     while stage.writing:
         await pause(life.rng, load.pause_seconds)
         if life.rng.random() < load.meddling_probability:
-            await meddler.meddle(stage)
+            await control_client.meddle(stage)

@@ -62,16 +62,16 @@ class Caller:
         assert stage.load is not None, "a caller needs a load"
         node = life.node
         self._life = life
-        self._book = stage.book
+        self._tracker = stage.tracker
         self._load = stage.load
-        self._planner = CallPlanner(stage.load, stage.book, life.rng, life.name)
+        self._planner = CallPlanner(stage.load, stage.tracker, life.rng, life.name)
         self._client = InvocationClient(node.parts.calls, node.clock, node.ports.stream())
         self._under_way: dict[asyncio.Task[None], None] = {}
         self._wondering = 0
 
     def adopt(self) -> None:
         """Continue calls that have no client."""
-        for call in self._book.orphans():
+        for call in self._tracker.orphans():
             if self._has_room:
                 self._follow(call)
 
@@ -81,8 +81,8 @@ class Caller:
         """
         if not self._life.node.cache.schema.value.deployments:
             return
-        if self._book.planned_calls:
-            self._follow(self._call(self._book.planned_calls.popleft()))
+        if self._tracker.planned_calls:
+            self._follow(self._call(self._tracker.planned_calls.popleft()))
         elif may_invent and self._has_room and (planned := self._planner.next()) is not None:
             self._follow(self._call(planned))
 
@@ -91,7 +91,7 @@ class Caller:
         limit of open calls: all of these may be waiting, for example when the node is disconnected
         together with a former leader.
         """
-        promised = [call for call in self._book.open.values() if call.is_acknowledged]
+        promised = [call for call in self._tracker.open.values() if call.is_acknowledged]
         is_free = self._wondering < WONDERING_MAX
         if promised and is_free and self._life.rng.random() < WONDER_PROBABILITY:
             self._spawn(self._inspect(self._life.rng.choice(promised)))
@@ -127,7 +127,7 @@ class Caller:
             invocation = msgspec.structs.replace(invocation, argument=argument)
         number, me = self._life.recorder.next_number(), self._life.incarnation
         call = PendingCall(number, invocation, planned.waits, me, is_single=bool(planned.single))
-        self._book.open[call.number] = call
+        self._tracker.open[call.number] = call
         what = (
             f"{planned.service}/{planned.handler}",
             planned.key,
@@ -144,7 +144,7 @@ class Caller:
         try:
             if not call.is_acknowledged:
                 await self._submit(call)
-            if call.number in self._book.open and self._life.rng.random() >= LEAVE_PROBABILITY:
+            if call.number in self._tracker.open and self._life.rng.random() >= LEAVE_PROBABILITY:
                 await self._attach(call)
         except LeaderTimeout:
             pass
@@ -170,7 +170,7 @@ class Caller:
                 "a waiting caller must not get NOT_READY"
             )
             self._life.record(InvocationUnknown, call.number)
-            del self._book.open[call.number]
+            del self._tracker.open[call.number]
 
     async def _inspect(self, call: PendingCall) -> None:
         """Check that the call is known. Another client may get its outcome meanwhile."""
@@ -199,10 +199,10 @@ class Caller:
     def _answered(self, call: PendingCall, outcome: Outcome) -> None:
         text = outcome_text(outcome)
         self._life.record(InvocationReturned, call.number, text, not isinstance(outcome, Success))
-        self._book.answered(call)
+        self._tracker.answered(call)
         target = call.invocation.target
         if (target.service, target.handler) == ("Register", "get"):
-            self._book.values[target.key] = text
+            self._tracker.values[target.key] = text
 
 
 async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:

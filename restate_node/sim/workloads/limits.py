@@ -34,16 +34,16 @@ async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     flow = FlowControl(RuleStore(node.client), node.cache, node.parts.calls, node.clock)
     await _change_rules(flow, rng)
     while stage.writing:
-        if _has_room(stage.book):
-            stage.book.planned_calls.extend(_planned_call(rng) for _ in range(rng.randint(1, 6)))
+        if _has_room(stage.tracker):
+            stage.tracker.planned_calls.extend(_planned_call(rng) for _ in range(rng.randint(1, 6)))
         if rng.random() < CHANGE_PROBABILITY:
             await _change_rules(flow, rng)
         await pause(rng, PAUSE_SECONDS)
 
 
-def _has_room(book: CallTracker) -> bool:
-    scoped = sum(call.invocation.target.scope is not None for call in book.open.values())
-    return not book.planned_calls and scoped < OPEN_CALLS_MAX
+def _has_room(tracker: CallTracker) -> bool:
+    scoped = sum(call.invocation.target.scope is not None for call in tracker.open.values())
+    return not tracker.planned_calls and scoped < OPEN_CALLS_MAX
 
 
 def _planned_call(rng: Random) -> PlannedCall:

@@ -83,10 +83,10 @@ async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     """Keep some calls open, and move all that fit from one version to another."""
     if stage.load is None or not stage.load.has_moves:
         return
-    checks, book = replay_checks(life.node), stage.book
+    checks, tracker = replay_checks(life.node), stage.tracker
     while stage.writing:
-        if not book.planned_calls and book.under_way(SERVICE, "") < OPEN_MAX:
-            book.planned_calls.append(PlannedCall(SERVICE, "run", waits=False))
+        if not tracker.planned_calls and tracker.under_way(SERVICE, "") < OPEN_MAX:
+            tracker.planned_calls.append(PlannedCall(SERVICE, "run", waits=False))
         source, to = life.rng.sample(list(RELEASES), 2)
         with suppress(ReplayCheckError, LeaderTimeout):
             await checks.move_all(source, MoveInvocations(to))

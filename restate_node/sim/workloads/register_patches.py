@@ -27,10 +27,10 @@ async def run(life: NodeIncarnation, stage: WorkloadContext) -> None:
     while stage.writing:
         await pause(life.rng, PAUSE_SECONDS)
         key = f"r{life.rng.randrange(load.keys_max)}"
-        made = stage.book.patches.get(key, 0)
+        made = stage.tracker.patches.get(key, 0)
         if made >= PATCHES_MAX:
             continue
-        stage.book.patches[key] = made + 1
+        stage.tracker.patches[key] = made + 1
         value, recorder = f"{life.name}.patch{made}", life.recorder
         recorder.add(RegisterPatched(recorder.now(), life.name, key, value))
         try:

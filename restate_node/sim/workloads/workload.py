@@ -28,7 +28,7 @@ class WorkloadContext:
 
     writing: bool = True
     load: Load | None = None
-    book: CallTracker = field(default_factory=CallTracker)
+    tracker: CallTracker = field(default_factory=CallTracker)
     trips: list[tuple[str, BatchAction]] = field(default_factory=list[tuple[str, BatchAction]])
     """The chains of calls in `batch_operations`, each with the action for it."""
 

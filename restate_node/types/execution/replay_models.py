@@ -104,11 +104,11 @@ class CheckReport:
         self.fit += page.fit
         self.completed_fit += page.completed_fit
         for group in page.misfits:
-            self.add_misfits(group)
+            self.add_mismatches(group)
         for handler in page.skipped:
             self.add_skipped(handler)
 
-    def add_misfits(self, group: MismatchGroup) -> None:
+    def add_mismatches(self, group: MismatchGroup) -> None:
         """The entry and the detail may differ within a group, as they do in a loop."""
         reason = replace(group.misfit, entry=None, step=None, detail="")
         key = group.handler, group.subject, group.deployment, reason

@@ -14,8 +14,8 @@ from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog
 from restate_node.protocol.backup.restore_time import restore_time
 from restate_node.protocol.backup.scheduling import (
     BackupReason,
+    full_backup_reason,
     is_verification_due,
-    occasion_for_full,
 )
 from restate_node.types.archives.backups import (
     BackupError,
@@ -188,7 +188,7 @@ def busy(records: int, partitions: int = 1) -> list[Increment]:
 
 
 @pytest.mark.parametrize(
-    ("catalog", "proof", "now", "occasion"),
+    ("catalog", "proof", "now", "reason"),
     [
         (Catalog(OwnershipClaim("shop", 7)), VerificationRecord(), 105, BackupReason.BEGINNING),
         (catalog_of(busy(10)), VerificationRecord(), 105, None),
@@ -218,16 +218,16 @@ def busy(records: int, partitions: int = 1) -> list[Increment]:
     ],
 )
 def test_when_a_full_backup_is_due(
-    catalog: Catalog, proof: VerificationRecord, now: int, occasion: BackupReason | None
+    catalog: Catalog, proof: VerificationRecord, now: int, reason: BackupReason | None
 ) -> None:
     """Goal: each occasion, and none because of a wrong clock but to replace its full backup."""
-    assert occasion_for_full(catalog, proof, OPTIONS, now * 1000, reads_rows=True) is occasion
+    assert full_backup_reason(catalog, proof, OPTIONS, now * 1000, reads_rows=True) is reason
 
 
 def test_the_bound_can_be_switched_off() -> None:
     """Goal: with 0, the load takes no full backup."""
     options = replace_options(OPTIONS, replay_ms_max=0)
-    assert not occasion_for_full(
+    assert not full_backup_reason(
         catalog_of(busy(10**9)), VerificationRecord(), options, 105_000, reads_rows=True
     )
 

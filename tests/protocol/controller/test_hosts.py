@@ -16,7 +16,7 @@ from restate_node.protocol.gossip.isolation import is_cut_off
 from restate_node.protocol.joining import JoiningProcess, JoinResult, join
 from restate_node.protocol.log.nodesets import select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.protocol.member_plan import MemberAction, MemberPlan, fate_of, plan_members
+from restate_node.protocol.member_plan import MemberAction, MemberPlan, action_for, plan_members
 from restate_node.types.cluster.hosts import member_name
 from restate_node.types.ids import GenerationalNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
@@ -162,6 +162,6 @@ def test_members_share_the_memory(configured, existing, cores, free_gib, expecte
 def test_only_retired_data_is_deleted() -> None:
     """Goal: no other data is deleted, and a marked member always leaves. How: all cases."""
     for wanted, known, marked, data in product((False, True), repeat=4):
-        fate = fate_of(is_wanted=wanted, is_in_cluster=known, is_marked=marked, has_data=data)
+        fate = action_for(is_wanted=wanted, is_in_cluster=known, is_marked=marked, has_data=data)
         assert fate is not MemberAction.DELETE or (not known and (marked or not data))
         assert (fate is MemberAction.RUN) == (wanted and not marked and (known or not data))

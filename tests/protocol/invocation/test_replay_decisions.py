@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.protocol.invocation.input_compatibility import INPUT_BYTES_MAX, input_misfit
+from restate_node.protocol.invocation.input_compatibility import INPUT_BYTES_MAX, input_mismatch
 from restate_node.protocol.invocation.replay import Answer, Replay
 from restate_node.protocol.invocation.session import AttemptFailed, AttemptSuspended
 from restate_node.types.execution.attempts import AttemptFailure
@@ -70,7 +70,7 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
 def test_inputs(schema: Any, value: bytes, expected: Compatibility) -> None:
     """Goal: only a tested rule proves, and only a missing field disproves. How: a table."""
     rules = InputRules((NoBody(), Body(ContentPattern(), schema)))
-    assert Compatibility.of(input_misfit(value, rules, None)) is expected
+    assert Compatibility.of(input_mismatch(value, rules, None)) is expected
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_changed_schemas(
     """Goal: only a change of the rules can fail a release. How: a table for one input."""
     after, before = (InputRules((Body(ContentPattern(), schema),)) for schema in (new, old))
     for is_replaced, expected in ((False, at_other_address), (True, at_same_address)):
-        found = input_misfit(b'{"title": "abc"}', after, before, is_replaced=is_replaced)
+        found = input_mismatch(b'{"title": "abc"}', after, before, is_replaced=is_replaced)
         assert Compatibility.of(found) is expected
 
 

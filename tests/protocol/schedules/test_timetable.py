@@ -18,8 +18,8 @@ NEW_YEAR = "2027-01-01T00:00Z"
 
 
 def moments(timing: Timing, after_ms: int, count: int, name: str = "a") -> list[FireTime]:
-    timetable, found = Recurrence(name, timing, ZoneInfo), list[FireTime]()
-    while len(found) < count and (moment := timetable.after(after_ms)):
+    recurrence, found = Recurrence(name, timing, ZoneInfo), list[FireTime]()
+    while len(found) < count and (moment := recurrence.after(after_ms)):
         found.append(moment)
         after_ms = moment.at_ms
     return found

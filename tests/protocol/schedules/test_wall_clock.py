@@ -73,12 +73,12 @@ def test_moments_are_those_of_a_count_by_minutes(name: str, day: str) -> None:
         minute, hour, weekday = (rng.choice(list(field)) for field in (MINUTES, HOURS, WEEKDAYS))
         second = rng.choice([None, 0, 20])
         rule = f"{'' if second is None else second} {minute} {hour} * * {weekday}".strip()
-        timetable = Recurrence("a", Timing(rule, name), ZoneInfo)
+        recurrence = Recurrence("a", Timing(rule, name), ZoneInfo)
         expected = counted(clock, minute, hour, weekday, second or 0)
         near = sorted(expected, key=lambda at_ms: abs(at_ms - change_ms))[:10]
         around = [change_ms + rng.randrange(-7_500_000, 7_500_000) for _ in range(10)]
         for after_ms in (clock[1][0] - 1, change_ms - 1, change_ms, *near, *around):
-            moment = timetable.after(after_ms)
+            moment = recurrence.after(after_ms)
             assert moment is not None
             found_ms = moment.at_ms if moment.at_ms < clock[-1][0] + 60_000 else None
             assert found_ms == next((at for at in expected if at > after_ms), None), (

@@ -193,7 +193,7 @@ class Bench:
             self.memory,
             lambda: self.no_room,
             cut_off=lambda: self.cut_off,
-            gate=Authenticator("ingress", self.world.clock, Meters()),
+            authenticator=Authenticator("ingress", self.world.clock, Meters()),
             streams=StreamRoutes(
                 StreamContext(self.calls, no_addresses, ALL_FEATURES, 1, lambda: 1)
             ),

@@ -74,11 +74,11 @@ def store(first: int, count: int, *, known: int = 1, repair: bool = False) -> St
 class Server:
     """Store, writer and worker of one process; `reborn` makes the next one on the same disk."""
 
-    def __init__(self, loop: SimLoop, medium: SimVolume, kept: list[Server]) -> None:
+    def __init__(self, loop: SimLoop, volume: SimVolume, kept: list[Server]) -> None:
         kept.append(self)  # a task without a reference is collected while it waits
-        self.loop, self.medium, self.kept = loop, medium, kept
+        self.loop, self.volume, self.kept = loop, volume, kept
         self.process = loop.boot("node-1")
-        self.log_store = LogStore.open(SimDisk(medium, self.process))
+        self.log_store = LogStore.open(SimDisk(volume, self.process))
         self.failures: list[StoreError] = []
         self.writer = Writer(self.log_store.store, self.failed)
         self.running = loop.spawn(self.process, self.writer.run())
@@ -90,7 +90,7 @@ class Server:
 
     def reborn(self) -> Server:
         self.loop.kill(self.process, CrashKind.POWER_LOST)
-        return Server(self.loop, self.medium, self.kept)
+        return Server(self.loop, self.volume, self.kept)
 
     def send(self, message: Store | Seal | TrimLoglet) -> asyncio.Future[LogletHeader]:
         answered: asyncio.Future[LogletHeader] = self.loop.create_future()
@@ -149,8 +149,8 @@ def tell(story: Callable[[Server], Awaitable[None]], seeds: range = range(4)) ->
     for seed in seeds:
 
         async def main(loop: SimLoop) -> None:
-            medium = SimVolume("node-1", loop.streams.stream("disk"))
-            await story(Server(loop, medium, kept))
+            volume = SimVolume("node-1", loop.streams.stream("disk"))
+            await story(Server(loop, volume, kept))
 
         simulate(seed, main)
         kept.clear()
@@ -212,7 +212,7 @@ def test_a_digest_leaves_out_what_is_not_durable() -> None:
     async def story(server: Server) -> None:
         await server.send(store(10, 2, known=10))
         only = DigestEntry(LogletOffset(10), LogletOffset(11), RecordStatus.EXISTS)
-        server.medium.stall(1.0)
+        server.volume.stall(1.0)
         answer = server.send(store(2, 3, repair=True))
         await asyncio.sleep(0.1)
         assert server.stored()[0] == (2, 3), "it is visible"
@@ -220,7 +220,7 @@ def test_a_digest_leaves_out_what_is_not_durable() -> None:
         await answer
         filled = DigestEntry(LogletOffset(2), LogletOffset(4), RecordStatus.EXISTS)
         assert server.digest(20) == [filled, only]
-        server.medium.faults = DiskFaults(sync_error_probability=1.0)
+        server.volume.faults = DiskFaults(sync_error_probability=1.0)
         assert (await server.send(store(5, 2, repair=True))).status is Status.DISABLED
         assert server.digest(20) == [filled, only]
         assert not server.worker.is_idle, "what is in doubt is not forgotten"
@@ -241,7 +241,7 @@ def test_sums_are_of_what_is_certain() -> None:
         assert server.summed(50, 60) == ([], 60)
         assert server.summed(7, 3) == ([], 7)
         await server.send(TrimLoglet(LOGLET, LogletOffset(3), LogletOffset(10)))
-        server.medium.stall(1.0)
+        server.volume.stall(1.0)
         answer = server.send(store(5, 3, repair=True))
         await asyncio.sleep(0.1)
         assert server.summed() == ([4, 10, 11], 1000), "5 may be part of the write"
@@ -278,7 +278,7 @@ def test_sums_end_before_damage() -> None:
         for first in (1, 3, 5):
             await server.send(store(first, 2, known=first))
         assert server.summed() == ([1, 2, 3, 4, 5, 6], 1000)
-        rows = server.medium.stores["log-store"].families["data"]
+        rows = server.volume.stores["log-store"].families["data"]
         rows.put(rows.key_at(1), b"garbage that is long enough")
         assert server.summed() == ([1, 2], 3)
         with pytest.raises(CorruptStore):
@@ -297,7 +297,7 @@ def test_a_damaged_row_hides_no_other() -> None:
     async def story(server: Server) -> None:
         for first in (1, 3, 5):
             await server.send(store(first, 2))
-        rows = server.medium.stores["log-store"].families["data"]
+        rows = server.volume.stores["log-store"].families["data"]
         rows.put(rows.key_at(1), b"garbage that is long enough")
         there = RecordStatus.EXISTS
         assert server.digest(7) == [DigestEntry(1, 2, there), DigestEntry(5, 6, there)]
@@ -351,7 +351,7 @@ def test_trimmed_rows_go_away_and_stay_away() -> None:
     """Goal: a trim deletes whole runs, also on a disk that is busy now and then."""
 
     async def story(server: Server) -> None:
-        server.medium.faults = DiskFaults(busy_probability=0.5)
+        server.volume.faults = DiskFaults(busy_probability=0.5)
         for first in (1, 4, 7):
             await server.send(store(first, 3, known=first))
         trim = TrimLoglet(LOGLET, LogletOffset(5), LogletOffset(10))
@@ -374,7 +374,7 @@ def test_a_failed_disk_denies_everybody_once(faults: DiskFaults) -> None:
 
     async def story(server: Server) -> None:
         await server.send(store(1, 1))
-        server.medium.faults = faults
+        server.volume.faults = faults
         waiting = [server.send(store(2, 1)), server.send(store(2, 1))]
         waiting += [server.send(Seal(LOGLET, SEQUENCER)), server.send(Seal(LOGLET, SEQUENCER))]
         statuses = [(await asyncio.wait_for(answer, 5)).status for answer in waiting]
@@ -392,7 +392,7 @@ def test_a_full_disk_is_waited_for() -> None:
 
     async def story(server: Server) -> None:
         await server.send(store(1, 1))
-        server.medium.capacity_bytes = server.medium.used_bytes + 200
+        server.volume.capacity_bytes = server.volume.used_bytes + 200
         answers: dict[int, asyncio.Future[LogletHeader]] = {}
         for first in range(2, 30):
             answers[first] = server.send(store(first, 1))
@@ -407,7 +407,7 @@ def test_a_full_disk_is_waited_for() -> None:
         assert refused and len(refused) + 1 < len(answers)
         assert not all(answer.done() for answer in answers.values())
         sealed = server.send(Seal(LOGLET, SEQUENCER))
-        server.medium.capacity_bytes = None
+        server.volume.capacity_bytes = None
         assert (await sealed).status is Status.OK
         promised = [
             first for first, answer in answers.items() if (await answer).status is Status.OK
@@ -473,7 +473,7 @@ def test_a_trim_survives_a_damaged_row() -> None:
     async def story(server: Server) -> None:
         for first in (1, 4, 7):
             await server.send(store(first, 3, known=first))
-        assert server.medium.flip_bit("log-store", "data") is not None
+        assert server.volume.flip_bit("log-store", "data") is not None
         for point in (2, 5, 8):
             trim = TrimLoglet(LOGLET, LogletOffset(point), LogletOffset(10))
             assert (await server.send(trim)).status is Status.OK

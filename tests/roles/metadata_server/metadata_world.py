@@ -110,7 +110,7 @@ class World(SimWorld):
 
     def swap_disk(self, host: str, other: str) -> None:
         """From now on `host` starts on the disk of the other one."""
-        self._media[host] = self.medium(other)
+        self._media[host] = self.volume(other)
 
     def wipe(self, host: str) -> None:
         """From now on `host` starts on a new disk."""
@@ -165,7 +165,7 @@ class World(SimWorld):
         )
         server = None
         if options is not None:
-            disk = SimDisk(self.medium(host), incarnation)
+            disk = SimDisk(self.volume(host), incarnation)
             server = MetadataServer(
                 host,
                 lambda: address(host),

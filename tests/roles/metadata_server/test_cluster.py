@@ -235,7 +235,7 @@ async def test_a_lost_disk_is_not_taken_for_the_member(loop: SimLoop) -> None:
     gone = world.machines[host].cache.me
     assert gone is not None
     world.kill(host)
-    world.medium(host).wipe()
+    world.volume(host).wipe()
     back = await world.restart(host, (leader.host,))
     await until(lambda: back.server is not None and back.server.replica is not None)
     assert back.server is not None
@@ -385,7 +385,7 @@ async def test_an_idle_lone_member_writes_nothing(loop: SimLoop) -> None:
     world = World(loop)
     await world.found(HOSTS[:1])
     await asyncio.sleep(1)
-    image = world.medium("n1").stores["replicated-metadata-server"]
+    image = world.volume("n1").stores["replicated-metadata-server"]
     written = image.written
     await asyncio.sleep(10)
     assert image.written == written

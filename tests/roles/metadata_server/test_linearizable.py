@@ -108,7 +108,7 @@ class Trouble:
         self._world.loop.resume(incarnation)
 
     async def stall(self) -> None:
-        self._world.medium(self._host()).stall(self._rng.uniform(0.1, 3.0))
+        self._world.volume(self._host()).stall(self._rng.uniform(0.1, 3.0))
 
     async def cut_one_way(self) -> None:
         source, target = self._rng.sample(HOSTS, 2)
@@ -118,10 +118,10 @@ class Trouble:
 
     async def busy(self) -> None:
         """The disk asks for pauses."""
-        medium = self._world.medium(self._host())
-        medium.faults = DiskFaults(busy_probability=0.5)
+        volume = self._world.volume(self._host())
+        volume.faults = DiskFaults(busy_probability=0.5)
         await asyncio.sleep(0.5)
-        medium.faults = DiskFaults()
+        volume.faults = DiskFaults()
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -56,12 +56,12 @@ async def test_what_is_written_is_loaded(loop: SimLoop) -> None:
     """Goal: each kind of write, after a restart. How: blank, mark, entries, replaced entries,
     compaction, installed snapshot; reload after each.
     """
-    medium = SimVolume("n1", random.Random(1))
+    volume = SimVolume("n1", random.Random(1))
 
     def reopen() -> RaftStorage:
         loop.kill(lives["n1"])
         lives["n1"] = loop.boot("n1")
-        return RaftStorage.open(SimDisk(medium, lives["n1"]))
+        return RaftStorage.open(SimDisk(volume, lives["n1"]))
 
     lives = {"n1": loop.boot("n1")}
     storage = reopen()
@@ -91,16 +91,16 @@ async def test_founding_is_all_or_nothing(loop: SimLoop, seed: int) -> None:
     """Goal: no half cluster after a crash. How: die right after the write, before its sync; a
     restart sees a blank storage or the whole foundation.
     """
-    medium = SimVolume("n1", loop.streams.stream("disk"))
+    volume = SimVolume("n1", loop.streams.stream("disk"))
     life = loop.boot("n1")
-    storage = RaftStorage.open(SimDisk(medium, life))
+    storage = RaftStorage.open(SimDisk(volume, life))
     mark = StorageIdentity(7, PlainNodeId(1), ClusterIdentity("test", 5))
     hard_state = HardState(Term(1), PlainNodeId(1), Index(1))
     work = storage.found(mark, image(0), hard_state, entry(1))
     loop.spawn(life, work).add_done_callback(lambda _: None)
     await _turns(3)
     loop.kill(life)
-    stored = RaftStorage.open(SimDisk(medium, loop.boot("n1"))).load()
+    stored = RaftStorage.open(SimDisk(volume, loop.boot("n1"))).load()
     whole = (mark, hard_state, (entry(1),))
     found = (stored.mark, stored.raft.hard_state, stored.raft.entries)
     assert found == whole or (stored.raft == RestoredState() and stored.mark is None)
@@ -109,9 +109,9 @@ async def test_founding_is_all_or_nothing(loop: SimLoop, seed: int) -> None:
 @simulated()
 async def test_a_busy_store_is_waited_for(loop: SimLoop) -> None:
     """Goal: a pause of the store is no failure. How: it is busy half of the time."""
-    medium = SimVolume("n1", random.Random(1))
-    storage = RaftStorage.open(SimDisk(medium, loop.boot("n1")))
-    medium.faults = DiskFaults(busy_probability=0.5)
+    volume = SimVolume("n1", random.Random(1))
+    storage = RaftStorage.open(SimDisk(volume, loop.boot("n1")))
+    volume.faults = DiskFaults(busy_probability=0.5)
     for index in range(1, 20):
         await storage.persist(ready(entry(index)))
     assert len(storage.load().raft.entries) == 19
@@ -123,19 +123,19 @@ def test_a_full_disk_is_waited_for() -> None:
     """
 
     async def main(loop: SimLoop) -> None:
-        medium = SimVolume("n1", loop.streams.stream("disk"))
+        volume = SimVolume("n1", loop.streams.stream("disk"))
         life = loop.boot("n1")
-        storage = RaftStorage.open(SimDisk(medium, life))
+        storage = RaftStorage.open(SimDisk(volume, life))
         await storage.persist(ready(entry(1), entry(2)))
-        medium.capacity_bytes = medium.used_bytes
+        volume.capacity_bytes = volume.used_bytes
         writing = asyncio.create_task(storage.persist(ready(entry(2, 2), entry(3, 2))))
         await asyncio.sleep(10)
         assert storage.awaits_space and not writing.done()
-        medium.capacity_bytes = None
+        volume.capacity_bytes = None
         await writing
         assert not storage.awaits_space
         loop.kill(life)
-        stored = RaftStorage.open(SimDisk(medium, loop.boot("n1"))).load()
+        stored = RaftStorage.open(SimDisk(volume, loop.boot("n1"))).load()
         assert stored.raft.entries == (entry(1), entry(2, 2), entry(3, 2))
 
     for seed in range(4):
@@ -145,8 +145,8 @@ def test_a_full_disk_is_waited_for() -> None:
 @simulated()
 async def test_damage_is_reported_with_the_way_out(loop: SimLoop) -> None:
     """Goal: never vote from garbage. How: a value that is no entry."""
-    medium = SimVolume("n1", random.Random(1))
-    disk = SimDisk(medium, loop.boot("n1"))
+    volume = SimVolume("n1", random.Random(1))
+    disk = SimDisk(volume, loop.boot("n1"))
     store = disk.open_store(DIRECTORY, StoreOptions(("state", LOG)))
     batch = store.batch()
     batch.put(LOG, (1).to_bytes(8, "big"), b"garbage")
@@ -158,8 +158,8 @@ async def test_damage_is_reported_with_the_way_out(loop: SimLoop) -> None:
 @simulated()
 async def test_a_later_format_names_the_way_out(loop: SimLoop) -> None:
     """Goal: after a downgrade, the error names the way out. How: a mark of a later release."""
-    medium = SimVolume("n1", random.Random(1))
-    store = SimDisk(medium, loop.boot("n1")).open_store(DIRECTORY, StoreOptions(("state", LOG)))
+    volume = SimVolume("n1", random.Random(1))
+    store = SimDisk(volume, loop.boot("n1")).open_store(DIRECTORY, StoreOptions(("state", LOG)))
     batch = store.batch()
     batch.put("state", b"mark", msgspec.msgpack.encode(["metadata-storage-2", 1]))
     store.write(batch)

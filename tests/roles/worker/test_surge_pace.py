@@ -23,10 +23,10 @@ from restate_node.types.ids import PartitionId
 P0, P1, P2 = map(PartitionId, range(3))
 
 
-async def portion(pace: BurstThrottle, partition: PartitionId = P0) -> int:
+async def portion(throttle: BurstThrottle, partition: PartitionId = P0) -> int:
     """Use all the room that there is."""
-    await pace.room(partition)
-    pace.use(units := pace.units)
+    await throttle.room(partition)
+    throttle.use(units := throttle.units)
     return units
 
 
@@ -43,10 +43,10 @@ def test_the_next_portion_waits(busy_s: float, applied_by: PartitionId, waits_s:
     """Goal: one portion at a time, unless more delay no call. How: a loop that seems busy."""
 
     async def main(loop: SimLoop) -> None:
-        pace = BurstBudget(lambda: min(loop.time(), busy_s)).of_timers
-        await portion(pace, P0)
-        loop.call_later(0.0045, pace.applied, applied_by)
-        await portion(pace, P1)
+        throttle = BurstBudget(lambda: min(loop.time(), busy_s)).of_timers
+        await portion(throttle, P0)
+        loop.call_later(0.0045, throttle.applied, applied_by)
+        await portion(throttle, P1)
         assert loop.time() == pytest.approx(waits_s, abs=POLL_S / 4)
 
     simulate(1, main)
@@ -79,14 +79,14 @@ def test_portions_grow_unless_requests_arrive_beside_them() -> None:
 
     async def main(loop: SimLoop) -> None:
         portions = BurstBudget()
-        pace = BurstThrottle(portions)
+        throttle = BurstThrottle(portions)
         portions.note_request(loop.time())  # such as the call that causes the surge
-        sizes = [await portion(pace) for _ in range(20)]
+        sizes = [await portion(throttle) for _ in range(20)]
         assert sizes[:2] + sizes[-2:] == [SMALL_UNITS, 2 * SMALL_UNITS, LARGE_UNITS, LARGE_UNITS]
         asked_s = loop.time()
         loop.call_later(POLL_S / 2, portions.note_request, asked_s)
-        assert await portion(pace) == SMALL_UNITS
-        while await portion(pace) == SMALL_UNITS:
+        assert await portion(throttle) == SMALL_UNITS
+        while await portion(throttle) == SMALL_UNITS:
             pass
         assert loop.time() - asked_s == pytest.approx(SMALL_FOR_S, abs=2 * POLL_S)
 
@@ -97,12 +97,12 @@ def test_new_timers_make_room_only_for_a_present_surge() -> None:
     """Goal: timers catch up, but old room causes no burst. How: add room, then use it or not."""
 
     async def main(loop: SimLoop) -> None:
-        pace = BurstBudget(loop.time).of_timers
-        await portion(pace)
-        pace.add(1_000_000)
-        assert (await portion(pace), loop.time()) == (ROOM_UNITS_MAX, 0)
-        pace.add(1_000_000)
+        throttle = BurstBudget(loop.time).of_timers
+        await portion(throttle)
+        throttle.add(1_000_000)
+        assert (await portion(throttle), loop.time()) == (ROOM_UNITS_MAX, 0)
+        throttle.add(1_000_000)
         await asyncio.sleep(2 * OVER_AFTER_S)
-        assert await portion(pace) == SMALL_UNITS
+        assert await portion(throttle) == SMALL_UNITS
 
     simulate(1, main)

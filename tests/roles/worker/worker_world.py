@@ -312,7 +312,7 @@ class Worker:
         self.meters = Meters()
         self.events: list[str] = []
         loop = world.loop
-        self.medium = SimVolume(self.host, loop.streams.stream(self.host), None, loop.trace)
+        self.volume = SimVolume(self.host, loop.streams.stream(self.host), None, loop.trace)
         self.process: Incarnation
         self.manager: PartitionManager
         self.router: Router
@@ -334,7 +334,7 @@ class Worker:
         self.router = Router(self.tasks)
         context = WorkerContext(
             self.me,
-            SimDisk(self.medium, self.process),
+            SimDisk(self.volume, self.process),
             self.world.logs,
             self.world.metadata,
             self.tasks,

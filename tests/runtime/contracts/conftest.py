@@ -157,13 +157,13 @@ async def real_machine(directory: Path) -> AsyncIterator[Machine]:
 
 @asynccontextmanager
 async def simulated_machine(directory: Path) -> AsyncIterator[Machine]:
-    medium, process = SimVolume("node-1", random.Random(1)), Incarnation("node-1", 1)
+    volume, process = SimVolume("node-1", random.Random(1)), Incarnation("node-1", 1)
 
     def fail_power(path: str, left: str) -> None:
-        image = medium.stores[left] = deepcopy(replace(medium.stores[path], owner=None))
-        medium.released(left, image)
+        image = volume.stores[left] = deepcopy(replace(volume.stores[path], owner=None))
+        volume.released(left, image)
 
-    yield Machine(SimDisk(medium, process), lambda: SimDisk(medium, process), fail_power)
+    yield Machine(SimDisk(volume, process), lambda: SimDisk(volume, process), fail_power)
 
 
 @asynccontextmanager
@@ -238,7 +238,7 @@ async def simulated_bucket(directory: Path) -> AsyncIterator[Bucket]:
 
 
 Client: TypeAlias = Literal["simulated", "s3", "gs"]
-HABITS = {
+QUIRKS = {
     "unordered": ObjectStoreQuirks(lists_unordered=True),
     "bare_etags": ObjectStoreQuirks(wants_bare_etags=True),
     "slow_link": ObjectStoreQuirks(link_bytes_per_second=200_000_000),
@@ -327,10 +327,10 @@ async def machine(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         pytest.param(s3_bucket, marks=pytest.mark.slow),
         pytest.param(google_bucket, marks=pytest.mark.slow),
         pytest.param(azure_bucket, marks=pytest.mark.slow),
-        *(f"simulated-{habit}" for habit in HABITS),
+        *(f"simulated-{habit}" for habit in QUIRKS),
         *(
             pytest.param(name, marks=pytest.mark.slow)
-            for name in (*PACKAGES, *(f"{kind}-{one}" for kind in ("s3", "gs") for one in HABITS))
+            for name in (*PACKAGES, *(f"{kind}-{one}" for kind in ("s3", "gs") for one in QUIRKS))
         ),
     ],
     ids=lambda opened: getattr(opened, "__name__", opened),
@@ -342,7 +342,7 @@ def opening(request: pytest.FixtureRequest, tmp_path: Path) -> AbstractAsyncCont
     if isinstance(request.param, str):
         client, habit = request.param.split("-")
         service = HabitService()
-        service.bucket.habits = HABITS[habit]
+        service.bucket.quirks = QUIRKS[habit]
         return habit_bucket(cast("Client", client), service)
     return request.param(
         request.getfixturevalue("azure") if request.param is azure_bucket else tmp_path

@@ -49,9 +49,9 @@ class HabitService:
             await self.bucket.carry(len(piece))
         if (answer := self.quirk(request)) is not None:
             return answer
-        if self.bucket.habits.has_expired_credentials:
+        if self.bucket.quirks.has_expired_credentials:
             return refusal(400, "ExpiredToken")
-        if request.method in ("PUT", "POST") and (status := self.bucket.habits.refuses_writes_with):
+        if request.method in ("PUT", "POST") and (status := self.bucket.quirks.refuses_writes_with):
             return refusal(status, "Refused", "a policy forbids the request")
         if "list-type" in request.query:
             return self._list(request.query.get("prefix", ""))
@@ -75,7 +75,7 @@ class HabitService:
         asked.pop(self.ignored_header, None)
         if key not in self.bucket.objects:
             asked.pop("if-match", None)  # as MinIO does
-        etag = version if self.bucket.habits.wants_bare_etags else f'"{version}"'
+        etag = version if self.bucket.quirks.wants_bare_etags else f'"{version}"'
         if (
             ("if-none-match" in asked and key in self.bucket.objects)
             or asked.get("if-match", etag) != etag

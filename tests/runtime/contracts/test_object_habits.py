@@ -61,17 +61,17 @@ async def test_lasting_refusals(
     conditional = PreconditionFailed if client == "simulated" else ObjectStoreDenied
     statuses: tuple[Literal[409, 412], ...] = (409, 412)
     for status, key, condition in zip(statuses, "nk", (IfAbsent(), IfMatches(etag)), strict=True):
-        service.bucket.habits = ObjectStoreQuirks(refuses_writes_with=status)
+        service.bucket.quirks = ObjectStoreQuirks(refuses_writes_with=status)
         with pytest.raises(ObjectStoreDenied, match="a policy forbids"):
             await objects.put("k", b"w", Unconditional())
         with pytest.raises(ObjectStoreDenied, match="a policy forbids"):
             await objects.upload("k", pieces(b"w"))
         with pytest.raises(conditional, match="a policy forbids"):
             await objects.put(key, b"w", condition)
-    service.bucket.habits = ObjectStoreQuirks(has_expired_credentials=True)
+    service.bucket.quirks = ObjectStoreQuirks(has_expired_credentials=True)
     with pytest.raises(ObjectStoreDenied, match="ExpiredToken"):
         await objects.get("k")
-    service.bucket.habits = ObjectStoreQuirks()
+    service.bucket.quirks = ObjectStoreQuirks()
     await objects.put("k", b"w", IfMatches(etag))
     assert service.bucket.objects == {"k": b"w"}
 
@@ -96,7 +96,7 @@ async def test_archived_and_lost_objects(objects: ObjectStore, service: HabitSer
 async def test_etags_without_quotes(objects: ObjectStore, service: HabitService) -> None:
     """Goal: the store follows the service. How: it gets the habit while the store is in use."""
     etag = await objects.put("k", b"1", IfAbsent())
-    service.bucket.habits = ObjectStoreQuirks(wants_bare_etags=True)
+    service.bucket.quirks = ObjectStoreQuirks(wants_bare_etags=True)
     with pytest.raises(ObjectStoreDenied, match="If-Match"):
         await objects.put("k", b"2", IfMatches(etag))
     await objects.put("k", b"2", IfMatches(etag))
@@ -165,10 +165,10 @@ async def test_only_silence_times_out(client: Client, monkeypatch: pytest.Monkey
     limit for silence, and then a link that carries nothing."""
     monkeypatch.setattr(timeouts, "SILENCE_SECONDS_MAX", 1.0)
     async with habit_bucket(client, service := HabitService()) as bucket:
-        service.bucket.habits = ObjectStoreQuirks(link_bytes_per_second=3 * MEBIBYTE)
+        service.bucket.quirks = ObjectStoreQuirks(link_bytes_per_second=3 * MEBIBYTE)
         await bucket.objects.upload("large", pieces(*[bytes(MEBIBYTE)] * 9))
         await bucket.objects.put("small", bytes(6 * MEBIBYTE), Unconditional())
-        service.bucket.habits = ObjectStoreQuirks(link_bytes_per_second=1)
+        service.bucket.quirks = ObjectStoreQuirks(link_bytes_per_second=1)
         with pytest.raises(ObjectStoreUnavailable):
             await bucket.objects.put("small", bytes(1000), Unconditional())
 

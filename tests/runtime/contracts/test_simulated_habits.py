@@ -25,21 +25,21 @@ async def test_habits_last_until_they_are_changed() -> None:
     for name in names:
         await objects.put(name, b"x", IfAbsent())
 
-    bucket.habits = ObjectStoreQuirks(lists_unordered=True)
+    bucket.quirks = ObjectStoreQuirks(lists_unordered=True)
     listed = [row.key async for row in objects.list_objects("")]
     assert listed != names == sorted(listed)
 
-    bucket.habits = ObjectStoreQuirks(refuses_writes_with=412)
+    bucket.quirks = ObjectStoreQuirks(refuses_writes_with=412)
     with pytest.raises(ObjectStoreError, match="412 a policy"):
         await objects.put("new", b"x", IfAbsent())
     with pytest.raises(ObjectStoreDenied, match="412 a policy"):
         await objects.put("new", b"x", Unconditional())
 
-    bucket.habits = ObjectStoreQuirks(has_expired_credentials=True)
+    bucket.quirks = ObjectStoreQuirks(has_expired_credentials=True)
     with pytest.raises(ObjectStoreDenied, match="ExpiredToken"):
         await objects.get("a")
 
-    bucket.habits = ObjectStoreQuirks(link_bytes_per_second=1000)
+    bucket.quirks = ObjectStoreQuirks(link_bytes_per_second=1000)
     now = asyncio.get_running_loop().time
     began = now()
     await objects.put("new", bytes(50), IfAbsent())

@@ -23,15 +23,15 @@ class Machine:
         self.syncs_per_s = syncs_per_s
         self.computed_s = 0.0
         self.syncs = 0.0
-        self.courtesy = IoThrottle(lambda: self.now, self.rest)
-        self.courtesy.observe(lambda: self.computed_s)
+        self.throttle = IoThrottle(lambda: self.now, self.rest)
+        self.throttle.observe(lambda: self.computed_s)
 
     def pass_by(self, seconds: float) -> None:
         self.now += seconds
         self.computed_s += seconds * self.computing
         before, self.syncs = self.syncs, self.syncs + seconds * self.syncs_per_s
         for _ in range(int(self.syncs) - int(before)):
-            self.courtesy.synced()
+            self.throttle.synced()
 
     def rest(self, seconds: float) -> None:
         self.rested_s += seconds
@@ -41,7 +41,7 @@ class Machine:
         for _ in range(pieces):
             self.computed_s += on_the_loop_s
             self.pass_by(0.005)
-            self.courtesy.wait(PIECE_BYTES)
+            self.throttle.wait(PIECE_BYTES)
 
 
 @pytest.mark.parametrize(
@@ -96,10 +96,10 @@ def test_threads_rest_by_turns() -> None:
         resting -= 1
 
     now, together = [1000.0], threading.Event()
-    courtesy = IoThrottle(lambda: now[0], rest)
-    courtesy.observe(lambda: now[0])
+    throttle = IoThrottle(lambda: now[0], rest)
+    throttle.observe(lambda: now[0])
     now[0] += POLL_SECONDS_MIN
-    threads = [threading.Thread(target=courtesy.wait, args=(1,)) for _ in range(3)]
+    threads = [threading.Thread(target=throttle.wait, args=(1,)) for _ in range(3)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -112,17 +112,17 @@ async def test_the_loop_is_known_by_its_thread() -> None:
     until it does not.
     """
     rests: list[float] = []
-    courtesy = IoThrottle(rest=rests.append)
-    courtesy.observe()
+    throttle = IoThrottle(rest=rests.append)
+    throttle.observe()
     async with asyncio.timeout(20):
         while not rests:
             end = time.thread_time() + 2 * POLL_SECONDS_MIN
             while time.thread_time() < end:
                 pass
-            await asyncio.to_thread(courtesy.wait, PIECE_BYTES)
+            await asyncio.to_thread(throttle.wait, PIECE_BYTES)
         rested = 0
         while rested < len(rests):
             rested = len(rests)
             await asyncio.sleep(4 * POLL_SECONDS_MIN)
-            await asyncio.to_thread(courtesy.wait, PIECE_BYTES)
+            await asyncio.to_thread(throttle.wait, PIECE_BYTES)
     assert set(rests) == {PIECE_BYTES / BUSY_BYTES_PER_S_MAX}

@@ -31,14 +31,14 @@ class Host:
 
     def __init__(self, loop: SimLoop) -> None:
         self.loop = loop
-        self.medium = SimVolume("node-1", loop.streams.stream("disk"), EXACT, loop.trace)
+        self.volume = SimVolume("node-1", loop.streams.stream("disk"), EXACT, loop.trace)
         self.process: Incarnation = loop.boot("node-1")
-        self.disk: SimDisk = SimDisk(self.medium, self.process)
+        self.disk: SimDisk = SimDisk(self.volume, self.process)
 
     def crash(self, death: CrashKind = CrashKind.KILLED) -> None:
         self.loop.kill(self.process, death)
         self.process = self.loop.boot("node-1")
-        self.disk = SimDisk(self.medium, self.process)
+        self.disk = SimDisk(self.volume, self.process)
 
 
 def run(main: Callable[[Host], Awaitable[None]], seed: int = 1) -> None:
@@ -128,13 +128,13 @@ def test_crash_takes_back_every_kind_of_change() -> None:
         for _ in range(5):
             change(store, randomness)
         await store.flush()
-        flushed, size = content(store), host.medium.used_bytes
+        flushed, size = content(store), host.volume.used_bytes
         for _ in range(20):
             change(store, randomness)
         await store.sync()
         host.crash()
         assert content(host.disk.open_store("p", UNLOGGED)) == flushed
-        assert host.medium.used_bytes == size
+        assert host.volume.used_bytes == size
 
     for seed in range(50):
         run(main, seed)
@@ -153,10 +153,10 @@ def test_writes_during_a_sync_are_not_covered() -> None:
         third = asyncio.create_task(store.sync())
         await first
         assert host.loop.time() == pytest.approx(0.01)
-        assert len(host.medium.stores["log"].pending) == 1
+        assert len(host.volume.stores["log"].pending) == 1
         await asyncio.gather(second, third)
         assert host.loop.time() == pytest.approx(0.02)
-        assert not host.medium.stores["log"].pending
+        assert not host.volume.stores["log"].pending
 
     run(main)
 
@@ -172,7 +172,7 @@ def test_cancelled_sync_does_not_harm_others() -> None:
         mine.cancel()
         await other
         assert mine.cancelled()
-        assert not host.medium.stores["log"].pending
+        assert not host.volume.stores["log"].pending
 
     run(main)
 
@@ -185,7 +185,7 @@ def test_stall_delays_even_a_running_sync() -> None:
         put(store, a="1")
         syncing = asyncio.create_task(store.sync())
         await asyncio.sleep(0.001)
-        host.medium.stall(3)
+        host.volume.stall(3)
         await syncing
         assert host.loop.time() == pytest.approx(3.001)
 
@@ -245,11 +245,11 @@ def test_failed_sync_is_for_ever() -> None:
         store = host.disk.open_store("log", LOGGED)
         put(store, a="1")
         await store.sync()
-        host.medium.faults = DiskFaults(sync_error_probability=1)
+        host.volume.faults = DiskFaults(sync_error_probability=1)
         put(store, b="1")
         with pytest.raises(StoreError, match="sync failed"):
             await store.sync()
-        host.medium.faults = DiskFaults()
+        host.volume.faults = DiskFaults()
         with pytest.raises(StoreError, match="failed before"):
             await store.sync()
         with pytest.raises(StoreError, match="failed before"):
@@ -266,7 +266,7 @@ def test_failed_write_may_have_happened() -> None:
 
     async def main(host: Host) -> None:
         store = host.disk.open_store("log", LOGGED)
-        host.medium.faults = DiskFaults(write_error_probability=1)
+        host.volume.faults = DiskFaults(write_error_probability=1)
         with pytest.raises(StoreError, match="write failed"):
             put(store, a="1")
         seen.add(len(content(store)))
@@ -281,7 +281,7 @@ def test_full_disk_changes_nothing() -> None:
 
     async def main(host: Host) -> None:
         store = host.disk.open_store("log", LOGGED)
-        host.medium.capacity_bytes = 10
+        host.volume.capacity_bytes = 10
         put(store, a="12345678")
         with pytest.raises(StoreFull):
             put(store, b="12345678")
@@ -289,7 +289,7 @@ def test_full_disk_changes_nothing() -> None:
             host.disk.write_file("marker", b"0123")
         assert content(store) == {"a": "12345678"}
         assert not host.disk.exists("marker")
-        host.medium.capacity_bytes = 100
+        host.volume.capacity_bytes = 100
         with pytest.raises(StoreFull):
             put(store, b="12345678")
         await store.reopen()
@@ -305,11 +305,11 @@ def test_busy_writes_nothing_and_passes() -> None:
         store = host.disk.open_store("log", LOGGED)
         batch = store.batch()
         batch.put("data", b"a", b"1")
-        host.medium.faults = DiskFaults(busy_probability=1)
+        host.volume.faults = DiskFaults(busy_probability=1)
         with pytest.raises(StoreBusy):
             store.write(batch)
         assert content(store) == {}
-        host.medium.faults = DiskFaults()
+        host.volume.faults = DiskFaults()
         store.write(batch)
         assert content(store) == {"a": "1"}
 
@@ -321,10 +321,10 @@ def test_bit_flip_changes_one_bit() -> None:
 
     async def main(host: Host) -> None:
         store = host.disk.open_store("log", LOGGED)
-        assert host.medium.flip_bit() is None
+        assert host.volume.flip_bit() is None
         before = {f"k{number}": "value" for number in range(5)}
         put(store, **before)
-        flipped = host.medium.flip_bit("log")
+        flipped = host.volume.flip_bit("log")
         assert flipped is not None
         after = store.get(flipped.family, flipped.key)
         assert after is not None
@@ -346,7 +346,7 @@ def test_locks_end_with_the_process() -> None:
         host.disk.open_store("log", LOGGED)
         with pytest.raises(StoreLocked):
             host.disk.open_store("log", LOGGED)
-        second = SimDisk(host.medium, Incarnation("node-1", 99))
+        second = SimDisk(host.volume, Incarnation("node-1", 99))
         with pytest.raises(StoreLocked):
             second.lock()
         host.crash()
@@ -387,7 +387,7 @@ def test_crash_during_sync() -> None:
         again = host.disk.open_store("log", LOGGED)
         put(again, b="1")
         await asyncio.sleep(1)
-        assert len(host.medium.stores["log"].pending) == 1
+        assert len(host.volume.stores["log"].pending) == 1
 
     run(main)
 
@@ -421,7 +421,7 @@ def test_failed_file_write_is_old_or_new() -> None:
 
     async def main(host: Host) -> None:
         host.disk.write_file("marker", b"old")
-        host.medium.faults = DiskFaults(file_error_probability=1)
+        host.volume.faults = DiskFaults(file_error_probability=1)
         with pytest.raises(StoreError):
             host.disk.write_file("marker", b"new")
         seen.add(host.disk.read_file("marker"))
@@ -438,9 +438,9 @@ def test_wiped_disk_is_empty() -> None:
         host.disk.write_file("marker", b"x")
         host.disk.open_store("log", LOGGED)
         host.loop.kill(host.process)
-        host.medium.wipe()
-        assert host.medium.used_bytes == 0
-        assert not host.medium.stores
+        host.volume.wipe()
+        assert host.volume.used_bytes == 0
+        assert not host.volume.stores
 
     run(main)
 
@@ -456,9 +456,9 @@ def test_a_bit_flips_where_it_is_asked_for() -> None:
             store.write(batch)
             await store.sync()
         for _ in range(10):
-            struck = host.medium.flip_bit("log", "data")
+            struck = host.volume.flip_bit("log", "data")
             assert struck is not None and (struck.path, struck.family) == ("log", "data")
-        assert host.medium.flip_bit("log", "missing") is None
+        assert host.volume.flip_bit("log", "missing") is None
 
     run(main)
 
@@ -470,8 +470,8 @@ def test_a_lost_store_is_gone_and_the_rest_stays() -> None:
         for path in ("log", "other"):
             host.disk.open_store(path, LOGGED)
         host.loop.kill(host.process)
-        host.medium.lose("log")
-        assert list(host.medium.stores) == ["other"]
+        host.volume.lose("log")
+        assert list(host.volume.stores) == ["other"]
 
     run(main)
 
@@ -487,8 +487,8 @@ def test_a_checkpoint_that_cannot_be_read_stays_unreadable() -> None:
         batch.put("data", b"k", b"v")
         store.write(batch)
         await store.checkpoint("copy")
-        name = next(name for name in host.medium.files if name.startswith("copy/"))
-        host.medium.files[name] = host.medium.files[name][:-1]
+        name = next(name for name in host.volume.files if name.startswith("copy/"))
+        host.volume.files[name] = host.volume.files[name][:-1]
         for _ in range(2):
             with pytest.raises(StoreError, match="corrupt file"):
                 host.disk.open_store("copy", LOGGED)

@@ -42,17 +42,17 @@ async def test_claim_is_struck_while_armed_a_few_times_and_let_go(loop: SimLoop)
     """
     hosts, releases = Hosts(), list[tuple[float, Callable[[], None]]]()
     recorder = Recorder(loop, Timeline(loop.trace, None))
-    ambush = TargetedPause(
+    targeted_pause = TargetedPause(
         hosts, recorder, AlwaysLow(0), lambda seconds, act: releases.append((seconds, act))
     )
-    substitution = ambush.substitutions()[0]
-    assert (substitution.owner, substitution.name) == (Leadership, "claimed")
-    claim = substitution.make(lambda leadership, epoch: epoch)
+    patch = targeted_pause.patches()[0]
+    assert (patch.owner, patch.name) == (Leadership, "claimed")
+    claim = patch.make(lambda leadership, epoch: epoch)
     token = current_incarnation.set(loop.boot("n1"))
     try:
         assert claim(None, 4) == 4
         assert hosts.deeds == []
-        ambush.armed = True
+        targeted_pause.armed = True
         for epoch in range(AMBUSHES_MAX + 2):
             assert claim(None, epoch) == epoch
     finally:
@@ -71,15 +71,15 @@ async def test_who_makes_a_snapshot_known_is_struck_too(loop: SimLoop) -> None:
     """
     hosts = Hosts()
     recorder = Recorder(loop, Timeline(loop.trace, None))
-    ambush = TargetedPause(hosts, recorder, AlwaysLow(0), lambda seconds, act: None)
-    substitution = ambush.substitutions()[2]
-    assert (substitution.owner, substitution.name) == (SimObjectStore, "put")
+    targeted_pause = TargetedPause(hosts, recorder, AlwaysLow(0), lambda seconds, act: None)
+    patch = targeted_pause.patches()[2]
+    assert (patch.owner, patch.name) == (SimObjectStore, "put")
 
     async def stored(objects: object, key: str, content: bytes, condition: object) -> str:
         return key
 
-    put = substitution.make(stored)
-    ambush.armed = True
+    put = patch.make(stored)
+    targeted_pause.armed = True
     token = current_incarnation.set(loop.boot("n2"))
     try:
         assert await put(None, "backup/0/a/metadata.json", b"", None) != ""

@@ -10,13 +10,13 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.types.wal import AnnounceLeader
 
 
-def announce_leader(machine: ApplyContext, command: AnnounceLeader) -> None:
+def announce_leader(context: ApplyContext, command: AnnounceLeader) -> None:
     """Store the leader."""
     leader = tables.LeaderRecord(
         command.epoch, command.node, command.metadata_version, command.current, command.next
     )
-    machine.put(tables.write_leader(machine.partition.id, leader))
-    machine.effects.append(LeaderAnnounced(command.node, command.epoch))
+    context.put(tables.write_leader(context.partition.id, leader))
+    context.effects.append(LeaderAnnounced(command.node, command.epoch))
 
 
 COMMANDS: Final[Commands] = {AnnounceLeader: announce_leader}

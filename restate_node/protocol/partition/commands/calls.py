@@ -35,7 +35,7 @@ from restate_node.types.wal import AttachTo, Callee, Invoke, Notify
 
 
 def call(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: Call,
@@ -53,13 +53,13 @@ def call(
         meaning.idempotency_key,
         meaning.start_at_ms,
         callee.retention,
-        machine.now_ms,
+        context.now_ms,
         seed_of(callee.invocation, invocation, meaning.id_completion),
         limit_key=parse_limit_key(meaning.limit_key, meaning.scope),
         trace=callee.trace,
     )
-    machine.send(partition_key_of_id(callee.invocation), Invoke(made))
-    return [machine.codec.id_completion(meaning.id_completion, callee.invocation)]
+    context.send(partition_key_of_id(callee.invocation), Invoke(made))
+    return [context.codec.id_completion(meaning.id_completion, callee.invocation)]
 
 
 def seed_of(callee: RawInvocationId, caller: RawInvocationId, number: int) -> int:
@@ -68,20 +68,20 @@ def seed_of(callee: RawInvocationId, caller: RawInvocationId, number: int) -> in
     return digest & 0xFFFF_FFFF_FFFF_FFFF
 
 
-def send_signal(machine: ApplyContext, meaning: SendSignal) -> None:
+def send_signal(context: ApplyContext, meaning: SendSignal) -> None:
     """Send a signal. The sender gets no answer."""
-    signal = machine.codec.signal(meaning.signal, meaning.outcome)
+    signal = context.codec.signal(meaning.signal, meaning.outcome)
     key = partition_key_of_id(meaning.invocation)
-    machine.send(key, Notify(meaning.invocation, signal))
+    context.send(key, Notify(meaning.invocation, signal))
 
 
 def attach(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, meaning: Attach
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, meaning: Attach
 ) -> None:
     """Request the outcome of another invocation, now or when it ends."""
     other, waiter_seed = resolve(meaning.other), record.random_seed
     command = AttachTo(other, invocation, meaning.completion, meaning.wait, waiter_seed)
-    machine.send(partition_key_of_id(other), command)
+    context.send(partition_key_of_id(other), command)
 
 
 def resolve(other: OtherInvocation) -> RawInvocationId:

@@ -14,15 +14,15 @@ from restate_node.protocol.partition.rows.tables import LastComparison, write_co
 from restate_node.types.wal import CompareRows, NoteComparison
 
 
-def compare_rows(machine: ApplyContext, _: CompareRows) -> None:
+def compare_rows(context: ApplyContext, _: CompareRows) -> None:
     """Change nothing. The replica keeps a copy of its rows before it applies the next record."""
-    machine.effects.append(ComparisonReached())
+    context.effects.append(ComparisonReached())
 
 
-def note_comparison(machine: ApplyContext, command: NoteComparison) -> None:
+def note_comparison(context: ApplyContext, command: NoteComparison) -> None:
     """Store the result. Records of former leaders are dropped, so it is the newest one."""
-    result = LastComparison(command.lsn, machine.now_ms, command.is_equal)
-    machine.put(write_comparison(machine.partition.id, result))
+    result = LastComparison(command.lsn, context.now_ms, command.is_equal)
+    context.put(write_comparison(context.partition.id, result))
 
 
 COMMANDS: Final[Commands] = {CompareRows: compare_rows, NoteComparison: note_comparison}

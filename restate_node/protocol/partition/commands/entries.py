@@ -31,14 +31,14 @@ Performed: TypeAlias = tuple[InvocationRecord, list[Entry]]
 
 
 def perform(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     entry: Entry,
     callee: Callee | None,
 ) -> Performed:
     """Execute the entry. Returns the new record, and the completions that are available."""
-    meaning = machine.codec.meaning(entry)
+    meaning = context.codec.meaning(entry)
     match meaning:
         case does.NoOp():
             return record, []
@@ -46,49 +46,49 @@ def perform(
             return replace(record, outcome=meaning.outcome), []
         case does.SetState() | does.ClearState() | does.ClearAllState():
             if record.target.kind.may_write_state:  # The leader refuses the writes of others.
-                change_state(machine, owner_of(invocation, record), meaning)
+                change_state(context, owner_of(invocation, record), meaning)
             return record, []
         case does.GetState() | does.GetStateKeys():
-            return record, [_read_state(machine, invocation, record, meaning)]
+            return record, [_read_state(context, invocation, record, meaning)]
         case does.Sleep(wake_up_ms, completion):
             waiter_seed = record.random_seed
-            machine.set_timer(
+            context.set_timer(
                 Timer(wake_up_ms, TimerKind.SLEEP, invocation, completion, waiter_seed)
             )
             return record, []
         case does.Call():
-            return record, call(machine, invocation, record, meaning, callee)
+            return record, call(context, invocation, record, meaning, callee)
         case does.SendSignal():
-            send_signal(machine, meaning)
+            send_signal(context, meaning)
             return record, []
         case does.Attach():
-            attach(machine, invocation, record, meaning)
+            attach(context, invocation, record, meaning)
             return record, []
         case does.GetPromise():
-            return record, get_promise(machine, invocation, record, meaning)
+            return record, get_promise(context, invocation, record, meaning)
         case does.PeekPromise():
-            return record, peek_promise(machine, invocation, record, meaning)
+            return record, peek_promise(context, invocation, record, meaning)
         case does.CompletePromise():
-            return record, complete_promise(machine, invocation, record, meaning)
+            return record, complete_promise(context, invocation, record, meaning)
         case _:
             assert_never(meaning)
 
 
-def change_state(machine: ApplyContext, owner: tables.StateOwner, meaning: does.Meaning) -> None:
+def change_state(context: ApplyContext, owner: tables.StateOwner, meaning: does.Meaning) -> None:
     """Execute a command that writes state. Other commands change nothing."""
     match meaning:
         case does.SetState(name, value):
-            machine.put(tables.write_state(owner, name, value))
+            context.put(tables.write_state(owner, name, value))
         case does.ClearState(name):
-            machine.put(tables.write_state(owner, name, None))
+            context.put(tables.write_state(owner, name, None))
         case does.ClearAllState():
-            machine.clear(tables.owner_prefix(tables.STATE, owner))
+            context.clear(tables.owner_prefix(tables.STATE, owner))
         case _:
             pass
 
 
 def _read_state(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: does.GetState | does.GetStateKeys,
@@ -96,10 +96,10 @@ def _read_state(
     owner = owner_of(invocation, record)
     match meaning:
         case does.GetState(name, completion):
-            value = tables.read_state(machine.rows, owner, name)
+            value = tables.read_state(context.rows, owner, name)
             outcome = None if value is None else Success(value)
             kind = MessageType.GET_LAZY_STATE_COMPLETION
-            return machine.codec.completion(kind, completion, outcome)
+            return context.codec.completion(kind, completion, outcome)
         case does.GetStateKeys(completion):
-            names = [entry.name for entry in tables.state_of(machine.rows, owner)]
-            return machine.codec.keys_completion(completion, names)
+            names = [entry.name for entry in tables.state_of(context.rows, owner)]
+            return context.codec.keys_completion(completion, names)

@@ -12,22 +12,22 @@ from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.wal import ChangeRules, PauseQueue
 
 
-def change_rules(machine: ApplyContext, command: ChangeRules) -> None:
+def change_rules(context: ApplyContext, command: ChangeRules) -> None:
     """Store the rules. A lower limit holds from this record on, and interrupts no invocation."""
-    machine.put(*(write_rule(pattern, limits) for pattern, limits in command.changes))
-    machine.flow.rules_changed(command.version, has_changes=bool(command.changes))
+    context.put(*(write_rule(pattern, limits) for pattern, limits in command.changes))
+    context.flow.rules_changed(command.version, has_changes=bool(command.changes))
 
 
-def pause_queue(machine: ApplyContext, command: PauseQueue) -> None:
+def pause_queue(context: ApplyContext, command: PauseQueue) -> None:
     """Pause or resume a queue, if it exists."""
-    machine.flow.pause(command.queue, command.is_paused)
+    context.flow.pause(command.queue, command.is_paused)
 
 
-def retry(machine: ApplyContext, timer: Timer) -> None:
+def retry(context: ApplyContext, timer: Timer) -> None:
     """Put the invocation in line again, unless an operator has ended its pause before."""
-    ticket = read_ticket(machine.rows, timer.invocation)
+    ticket = read_ticket(context.rows, timer.invocation)
     if ticket is not None and (ticket.phase, ticket.due_ms) == (Phase.BACKING_OFF, timer.at_ms):
-        machine.flow.move(timer.invocation, Phase.IN_LINE)
+        context.flow.move(timer.invocation, Phase.IN_LINE)
 
 
 COMMANDS: Final[Commands] = {ChangeRules: change_rules, PauseQueue: pause_queue}

@@ -29,46 +29,46 @@ DRAIN_BYTES: Final = 256 * 1024
 """All replicas must write the same rows, so a change of these two numbers needs a new format."""
 
 
-def ingest(machine: ApplyContext, command: Ingest) -> None:
+def ingest(context: ApplyContext, command: Ingest) -> None:
     """Start the new calls, or queue them behind the producer's backlog."""
-    partition, producer = machine.partition.id, command.producer
-    highest = tables.read_highest(machine.rows, partition, producer)
+    partition, producer = context.partition.id, command.producer
+    highest = tables.read_highest(context.rows, partition, producer)
     calls = [call for offset, call in command.calls if is_new(highest, (0, offset))]
     if dropped := len(command.calls) - len(calls):
-        machine.effects.append(DuplicatesDropped(dropped))
+        context.effects.append(DuplicatesDropped(dropped))
     if not calls:
         return
     last_offset, _ = command.calls[-1]
-    machine.put(tables.write_highest(partition, producer, (0, last_offset)))
+    context.put(tables.write_highest(partition, producer, (0, last_offset)))
     if isinstance(command, IngestWithBookmark):
-        machine.put(write_bookmark(producer, last_offset, command.bookmark))
-    if not command.defer and not read_backlog(machine.rows, producer).calls:
-        _start(machine, calls)
+        context.put(write_bookmark(producer, last_offset, command.bookmark))
+    if not command.defer and not read_backlog(context.rows, producer).calls:
+        _start(context, calls)
         return
     for first in range(0, len(calls), CHUNK_CALLS_MAX):
-        machine.put(*push(machine.rows, producer, calls[first : first + CHUNK_CALLS_MAX]))
-    machine.effects.append(BacklogAppended())
+        context.put(*push(context.rows, producer, calls[first : first + CHUNK_CALLS_MAX]))
+    context.effects.append(BacklogAppended())
 
 
-def drain_backlog(machine: ApplyContext, command: DrainBacklog) -> None:
+def drain_backlog(context: ApplyContext, command: DrainBacklog) -> None:
     """Start the oldest calls of a producer. Small chunks go together, or a backlog could not catch
     up with a producer that sends single records.
     """
     started = started_bytes = 0
     while started < CHUNK_CALLS_MAX // 2 and started_bytes < DRAIN_BYTES:
-        calls, mutations = pop(machine.rows, command.producer)
+        calls, mutations = pop(context.rows, command.producer)
         if not calls:
             break
-        machine.put(*mutations)
-        _start(machine, calls)
+        context.put(*mutations)
+        _start(context, calls)
         started += len(calls)
         started_bytes += sum(len(call.argument) for call in calls)
-    machine.effects.append(BacklogDrained())
+    context.effects.append(BacklogDrained())
 
 
-def _start(machine: ApplyContext, calls: Iterable[Invocation]) -> None:
+def _start(context: ApplyContext, calls: Iterable[Invocation]) -> None:
     for call in calls:
-        machine.send(partition_key_of_id(call.id), Invoke(call))
+        context.send(partition_key_of_id(call.id), Invoke(call))
 
 
 COMMANDS: Final[Commands] = {

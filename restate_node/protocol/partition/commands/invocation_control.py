@@ -61,29 +61,29 @@ from restate_node.types.wal import Operate, OperateAs, OperateInBatch, Pinned, R
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
-def operate(machine: ApplyContext, command: Operate) -> None:
+def operate(context: ApplyContext, command: Operate) -> None:
     """Execute or refuse the operation, and send the result to the caller."""
-    _execute(machine, command)
+    _execute(context, command)
 
 
-def operate_in_batch(machine: ApplyContext, command: OperateInBatch) -> None:
+def operate_in_batch(context: ApplyContext, command: OperateInBatch) -> None:
     """The same, unless this batch or another one has done it."""
     request, invocation = command.request, command.request.invocation
-    record = find_invocation(machine.rows, invocation)
-    if record is not None and (status := _repetition(machine, command, record)) is not None:
-        machine.effects.append(OperationApplied(request.ticket, status, restarted_as(record)))
+    record = find_invocation(context.rows, invocation)
+    if record is not None and (status := _repetition(context, command, record)) is not None:
+        context.effects.append(OperationApplied(request.ticket, status, restarted_as(record)))
         return
-    status = _execute(machine, request)
-    if status in _CHANGED and (record := find_invocation(machine.rows, invocation)) is not None:
-        record = marked(machine.rows, invocation, record).with_(batch=command.batch)
+    status = _execute(context, request)
+    if status in _CHANGED and (record := find_invocation(context.rows, invocation)) is not None:
+        record = marked(context.rows, invocation, record).with_(batch=command.batch)
         is_awaited = record.caller is not None and record.caller.completion is not None
         if request.control is ControlAction.CANCEL and (is_awaited or record.waiters):
             record = record.with_(ignores_cancellation=True)
-        machine.put(write_invocation(invocation, record))
+        context.put(write_invocation(invocation, record))
 
 
 def _repetition(
-    machine: ApplyContext, command: OperateInBatch, record: InvocationRecord
+    context: ApplyContext, command: OperateInBatch, record: InvocationRecord
 ) -> ControlStatus | None:
     """DONE if this batch has changed the invocation, ALREADY if that is not needed, else None."""
     is_own = isinstance(record, ExtendedRecord) and record.batch == command.batch
@@ -91,7 +91,7 @@ def _repetition(
         case ControlAction.RESTART_AS_NEW:
             is_done = is_restarted(record)  # A workflow may still be on its way to its new key.
         case ControlAction.CANCEL if record.stage is not Stage.COMPLETED:
-            is_done = stop_of(machine.rows, command.request.invocation, record) is not None
+            is_done = stop_of(context.rows, command.request.invocation, record) is not None
         case _:
             is_done = is_own
     if not is_done:
@@ -99,32 +99,32 @@ def _repetition(
     return ControlStatus.DONE if is_own else ControlStatus.ALREADY
 
 
-def _execute(machine: ApplyContext, command: Operate) -> ControlStatus:
-    record = find_invocation(machine.rows, command.invocation)
+def _execute(context: ApplyContext, command: Operate) -> ControlStatus:
+    record = find_invocation(context.rows, command.invocation)
     wanted = command.new_invocation if command.control is ControlAction.RESTART_AS_NEW else None
-    is_repeated = wanted is not None and read_invocation(machine.rows, wanted) is not None
-    status = ControlStatus.NOT_FOUND if record is None else _operate(machine, command, record)
+    is_repeated = wanted is not None and read_invocation(context.rows, wanted) is not None
+    status = ControlStatus.NOT_FOUND if record is None else _operate(context, command, record)
     if isinstance(command, Restart) and status is ControlStatus.ACCEPTED:
         return status  # The partition of the workflow's new key decides.
     new = wanted if status is ControlStatus.DONE else None
     if isinstance(command, OperateAs) and status in _CHANGED and not is_repeated:
         for invocation in filter(None, (command.invocation, new)):
-            note_operation(machine, invocation, command.control, command.by)
+            note_operation(context, invocation, command.control, command.by)
         if isinstance(command, Restart) and new is not None:
-            note_restart(machine, command, new)
-    machine.effects.append(OperationApplied(command.ticket, status, new))
+            note_restart(context, command, new)
+    context.effects.append(OperationApplied(command.ticket, status, new))
     return status
 
 
-def terminated(machine: ApplyContext, command: Terminate) -> None:
+def terminated(context: ApplyContext, command: Terminate) -> None:
     """A caller was killed: kill this one too."""
-    record = read_invocation(machine.rows, command.invocation)
+    record = read_invocation(context.rows, command.invocation)
     if record is not None and record.stage is not Stage.COMPLETED:
-        terminate(machine, command.invocation, record, KILLED)
+        terminate(context, command.invocation, record, KILLED)
 
 
 def terminate(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> None:
     """End the invocation at once, and kill the calls that it waits for. If it has not begun, it is
     deleted, too, so that the same key can be used again.
@@ -132,124 +132,124 @@ def terminate(
     if not record.has_begun:
         record = record.with_(retention=Retention(0, 0))
     if record.stage is Stage.INVOKED:
-        machine.effects.append(StopRun(invocation))
-    for callee in _open_calls(machine, invocation):
-        machine.send(partition_key_of_id(callee), Terminate(callee))
+        context.effects.append(StopRun(invocation))
+    for callee in _open_calls(context, invocation):
+        context.send(partition_key_of_id(callee), Terminate(callee))
     reason = TerminationKind.KILLED if failure is KILLED else TerminationKind.CANCELLED
-    complete(machine, invocation, ended_by(machine, invocation, record, reason), failure)
+    complete(context, invocation, ended_by(context, invocation, record, reason), failure)
 
 
 def cancel(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, signal: Entry
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, signal: Entry
 ) -> ControlStatus:
     """Cancel an invocation. If it has begun, it gets a signal and may undo its work; a paused one
     runs again for that. If it has not begun, it ends at once.
     """
     if not record.has_begun:
-        terminate(machine, invocation, record, CANCELLED)
+        terminate(context, invocation, record, CANCELLED)
         return ControlStatus.DONE
-    record = notify(machine, invocation, record, signal)
+    record = notify(context, invocation, record, signal)
     if record.stage in (Stage.PAUSED, Stage.READY):
-        run(machine, invocation, record)
+        run(context, invocation, record)
     return ControlStatus.ACCEPTED
 
 
-def _operate(machine: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _operate(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
     invocation, has_ended = command.invocation, record.stage is Stage.COMPLETED
     match command.control:
         case ControlAction.PURGE | ControlAction.PURGE_JOURNAL:
             if not has_ended:
                 return ControlStatus.NOT_COMPLETED
-            return _purge(machine, command, record)
+            return _purge(context, command, record)
         case ControlAction.RESTART_AS_NEW | ControlAction.RESUME if not record.has_begun:
             return ControlStatus.NOT_BEGUN
         case ControlAction.RESTART_AS_NEW:
-            return _restart(machine, command, record) if has_ended else ControlStatus.NOT_COMPLETED
+            return _restart(context, command, record) if has_ended else ControlStatus.NOT_COMPLETED
         case (
             ControlAction.KILL | ControlAction.CANCEL | ControlAction.PAUSE | ControlAction.RESUME
         ) if has_ended:
             return ControlStatus.NOT_RUNNING
         case ControlAction.KILL:
-            terminate(machine, invocation, record, KILLED)
+            terminate(context, invocation, record, KILLED)
             return ControlStatus.DONE
         case ControlAction.CANCEL:
-            signal = machine.codec.signal(SignalIndex(CANCEL_SIGNAL), None)
-            return cancel(machine, invocation, record, signal)
+            signal = context.codec.signal(SignalIndex(CANCEL_SIGNAL), None)
+            return cancel(context, invocation, record, signal)
         case ControlAction.PAUSE:
-            return _pause(machine, invocation, record)
+            return _pause(context, invocation, record)
         case ControlAction.RESUME:
-            return _resume(machine, command, record)
+            return _resume(context, command, record)
         case _:
             assert_never(command.control)
 
 
-def _restart(machine: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _restart(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
     if isinstance(command, Restart) and command.key is not None:
-        return send_workflow(machine, command, command.key, record)
-    return restart(machine, command, record)
+        return send_workflow(context, command, command.key, record)
+    return restart(context, command, record)
 
 
 def _pause(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> ControlStatus:
     match record.stage:
         case Stage.PAUSED:
             return ControlStatus.ALREADY
         case Stage.INVOKED | Stage.SUSPENDED | Stage.READY:
-            event = paused_by_hand(machine.rows, invocation, record, machine.now_ms)
-            machine.put(write_event(invocation, record.events, event))
+            event = paused_by_hand(context.rows, invocation, record, context.now_ms)
+            context.put(write_event(invocation, record.events, event))
             noted = record.with_(events=record.events + 1)
-            stop(machine, invocation, noted, Stage.PAUSED)
+            stop(context, invocation, noted, Stage.PAUSED)
             return ControlStatus.DONE
         case _:
             return ControlStatus.NOT_RUNNING
 
 
-def _resume(machine: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _resume(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
     """Run it again. The deployment can change only while no attempt runs, because a running attempt
     continues where it is."""
     invocation, elsewhere = command.invocation, command.deployment
     if record.stage is Stage.INVOKED:
         if elsewhere is not None:
             return ControlStatus.PIN_FIXED
-        machine.effects.append(RetryNow(invocation, record.run))
+        context.effects.append(RetryNow(invocation, record.run))
         return ControlStatus.ALREADY
     if elsewhere is not None:
         if record.pinned is None:
             return ControlStatus.PIN_FIXED
         record = record.with_(pinned=Pinned(elsewhere, record.pinned.protocol_version))
-    run(machine, invocation, record)
+    run(context, invocation, record)
     return ControlStatus.DONE
 
 
-def _purge(machine: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _purge(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
     if command.control is ControlAction.PURGE:
-        forget(machine, command.invocation, record)
+        forget(context, command.invocation, record)
     else:
-        delete_journal(machine, command.invocation, record)
-        update(machine, command.invocation, record, entries=0, commands=0)
+        delete_journal(context, command.invocation, record)
+        update(context, command.invocation, record, entries=0, commands=0)
     return ControlStatus.DONE
 
 
-def _open_calls(machine: ApplyContext, invocation: RawInvocationId) -> list[RawInvocationId]:
+def _open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawInvocationId]:
     """Calls without an outcome in the journal. One-way calls do not count."""
     waiting: dict[int, int] = {}
     identities: dict[int, RawInvocationId] = {}
-    for row in journal_of(machine.rows, invocation):
+    for row in journal_of(context.rows, invocation):
         if row.entry.kind == MessageType.CALL_INVOCATION_ID_COMPLETION:
-            identity = machine.codec.notification_id(row.entry)
-            callee = machine.codec.invocation_id(row.entry)
+            identity = context.codec.notification_id(row.entry)
+            callee = context.codec.invocation_id(row.entry)
             if isinstance(identity, CompletionId) and callee is not None:
                 identities[identity.number] = RawInvocationId(callee)
         elif row.entry.kind == MessageType.CALL_COMMAND:
-            meaning = machine.codec.meaning(row.entry)
+            meaning = context.codec.meaning(row.entry)
             if isinstance(meaning, Call) and meaning.completion is not None:
                 waiting[meaning.id_completion] = meaning.completion
     return [
         identities[id_completion]
         for id_completion, completion in waiting.items()
         if id_completion in identities
-        and read_notification(machine.rows, invocation, CompletionId(completion)) is None
+        and read_notification(context.rows, invocation, CompletionId(completion)) is None
     ]
 
 

@@ -35,32 +35,32 @@ from restate_node.types.execution.timers import TimerKind
 from restate_node.types.wal import Invoke, Pinned
 
 
-def invoke(machine: ApplyContext, command: Invoke) -> None:
+def invoke(context: ApplyContext, command: Invoke) -> None:
     """Begin or schedule the invocation, or join the existing one."""
     call = command.invocation
-    record = read_invocation(machine.rows, call.id)
+    record = read_invocation(context.rows, call.id)
     if record is not None and record.stands_for(call.random_seed):
-        _join(machine, call, record)
+        _join(context, call, record)
         return
-    if call.pieces and not has_pieces(machine, call.argument, call.pieces):
-        machine.effects.append(ArgumentMissing(call.id, call.random_seed))
+    if call.pieces and not has_pieces(context, call.argument, call.pieces):
+        context.effects.append(ArgumentMissing(call.id, call.random_seed))
         return
     if record is not None:
-        forget(machine, call.id, record)
-    entry = machine.codec.input(call.argument, call.headers)
-    begin(machine, call, [JournalRow(0, entry, machine.now_ms)])
+        forget(context, call.id, record)
+    entry = context.codec.input(call.argument, call.headers)
+    begin(context, call, [JournalRow(0, entry, context.now_ms)])
 
 
 def begin(
-    machine: ApplyContext, call: Invocation, journal: list[JournalRow], pinned: Pinned | None = None
+    context: ApplyContext, call: Invocation, journal: list[JournalRow], pinned: Pinned | None = None
 ) -> None:
     """Create an invocation with the beginning of its journal: only the input, or more."""
-    commands, outcome = _write_journal(machine, call, journal)
+    commands, outcome = _write_journal(context, call, journal)
     record = InvocationRecord(
         Stage.SCHEDULED,
         call.target,
-        created_at_ms=call.created_at_ms or machine.now_ms,
-        modified_at_ms=machine.now_ms,
+        created_at_ms=call.created_at_ms or context.now_ms,
+        modified_at_ms=context.now_ms,
         random_seed=call.random_seed,
         retention=call.retention,
         origin=call.origin,
@@ -68,7 +68,7 @@ def begin(
         idempotency_key=call.idempotency_key,
         restarted_from=call.restarted_from,
         start_at_ms=call.start_at_ms,
-        scheduled_at_ms=None if call.start_at_ms is None else machine.now_ms,
+        scheduled_at_ms=None if call.start_at_ms is None else context.now_ms,
         entries=len(journal),
         commands=commands,
         pinned=pinned,
@@ -76,61 +76,61 @@ def begin(
         limit_key=call.limit_key,
         trace=call.trace,
     )
-    machine.effects.append(InvocationAccepted(call.id, call.random_seed, True, call.start_at_ms))
+    context.effects.append(InvocationAccepted(call.id, call.random_seed, True, call.start_at_ms))
     if scoped_key := write_scoped_key(call.id, call.target, exists=True):
-        machine.put(*scoped_key)
+        context.put(*scoped_key)
     if call.target.scope:
-        machine.flow.add(call.id, queue_of(call.id, call.target, call.limit_key))
+        context.flow.add(call.id, queue_of(call.id, call.target, call.limit_key))
     if call.start_at_ms is None:
-        enqueue(machine, call.id, record)
+        enqueue(context, call.id, record)
         return
     # Also if it is due already: a replica must not depend on any clock.
-    machine.put(write_invocation(call.id, record))
-    machine.set_timer(Timer(call.start_at_ms, TimerKind.START, call.id))
+    context.put(write_invocation(call.id, record))
+    context.set_timer(Timer(call.start_at_ms, TimerKind.START, call.id))
     if call.target.scope:
-        machine.flow.move(call.id, Phase.DELAYED, call.start_at_ms)
+        context.flow.move(call.id, Phase.DELAYED, call.start_at_ms)
 
 
 def _write_journal(
-    machine: ApplyContext, call: Invocation, journal: list[JournalRow]
+    context: ApplyContext, call: Invocation, journal: list[JournalRow]
 ) -> tuple[int, Outcome | None]:
     """Returns the number of commands, and the outcome if the journal already has one."""
     commands, outcome = 0, None
     for index, row in enumerate(journal):
         entry = row.entry
-        machine.put(write_entry(call.id, index, entry, row.at_ms))
+        context.put(write_entry(call.id, index, entry, row.at_ms))
         if is_command(entry.kind):
             commands += 1
         elif is_notification(entry.kind):
-            machine.put(write_notification(call.id, machine.codec.notification_id(entry), index))
+            context.put(write_notification(call.id, context.codec.notification_id(entry), index))
         if outcome is None and entry.kind == MessageType.OUTPUT_COMMAND:
-            means = machine.codec.meaning(entry)
+            means = context.codec.meaning(entry)
             assert isinstance(means, Output), "an output means an outcome"
             outcome = means.outcome
     return commands, outcome
 
 
-def _join(machine: ApplyContext, call: Invocation, record: InvocationRecord) -> None:
+def _join(context: ApplyContext, call: Invocation, record: InvocationRecord) -> None:
     """Answer a repeated submission, or another one with the same key."""
     is_new = call.random_seed == record.random_seed
-    machine.effects.append(
+    context.effects.append(
         InvocationAccepted(call.id, call.random_seed, is_new, record.start_at_ms)
     )
     if record.stage is Stage.COMPLETED:
         assert record.outcome is not None, "a completed invocation has an outcome"
         assert record.expires_at_ms is not None, "a completed invocation has an end"
         ended = InvocationEnded(call.id, record.target, record.outcome, record.expires_at_ms)
-        machine.effects.append(ended)
+        context.effects.append(ended)
     caller = call.caller
     if is_new or caller is None or caller.completion is None:
         return
     if record.target.kind is TargetKind.WORKFLOW_RUN:
-        tell(machine, caller, WORKFLOW_ALREADY_INVOKED)
+        tell(context, caller, WORKFLOW_ALREADY_INVOKED)
     elif record.stage is Stage.COMPLETED:
-        tell(machine, caller, record.outcome or WORKFLOW_ALREADY_INVOKED)
+        tell(context, caller, record.outcome or WORKFLOW_ALREADY_INVOKED)
     else:
         waiter = Waiter(caller.invocation, caller.completion, True, caller.waiter_seed)
-        update(machine, call.id, record, waiters=(*record.waiters, waiter))
+        update(context, call.id, record, waiters=(*record.waiters, waiter))
 
 
 COMMANDS: Final[Commands] = {Invoke: invoke}

@@ -45,47 +45,47 @@ from restate_node.types.wal import (
 CANCEL = SignalIndex(CANCEL_SIGNAL)
 
 
-def take_signal(machine: ApplyContext, command: Notify) -> None:
+def take_signal(context: ApplyContext, command: Notify) -> None:
     """Deliver a signal. See `cancel` for a cancellation."""
-    record = read_invocation(machine.rows, command.invocation)
+    record = read_invocation(context.rows, command.invocation)
     if record is None or record.stage is Stage.COMPLETED:
         return
-    if machine.codec.notification_id(command.signal) != CANCEL:
-        notify(machine, command.invocation, record, command.signal)
+    if context.codec.notification_id(command.signal) != CANCEL:
+        notify(context, command.invocation, record, command.signal)
     elif isinstance(record, ExtendedRecord) and record.ignores_cancellation:
-        update(machine, command.invocation, record, ignores_cancellation=False)
+        update(context, command.invocation, record, ignores_cancellation=False)
     else:
-        cancel(machine, command.invocation, record, command.signal)
+        cancel(context, command.invocation, record, command.signal)
 
 
-def take_signal_in_pieces(machine: ApplyContext, command: NotifyInPieces) -> None:
+def take_signal_in_pieces(context: ApplyContext, command: NotifyInPieces) -> None:
     """Deliver a signal if its value is complete."""
     status = ControlStatus.NOT_FOUND
-    if has_pieces(machine, command.notify.signal.payload, command.pieces):
+    if has_pieces(context, command.notify.signal.payload, command.pieces):
         status = ControlStatus.DONE
-        take_signal(machine, command.notify)
-    machine.effects.append(OperationApplied(command.ticket, status))
+        take_signal(context, command.notify)
+    context.effects.append(OperationApplied(command.ticket, status))
 
 
-def take_response(machine: ApplyContext, command: Respond) -> None:
+def take_response(context: ApplyContext, command: Respond) -> None:
     """Deliver the outcome of another invocation. No effect if the receiver has ended."""
-    record = read_invocation(machine.rows, command.invocation)
+    record = read_invocation(context.rows, command.invocation)
     if record is None:
-        end_run(machine, command)
+        end_run(context, command)
     if record is None or record.stage is Stage.COMPLETED:
         return
     if command.waiter_seed is not None and command.waiter_seed != record.random_seed:
         return  # for a former invocation with the same id
-    entry = machine.codec.completion(command.kind, command.completion, command.outcome)
-    notify(machine, command.invocation, record, entry)
+    entry = context.codec.completion(command.kind, command.completion, command.outcome)
+    notify(context, command.invocation, record, entry)
 
 
-def attach_to(machine: ApplyContext, command: AttachTo) -> None:
+def attach_to(context: ApplyContext, command: AttachTo) -> None:
     """Send the outcome now, or when the invocation ends."""
-    record = find_invocation(machine.rows, command.invocation)
+    record = find_invocation(context.rows, command.invocation)
     if command.wait and record is not None and record.stage is not Stage.COMPLETED:
         waiter = Waiter(command.waiter, command.completion, waiter_seed=command.waiter_seed)
-        update(machine, command.invocation, record, waiters=(*record.waiters, waiter))
+        update(context, command.invocation, record, waiters=(*record.waiters, waiter))
         return
     kind = MessageType.GET_INVOCATION_OUTPUT_COMPLETION
     if command.wait:
@@ -93,77 +93,77 @@ def attach_to(machine: ApplyContext, command: AttachTo) -> None:
     outcome = NOT_FOUND if record is None else record.outcome
     if record is not None and record.stage is not Stage.COMPLETED:
         outcome = None
-    respond(machine, command.waiter, command.completion, kind, outcome, command.waiter_seed)
+    respond(context, command.waiter, command.completion, kind, outcome, command.waiter_seed)
 
 
-def join_call(machine: ApplyContext, command: JoinCall) -> None:
+def join_call(context: ApplyContext, command: JoinCall) -> None:
     """Complete the Call of a restarted invocation now, or when the former callee ends."""
     callee, waiter, seed = command.invocation, command.waiter, command.waiter_seed
-    if partition_key_of_id(callee) not in machine.partition.key_range:
-        machine.send(partition_key_of_id(callee), command)
+    if partition_key_of_id(callee) not in context.partition.key_range:
+        context.send(partition_key_of_id(callee), command)
         return
-    record = find_invocation(machine.rows, callee)
+    record = find_invocation(context.rows, callee)
     if record is not None and record.stage is not Stage.COMPLETED:
         joined = Waiter(waiter, command.completion, True, seed)
-        update(machine, callee, record, waiters=(*record.waiters, joined))
+        update(context, callee, record, waiters=(*record.waiters, joined))
         return
     outcome = NOT_FOUND if record is None else record.outcome
-    respond(machine, waiter, command.completion, MessageType.CALL_COMPLETION, outcome, seed)
+    respond(context, waiter, command.completion, MessageType.CALL_COMPLETION, outcome, seed)
 
 
-def fire_timer(machine: ApplyContext, command: FireTimer) -> None:
+def fire_timer(context: ApplyContext, command: FireTimer) -> None:
     """Execute the action of a timer, once."""
-    timer = read_timer(machine.rows, command.timer)
+    timer = read_timer(context.rows, command.timer)
     if timer is None:
         return
-    machine.put(without_timer(command.timer))
+    context.put(without_timer(command.timer))
     match timer.kind:
         case TimerKind.START:
-            _start(machine, timer)
+            _start(context, timer)
         case TimerKind.ADMIT:
-            machine.flow.timer_fired(timer)
+            context.flow.timer_fired(timer)
         case TimerKind.RETRY:
-            retry(machine, timer)
+            retry(context, timer)
         case TimerKind.SLEEP:
             kind = MessageType.SLEEP_COMPLETION
             response = Respond(timer.invocation, timer.number, kind, None, timer.waiter_seed)
-            take_response(machine, response)
+            take_response(context, response)
         case TimerKind.FORGET | TimerKind.FORGET_JOURNAL:
-            _forget(machine, timer)
+            _forget(context, timer)
         case TimerKind.FORGET_VALUE:
-            forget_value(machine, timer)
+            forget_value(context, timer)
         case TimerKind.SCHEDULE:
             raise AssertionError("the leader proposes AdvanceSchedule for these timers")
         case _:
             assert_never(timer.kind)
 
 
-def truncate_outbox(machine: ApplyContext, command: TruncateOutbox) -> None:
+def truncate_outbox(context: ApplyContext, command: TruncateOutbox) -> None:
     """Delete delivered messages."""
-    last = min(command.up_to, read_outbox_number(machine.rows, machine.partition.id) - 1)
-    machine.put(*(write_message(number, None) for number in numbers_to(machine.rows, last)))
+    last = min(command.up_to, read_outbox_number(context.rows, context.partition.id) - 1)
+    context.put(*(write_message(number, None) for number in numbers_to(context.rows, last)))
 
 
-def _start(machine: ApplyContext, timer: Timer) -> None:
+def _start(context: ApplyContext, timer: Timer) -> None:
     """Ignore the timer of a former invocation with the same id: it may fire too early."""
-    record = read_invocation(machine.rows, timer.invocation)
+    record = read_invocation(context.rows, timer.invocation)
     if record is None or record.stage is not Stage.SCHEDULED:
         return
     if record.start_at_ms is None or record.start_at_ms <= timer.at_ms:
-        enqueue(machine, timer.invocation, record)
+        enqueue(context, timer.invocation, record)
 
 
-def _forget(machine: ApplyContext, timer: Timer) -> None:
+def _forget(context: ApplyContext, timer: Timer) -> None:
     """Ignore the timer of a former invocation with the same id."""
-    record = read_invocation(machine.rows, timer.invocation)
+    record = read_invocation(context.rows, timer.invocation)
     if record is None or record.stage is not Stage.COMPLETED or record.completed_at_ms is None:
         return
     if timer.kind is TimerKind.FORGET_JOURNAL:
         if record.completed_at_ms + record.retention.journal_ms <= timer.at_ms:
-            delete_journal(machine, timer.invocation, record)
-            update(machine, timer.invocation, record, entries=0, commands=0)
+            delete_journal(context, timer.invocation, record)
+            update(context, timer.invocation, record, entries=0, commands=0)
     elif record.completed_at_ms + record.retention.outcome_ms <= timer.at_ms:
-        expire(machine, timer.invocation, record)
+        expire(context, timer.invocation, record)
 
 
 COMMANDS: Final[Commands] = {

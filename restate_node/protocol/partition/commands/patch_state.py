@@ -20,22 +20,22 @@ from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.types.wal import PatchState, PatchStateInTurn
 
 
-def patch_state(machine: ApplyContext, command: PatchState) -> None:
+def patch_state(context: ApplyContext, command: PatchState) -> None:
     """Replace the state now."""
-    owner = StateOwner(machine.partition_key, command.service, command.key)
-    replace_state(machine, owner, command.new_state, command.expected_version)
+    owner = StateOwner(context.partition_key, command.service, command.key)
+    replace_state(context, owner, command.new_state, command.expected_version)
 
 
-def patch_state_in_turn(machine: ApplyContext, command: PatchStateInTurn) -> None:
+def patch_state_in_turn(context: ApplyContext, command: PatchStateInTurn) -> None:
     """Replace the state now if the key is free. Otherwise queue the patch."""
-    owner = StateOwner(machine.partition_key, command.service, command.key, command.scope)
-    if read_lock(machine.rows, owner) is None:
-        replace_state(machine, owner, command.new_state, command.expected_version)
+    owner = StateOwner(context.partition_key, command.service, command.key, command.scope)
+    if read_lock(context.rows, owner) is None:
+        replace_state(context, owner, command.new_state, command.expected_version)
         return
-    patch = StatePatch(command.new_state, command.expected_version, machine.now_ms)
-    number = tables.read_inbox_number(machine.rows, machine.partition.id)
-    machine.put(
-        tables.write_inbox_number(machine.partition.id, number + 1),
+    patch = StatePatch(command.new_state, command.expected_version, context.now_ms)
+    number = tables.read_inbox_number(context.rows, context.partition.id)
+    context.put(
+        tables.write_inbox_number(context.partition.id, number + 1),
         *write_patch(owner, number, patch),
     )
 

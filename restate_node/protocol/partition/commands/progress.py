@@ -65,10 +65,10 @@ from restate_node.types.wal import (
 )
 
 
-def progress(machine: ApplyContext, command: AttemptProgress) -> None:
+def progress(context: ApplyContext, command: AttemptProgress) -> None:
     """Apply a report, unless it is of a former run."""
     invocation = command.invocation
-    record = read_invocation(machine.rows, invocation)
+    record = read_invocation(context.rows, invocation)
     if record is None or record.stage is not Stage.INVOKED or record.run != command.run:
         return
     if command.pinned is not None:
@@ -76,23 +76,23 @@ def progress(machine: ApplyContext, command: AttemptProgress) -> None:
     if record.awaiting is not None and command.entries:
         record = replace(record, awaiting=None)
     if command.events:
-        record = _keep_events(machine, record, command)
+        record = _keep_events(context, record, command)
     notifications: list[Entry] = []
     for proposed in command.entries:
-        record = _add(machine, invocation, record, proposed, notifications)
+        record = _add(context, invocation, record, proposed, notifications)
     if command.end is None:
         # Counts are no change: SDKs limit the retries of a step by the time since the last one.
         if command.entries or not command.events or command.events[0].kind != COUNTS:
-            update(machine, invocation, record)
+            update(context, invocation, record)
         new = tuple(notifications)
         stored = EntriesStored(invocation, record.run, record.entries, record.commands, new, True)
-        machine.effects.append(stored)
+        context.effects.append(stored)
     else:
-        _end(machine, command, record, command.end)
+        _end(context, command, record, command.end)
 
 
 def _add(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     proposed: ProposedEntry,
@@ -101,76 +101,76 @@ def _add(
     entry = Entry(proposed.kind, proposed.payload)
     if is_notification(entry.kind):
         if type(record) is ExtendedRecord and entry.kind == MessageType.RUN_COMPLETION:
-            keep_whole_drafts(machine, invocation, entry, record.entries)
-        return _add_completion(machine, invocation, record, entry, notifications)
+            keep_whole_drafts(context, invocation, entry, record.entries)
+        return _add_completion(context, invocation, record, entry, notifications)
     index = record.entries
     if type(record) is ExtendedRecord and entry.kind == MessageType.SET_STATE_COMMAND:
-        keep_uncommitted_drafts(machine, invocation, index)
-    machine.put(write_entry(invocation, index, entry, machine.now_ms))
+        keep_uncommitted_drafts(context, invocation, index)
+    context.put(write_entry(invocation, index, entry, context.now_ms))
     record = replace(record, entries=index + 1, commands=record.commands + 1)
-    record, completions = perform(machine, invocation, record, entry, proposed.callee)
+    record, completions = perform(context, invocation, record, entry, proposed.callee)
     for completion in completions:
-        record = _add_completion(machine, invocation, record, completion, notifications)
+        record = _add_completion(context, invocation, record, completion, notifications)
     return record
 
 
 def _add_completion(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     entry: Entry,
     notifications: list[Entry],
 ) -> InvocationRecord:
-    record, is_new = add_notification(machine, invocation, record, entry)
+    record, is_new = add_notification(context, invocation, record, entry)
     if is_new:
         notifications.append(entry)
     return record
 
 
 def _keep_events(
-    machine: ApplyContext, record: InvocationRecord, command: AttemptProgress
+    context: ApplyContext, record: InvocationRecord, command: AttemptProgress
 ) -> InvocationRecord:
     invocation = command.invocation
     for event in command.events:
         if event.kind != COUNTS:
-            row = EventRecord(record.entries - 1, machine.now_ms, event.kind, event.content)
-            machine.put(write_event(invocation, record.events, row))
+            row = EventRecord(record.entries - 1, context.now_ms, event.kind, event.content)
+            context.put(write_event(invocation, record.events, row))
             record = replace(record, events=record.events + 1)
-        elif (last := last_event(machine.rows, invocation, record)) is not None:
+        elif (last := last_event(context.rows, invocation, record)) is not None:
             row = replace(last, counts=msgspec.json.decode(event.content, type=FailureCounts))
-            machine.put(write_event(invocation, record.events - 1, row))
+            context.put(write_event(invocation, record.events - 1, row))
     return record
 
 
 def _end(
-    machine: ApplyContext, report: AttemptProgress, record: InvocationRecord, end: RunEnd
+    context: ApplyContext, report: AttemptProgress, record: InvocationRecord, end: RunEnd
 ) -> None:
     """End the run. `record` is still current: messages to the same partition are applied later."""
     invocation = report.invocation
     match end:
         case Completed():
             if type(record.outcome) is Failure:
-                announce(machine, report, record)
-            complete(machine, invocation, record, record.outcome or Success(b""))
+                announce(context, report, record)
+            complete(context, invocation, record, record.outcome or Success(b""))
         case Failed(failure):
-            announce(machine, report, record)
-            complete(machine, invocation, record, failure)
+            announce(context, report, record)
+            complete(context, invocation, record, failure)
         case BackingOff():
-            back_off(machine, invocation, record, end)
+            back_off(context, invocation, record, end)
         case Paused():
-            announce(machine, report, record)
-            stop(machine, invocation, record, Stage.PAUSED)
+            announce(context, report, record)
+            stop(context, invocation, record, Stage.PAUSED)
         case Suspended(awaiting, entries_read):
             if is_runnable(
-                awaiting, arrivals(machine.rows, machine.codec, invocation, entries_read)
+                awaiting, arrivals(context.rows, context.codec, invocation, entries_read)
             ):
-                if machine.has(Feature.LAST_WAITS):
+                if context.has(Feature.LAST_WAITS):
                     record = replace(record, awaiting=awaiting, entries_read=entries_read)
-                run(machine, invocation, record)
+                run(context, invocation, record)
                 return
-            record = stop(machine, invocation, record, Stage.SUSPENDED)
+            record = stop(context, invocation, record, Stage.SUSPENDED)
             record = replace(record, awaiting=awaiting, entries_read=entries_read)
-            machine.put(write_invocation(invocation, record))
+            context.put(write_invocation(invocation, record))
         case _:
             assert_never(end)
 

@@ -28,37 +28,37 @@ ALREADY_COMPLETED = Failure(409, "promise was already completed")
 
 
 def get_promise(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: GetPromise,
 ) -> list[Entry]:
     """Return the outcome. If there is none, add the invocation to the waiting ones."""
     owner = owner_of(invocation, record)
-    promise = read_promise(machine.rows, owner, meaning.name)
+    promise = read_promise(context.rows, owner, meaning.name)
     kind = MessageType.GET_PROMISE_COMPLETION
     if promise.outcome is not None:
-        return [machine.codec.completion(kind, meaning.completion, promise.outcome)]
+        return [context.codec.completion(kind, meaning.completion, promise.outcome)]
     waiter = PromiseWaiter(invocation, meaning.completion, record.random_seed)
     awaited = PromiseRecord(None, (*promise.waiters, waiter))
-    machine.put(write_promise(owner, meaning.name, awaited))
+    context.put(write_promise(owner, meaning.name, awaited))
     return []
 
 
 def peek_promise(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: PeekPromise,
 ) -> list[Entry]:
     """Return the outcome, or an empty result, at once."""
-    promise = read_promise(machine.rows, owner_of(invocation, record), meaning.name)
+    promise = read_promise(context.rows, owner_of(invocation, record), meaning.name)
     kind = MessageType.PEEK_PROMISE_COMPLETION
-    return [machine.codec.completion(kind, meaning.completion, promise.outcome)]
+    return [context.codec.completion(kind, meaning.completion, promise.outcome)]
 
 
 def complete_promise(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     meaning: CompletePromise,
@@ -66,31 +66,31 @@ def complete_promise(
     """The first outcome stays; a second one is an error for its caller."""
     owner = owner_of(invocation, record)
     completed = PromiseRecord(meaning.outcome)
-    if read_format(machine.rows, machine.partition.id) >= Feature.RESTARTS.since:
+    if read_format(context.rows, context.partition.id) >= Feature.RESTARTS.since:
         completed = TimestampedPromise(
-            meaning.outcome, entries=_entries_of_run(machine, owner, record)
+            meaning.outcome, entries=_entries_of_run(context, owner, record)
         )
-    refusal = None if settle(machine, owner, meaning.name, completed) else ALREADY_COMPLETED
+    refusal = None if settle(context, owner, meaning.name, completed) else ALREADY_COMPLETED
     kind = MessageType.COMPLETE_PROMISE_COMPLETION
-    return [machine.codec.completion(kind, meaning.completion, refusal)]
+    return [context.codec.completion(kind, meaning.completion, refusal)]
 
 
-def settle(machine: ApplyContext, owner: StateOwner, name: str, completed: PromiseRecord) -> bool:
+def settle(context: ApplyContext, owner: StateOwner, name: str, completed: PromiseRecord) -> bool:
     """Complete a promise, and answer those that wait. False if it was completed before."""
-    promise = read_promise(machine.rows, owner, name)
+    promise = read_promise(context.rows, owner, name)
     if promise.outcome is not None:
         return False
-    machine.put(write_promise(owner, name, completed))
+    context.put(write_promise(owner, name, completed))
     kind, outcome = MessageType.GET_PROMISE_COMPLETION, completed.outcome
     for waiter in promise.waiters:
-        respond(machine, waiter.invocation, waiter.completion, kind, outcome, waiter.waiter_seed)
+        respond(context, waiter.invocation, waiter.completion, kind, outcome, waiter.waiter_seed)
     return True
 
 
-def _entries_of_run(machine: ApplyContext, owner: StateOwner, completing: InvocationRecord) -> int:
+def _entries_of_run(context: ApplyContext, owner: StateOwner, completing: InvocationRecord) -> int:
     """The present length of the journal of the workflow's run."""
     if completing.target.kind.is_workflow_run:
         return completing.entries
     run = resolve(WorkflowTarget(owner.service, owner.key, owner.scope))
-    record = find_invocation(machine.rows, run)
+    record = find_invocation(context.rows, run)
     return 0 if record is None else record.entries

@@ -36,9 +36,9 @@ from restate_node.types.wal import (
 )
 
 
-def repin(machine: ApplyContext, command: Repin) -> None:
+def repin(context: ApplyContext, command: Repin) -> None:
     """Change the pin or refuse, and send the result to the caller."""
-    machine.effects.append(OperationApplied(command.ticket, _repin(machine, command.change), None))
+    context.effects.append(OperationApplied(command.ticket, _repin(context, command.change), None))
 
 
 def is_as_checked(record: InvocationRecord, change: Repinning) -> bool:
@@ -46,8 +46,8 @@ def is_as_checked(record: InvocationRecord, change: Repinning) -> bool:
     return (record.random_seed, record.entries) == (change.random_seed, change.entries)
 
 
-def _repin(machine: ApplyContext, change: Repinning) -> ControlStatus:
-    record = find_invocation(machine.rows, change.invocation)
+def _repin(context: ApplyContext, change: Repinning) -> ControlStatus:
+    record = find_invocation(context.rows, change.invocation)
     if record is None:
         return ControlStatus.NOT_FOUND
     if record.pinned is not None and record.pinned.deployment == change.deployment:
@@ -58,20 +58,20 @@ def _repin(machine: ApplyContext, change: Repinning) -> ControlStatus:
         return ControlStatus.CHANGED
     moved = record.with_(pinned=Pinned(change.deployment, record.pinned.protocol_version))
     if moved.stage is Stage.INVOKED:
-        run(machine, change.invocation, moved)  # Replicas drop the reports of the former run.
+        run(context, change.invocation, moved)  # Replicas drop the reports of the former run.
     else:
-        machine.put(write_invocation(change.invocation, moved))
+        context.put(write_invocation(change.invocation, moved))
     return ControlStatus.DONE
 
 
-def strand(machine: ApplyContext, command: Strand) -> None:
+def strand(context: ApplyContext, command: Strand) -> None:
     """Pause and announce the invocation or refuse, and send the result to the caller."""
-    machine.effects.append(OperationApplied(command.ticket, _strand(machine, command), None))
+    context.effects.append(OperationApplied(command.ticket, _strand(context, command), None))
 
 
-def _strand(machine: ApplyContext, command: Strand) -> ControlStatus:
+def _strand(context: ApplyContext, command: Strand) -> ControlStatus:
     change, invocation = command.change, command.change.invocation
-    record = find_invocation(machine.rows, invocation)
+    record = find_invocation(context.rows, invocation)
     if record is None:
         return ControlStatus.NOT_FOUND
     by = command.by if isinstance(command, StrandAs) else RECONCILER
@@ -82,15 +82,15 @@ def _strand(machine: ApplyContext, command: Strand) -> ControlStatus:
     if Stage.PAUSED not in STAGES[record.stage].successors:
         return ControlStatus.NOT_RUNNING
     code = ErrorCode.NO_DEPLOYMENT if by == RECONCILER else ErrorCode.JOURNAL_MISMATCH
-    for event in paused_as_stranded(record, change.reason, machine.now_ms, code):
-        machine.put(write_event(invocation, record.events, event))
+    for event in paused_as_stranded(record, change.reason, context.now_ms, code):
+        context.put(write_event(invocation, record.events, event))
         record = record.with_(events=record.events + 1)
     if (wait := command.last_wait) is not None and record.stage is Stage.INVOKED:
         record = record.with_(awaiting=wait.awaiting, entries_read=wait.entries_read)
     report = AttemptProgressWithHook(invocation, record.run, (), None, Paused(), hook=command.hook)
-    announce(machine, report, record)
-    stop(machine, invocation, record, Stage.PAUSED)
-    note_operation(machine, invocation, ControlAction.PAUSE, by)
+    announce(context, report, record)
+    stop(context, invocation, record, Stage.PAUSED)
+    note_operation(context, invocation, ControlAction.PAUSE, by)
     return ControlStatus.DONE
 
 

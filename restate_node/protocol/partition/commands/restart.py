@@ -37,43 +37,43 @@ from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import JoinCall, Operate, Pinned
 
 
-def restart(machine: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def restart(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
     """Make the same call again, with a new id in the same partition. `record` has ended."""
     new = command.new_invocation
     if new is None or not _may_restart(command.invocation, record, new):
         return ControlStatus.UNSUPPORTED
-    if read_invocation(machine.rows, new) is not None:
+    if read_invocation(context.rows, new) is not None:
         return ControlStatus.DONE  # A retry after a lost answer.
-    kept = kept_journal(machine, command, record)
+    kept = kept_journal(context, command, record)
     if isinstance(kept, ControlStatus):
         return kept
-    begin_again(machine, call_again(machine, command, record, new), kept, pin_of(command, record))
-    restore_text(machine, new, kept_text(machine.rows, command.invocation, kept))
+    begin_again(context, call_again(context, command, record, new), kept, pin_of(command, record))
+    restore_text(context, new, kept_text(context.rows, command.invocation, kept))
     return ControlStatus.DONE
 
 
 def kept_journal(
-    machine: ApplyContext, command: Operate, record: InvocationRecord
+    context: ApplyContext, command: Operate, record: InvocationRecord
 ) -> list[JournalRow] | ControlStatus:
     """The entries with which the new invocation begins, or why the restart is refused."""
-    rows, codec, invocation = machine.rows, machine.codec, command.invocation
+    rows, codec, invocation = context.rows, context.codec, command.invocation
     if command.copy_entries and command.deployment is None and record.entries and record.pinned:
         return ControlStatus.NOT_COMPLETED  # It had not ended when the API chose the deployment.
     kept = kept_entries(rows, codec, invocation, record, command.copy_entries)
     if isinstance(kept, ControlStatus):
         return kept
-    if not machine.has(Feature.OPEN_RESTARTS):
+    if not context.has(Feature.OPEN_RESTARTS):
         return ControlStatus.PREFIX_OPEN if open_commands(codec, kept) else kept
     seen = seen_state(codec, record, kept)
     return state_objection(rows, owner_of(invocation, record), seen) or kept
 
 
 def begin_again(
-    machine: ApplyContext, call: Invocation, kept: list[JournalRow], pinned: Pinned | None
+    context: ApplyContext, call: Invocation, kept: list[JournalRow], pinned: Pinned | None
 ) -> None:
     """Create the new invocation, which waits for the timers, promises and calls that were open."""
-    begin(machine, call, kept, pinned)
-    codec, record = machine.codec, read_invocation(machine.rows, call.id)
+    begin(context, call, kept, pinned)
+    codec, record = context.codec, read_invocation(context.rows, call.id)
     assert record is not None and call.restarted_from is not None, "a restart has created it"
     answers = completions_in(codec, kept)
     for completion, entry in open_commands(codec, kept).items():
@@ -82,11 +82,11 @@ def begin_again(
             assert callee is not None, "the id of a callee follows its command at once"
             join = JoinCall(RawInvocationId(callee), call.id, completion, call.random_seed)
             # By way of the former caller's partition, so that it cannot overtake the call.
-            machine.send(partition_key_of_id(call.restarted_from), join)
+            context.send(partition_key_of_id(call.restarted_from), join)
             continue
-        record, ready = perform(machine, call.id, record, entry, None)
+        record, ready = perform(context, call.id, record, entry, None)
         for answer in ready:
-            record = notify(machine, call.id, record, answer)
+            record = notify(context, call.id, record, answer)
 
 
 def _may_restart(
@@ -98,7 +98,7 @@ def _may_restart(
 
 
 def call_again(
-    machine: ApplyContext, command: Operate, record: InvocationRecord, new: RawInvocationId
+    context: ApplyContext, command: Operate, record: InvocationRecord, new: RawInvocationId
 ) -> Invocation:
     """The call of the new invocation. Its argument and headers are in the kept journal."""
     seed = record.random_seed if command.copy_entries else int.from_bytes(new[-8:], "big")
@@ -108,7 +108,7 @@ def call_again(
         b"",
         origin=Origin.RESTART_AS_NEW,
         retention=record.retention,
-        created_at_ms=machine.now_ms,
+        created_at_ms=context.now_ms,
         random_seed=seed,
         restarted_from=command.invocation,
         limit_key=record.limit_key,

@@ -53,48 +53,48 @@ _TIMER_NUMBERS: Final = 1 << 32
 _Changed: TypeAlias = tuple[ChangeStatus, ScheduleRecord | None]
 
 
-def change_schedule(machine: ApplyContext, command: wal.ChangeSchedule) -> None:
+def change_schedule(context: ApplyContext, command: wal.ChangeSchedule) -> None:
     """Execute or refuse an operator's change, and send the result to the caller."""
-    before = read_schedule(machine.rows, command.name)
-    status, record = _change(machine, command, before)
-    _store(machine, command.name, before, record)
-    machine.effects.append(ScheduleChanged(command.ticket, status, record))
+    before = read_schedule(context.rows, command.name)
+    status, record = _change(context, command, before)
+    _store(context, command.name, before, record)
+    context.effects.append(ScheduleChanged(command.ticket, status, record))
 
 
-def advance_schedule(machine: ApplyContext, command: wal.AdvanceSchedule) -> None:
+def advance_schedule(context: ApplyContext, command: wal.AdvanceSchedule) -> None:
     """Take the step that the leader has decided, unless its timer is gone."""
-    timer = read_timer(machine.rows, command.timer)
+    timer = read_timer(context.rows, command.timer)
     if timer is None:
         return
-    before = schedule_at(machine.rows, timer.invocation)
+    before = schedule_at(context.rows, timer.invocation)
     assert before is not None, "a timer is removed with its schedule"
     schedule = replace(before.schedule, target=replace(before.schedule.target, kind=command.kind))
     record = before.with_(schedule=schedule, retention=command.retention, next=command.next)
     if command.problem is not None:
         record = _pause(record).with_(problem=command.problem)
     elif command.run_ms is not None:
-        record = _offer(machine, record, Run(command.run_ms))
-    _store(machine, schedule.name, before, record)
+        record = _offer(context, record, Run(command.run_ms))
+    _store(context, schedule.name, before, record)
 
 
-def end_run(machine: ApplyContext, response: wal.Respond) -> None:
+def end_run(context: ApplyContext, response: wal.Respond) -> None:
     """If the response says that the last run of a schedule has ended, start the next queued one."""
-    before = schedule_at(machine.rows, response.invocation)
+    before = schedule_at(context.rows, response.invocation)
     if before is None or before.running is None or seed_of(before.running) != response.waiter_seed:
         return
-    _store(machine, before.schedule.name, before, _after_run(machine, before))
+    _store(context, before.schedule.name, before, _after_run(context, before))
 
 
-def _after_run(machine: ApplyContext, before: ScheduleRecord) -> ScheduleRecord:
+def _after_run(context: ApplyContext, before: ScheduleRecord) -> ScheduleRecord:
     record = before.with_(running=None, queue=before.queue[1:])
-    return _start(machine, record, before.queue[0]) if before.queue else record
+    return _start(context, record, before.queue[0]) if before.queue else record
 
 
 # ---------------------------------------------------------------- changes
 
 
 def _change(
-    machine: ApplyContext, command: wal.ChangeSchedule, record: ScheduleRecord | None
+    context: ApplyContext, command: wal.ChangeSchedule, record: ScheduleRecord | None
 ) -> _Changed:
     change = command.change
     if record is None:
@@ -116,15 +116,15 @@ def _change(
         case Delete():
             return ChangeStatus.DONE, None
         case RunNow():
-            return _run_now(machine, record, Run(machine.now_ms, command.ticket))
+            return _run_now(context, record, Run(context.now_ms, command.ticket))
         case Update() if change.schedule == record.schedule:
             return ChangeStatus.ALREADY, record
         case Update():
-            return _update(machine, record, change)
+            return _update(context, record, change)
         case Detach() if change.run != record.running:
             return ChangeStatus.ALREADY, record
         case Detach():
-            return ChangeStatus.DONE, _after_run(machine, record)
+            return ChangeStatus.DONE, _after_run(context, record)
         case _:
             assert_never(change)
 
@@ -145,17 +145,17 @@ def _resume(record: ScheduleRecord, change: Resume) -> _Changed:
     return ChangeStatus.DONE, record.with_(is_paused=False, problem=None, next=later)
 
 
-def _run_now(machine: ApplyContext, record: ScheduleRecord, run: Run) -> _Changed:
+def _run_now(context: ApplyContext, record: ScheduleRecord, run: Run) -> _Changed:
     if any(earlier.ticket == run.ticket for earlier in record.requested):
         return ChangeStatus.ALREADY, record
     may_wait = record.schedule.overlap != "skip" and len(record.queue) < QUEUED_MAX
     if record.running is not None and not may_wait:
         return ChangeStatus.BUSY, record
     requested = (*record.requested, run)[-REQUESTED_MAX:]
-    return ChangeStatus.DONE, _offer(machine, record.with_(requested=requested), run)
+    return ChangeStatus.DONE, _offer(context, record.with_(requested=requested), run)
 
 
-def _update(machine: ApplyContext, before: ScheduleRecord, change: Update) -> _Changed:
+def _update(context: ApplyContext, before: ScheduleRecord, change: Update) -> _Changed:
     """The new timer number voids a step that the leader has computed for the old definition."""
     schedule, pending, first = change.schedule, before.next, change.first
     keeps_moments = schedule.timing.has_moments_of(before.schedule.timing)
@@ -165,13 +165,13 @@ def _update(machine: ApplyContext, before: ScheduleRecord, change: Update) -> _C
     record = before if schedule.target == before.schedule.target else _with_known_ids(before)
     record = _with_new_timer(record).with_(schedule=schedule, retention=change.retention)
     if schedule.overlap != before.schedule.overlap and schedule.overlap in ("allow", "cancel"):
-        record = reduce(partial(_offer, machine), before.queue, record.with_(queue=()))
+        record = reduce(partial(_offer, context), before.queue, record.with_(queue=()))
     if keeps_moments:
         has_new_jitter = pending is not None and first is not None and first.at_ms == pending.at_ms
         return ChangeStatus.DONE, record.with_(next=first if has_new_jitter else pending)
     if pending is not None and pending.at_ms <= change.at_ms and not record.is_paused:
         # It waits for its jitter, or for the leader. The one timer is now needed for `first`.
-        record = _offer(machine, record, Run(pending.at_ms))
+        record = _offer(context, record, Run(pending.at_ms))
     return ChangeStatus.DONE, record.with_(next=first)
 
 
@@ -190,11 +190,11 @@ def _with_known_ids(record: ScheduleRecord) -> ScheduleRecord:
 # ---------------------------------------------------------------- runs
 
 
-def _offer(machine: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleRecord:
+def _offer(context: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleRecord:
     """Start, queue or skip a run."""
     overlap, running = record.schedule.overlap, record.running
     if running is None or overlap == "allow":
-        return _start(machine, record, run)
+        return _start(context, record, run)
     match overlap:
         case "skip":
             return record.with_(skipped_count=record.skipped_count + 1)
@@ -202,8 +202,8 @@ def _offer(machine: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleR
             return record.with_(queue=(*record.queue, run))
         case "cancel":
             if not record.queue:  # a second signal would interrupt the handler's compensation
-                signal = machine.codec.signal(SignalIndex(CANCEL_SIGNAL), None)
-                machine.send(partition_key_of_id(running), wal.Notify(running, signal))
+                signal = context.codec.signal(SignalIndex(CANCEL_SIGNAL), None)
+                context.send(partition_key_of_id(running), wal.Notify(running, signal))
             return _skip_queued(record).with_(queue=(run,))
         case _:
             assert_never(overlap)
@@ -213,11 +213,11 @@ def _skip_queued(record: ScheduleRecord) -> ScheduleRecord:
     return record.with_(queue=(), skipped_count=record.skipped_count + len(record.queue))
 
 
-def _start(machine: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleRecord:
+def _start(context: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleRecord:
     call = invocation_of(record, run)
     key, address = partition_key_of_id(call.id), address_of(record.schedule.name)
-    machine.send(key, wal.Invoke(call))
-    machine.send(key, wal.AttachTo(call.id, address, 0, wait=True, waiter_seed=call.random_seed))
+    context.send(key, wal.Invoke(call))
+    context.send(key, wal.AttachTo(call.id, address, 0, wait=True, waiter_seed=call.random_seed))
     return record.with_(last=run, running=call.id, started_count=record.started_count + 1)
 
 
@@ -225,17 +225,17 @@ def _start(machine: ApplyContext, record: ScheduleRecord, run: Run) -> ScheduleR
 
 
 def _store(
-    machine: ApplyContext, name: str, before: ScheduleRecord | None, record: ScheduleRecord | None
+    context: ApplyContext, name: str, before: ScheduleRecord | None, record: ScheduleRecord | None
 ) -> None:
     """Write the schedule, and the timer that follows from it."""
     old, new = _timer_of(before), _timer_of(record)
     if old is not None and old != new:
-        machine.put(without_timer(old.key))
+        context.put(without_timer(old.key))
     if new is not None and old != new:
-        machine.set_timer(new)
+        context.set_timer(new)
     if record is not None and old is not None and new is None:
         record = _with_new_timer(record)
-    machine.put(*write_schedule(name, record))
+    context.put(*write_schedule(name, record))
 
 
 def _with_new_timer(record: ScheduleRecord) -> ScheduleRecord:

@@ -14,15 +14,15 @@ from restate_node.protocol.partition.rows.tables import (
 from restate_node.types.wal import UpdateDurability
 
 
-def update_durability(machine: ApplyContext, command: UpdateDurability) -> None:
+def update_durability(context: ApplyContext, command: UpdateDurability) -> None:
     """Store the point. A lower one, from a leader that was late, changes nothing."""
-    partition = machine.partition.id
-    known = read_durable_point(machine.rows, partition)
+    partition = context.partition.id
+    known = read_durable_point(context.rows, partition)
     if known is not None and command.durable_point <= known.lsn:
         return
     point = DurablePoint(command.durable_point, command.unix_ms)
-    machine.put(write_durable_point(partition, point))
-    machine.effects.append(DurabilityAdvanced(point.lsn, point.unix_ms))
+    context.put(write_durable_point(partition, point))
+    context.effects.append(DurabilityAdvanced(point.lsn, point.unix_ms))
 
 
 COMMANDS: Final[Commands] = {UpdateDurability: update_durability}

@@ -31,53 +31,53 @@ from restate_node.types.producers import PartitionProducer
 from restate_node.types.wal import Dedup, KeepPiece
 
 
-def keep_piece(machine: ApplyContext, command: KeepPiece) -> None:
+def keep_piece(context: ApplyContext, command: KeepPiece) -> None:
     """Keep a piece, unless the record that refers to it will be dropped."""
     piece = command.piece
     match command.sender:
         case None:
-            _add(machine, piece)
+            _add(context, piece)
         case ValueSender(invocation, run):
-            record = read_invocation(machine.rows, invocation)
+            record = read_invocation(context.rows, invocation)
             is_current = record is not None and (record.stage, record.run) == (Stage.INVOKED, run)
-            if is_current and _add(machine, piece):
-                machine.put(held_by_run(invocation, piece.reference))
+            if is_current and _add(context, piece):
+                context.put(held_by_run(invocation, piece.reference))
         case PartitionProducer() as message:
-            highest = read_highest(machine.rows, machine.partition.id, producer_of(message))
-            if is_new(highest, number_of(message)) and _add(machine, piece):
-                machine.put(held_by_sender(message.partition, piece.reference))
+            highest = read_highest(context.rows, context.partition.id, producer_of(message))
+            if is_new(highest, number_of(message)) and _add(context, piece):
+                context.put(held_by_sender(message.partition, piece.reference))
 
 
-def release_sent(machine: ApplyContext, applied: Dedup | None) -> None:
+def release_sent(context: ApplyContext, applied: Dedup | None) -> None:
     """After its message, another partition no longer holds the value that it has sent."""
     if isinstance(applied, PartitionProducer):
-        machine.put(held_by_sender(applied.partition, None))
+        context.put(held_by_sender(applied.partition, None))
 
 
-def has_pieces(machine: ApplyContext, data: bytes, pieces: int) -> bool:
+def has_pieces(context: ApplyContext, data: bytes, pieces: int) -> bool:
     """Whether all pieces of a client's argument or entry are stored."""
-    value = large_value_in(machine.rows, data)
+    value = large_value_in(context.rows, data)
     return value is not None and value.pieces == pieces
 
 
-def forget_value(machine: ApplyContext, timer: Timer) -> None:
+def forget_value(context: ApplyContext, timer: Timer) -> None:
     """Delete a value that has had no holder for long enough."""
     reference = Reference(timer.invocation)
-    record = read_value(machine.rows, reference)
+    record = read_value(context.rows, reference)
     assert record is not None and not record.holders, "only a value without holders has a timer"
-    machine.put(*without_value(reference, record))
-    machine.count_large_values(-1)
+    context.put(*without_value(reference, record))
+    context.count_large_values(-1)
 
 
-def _add(machine: ApplyContext, piece: Piece) -> bool:
+def _add(context: ApplyContext, piece: Piece) -> bool:
     """Add the piece if it is the next one. Returns whether its value exists."""
-    record = read_value(machine.rows, piece.reference)
+    record = read_value(context.rows, piece.reference)
     if record is None and piece.number == 0:
-        record = new_value(machine.now_ms)
-        machine.set_timer(expiry(piece.reference, record))
-        machine.count_large_values(1)
+        record = new_value(context.now_ms)
+        context.set_timer(expiry(piece.reference, record))
+        context.count_large_values(1)
     if record is not None and piece.number == record.pieces:
-        machine.put(*with_piece(record, piece))
+        context.put(*with_piece(record, piece))
     return record is not None
 
 

@@ -66,65 +66,65 @@ from restate_node.types.wal import (
 
 
 def send_workflow(
-    machine: ApplyContext, request: Restart, key: str, record: InvocationRecord
+    context: ApplyContext, request: Restart, key: str, record: InvocationRecord
 ) -> ControlStatus:
     """Send what the workflow keeps to its new key. After ACCEPTED, the answer follows later."""
     if not record.target.kind.is_workflow_run or request.new_invocation is None:
         return ControlStatus.UNSUPPORTED
-    kept = kept_journal(machine, request, record)
+    kept = kept_journal(context, request, record)
     if isinstance(kept, ControlStatus):
         return kept
     target = replace(record.target, key=key)
     new = resolve(WorkflowTarget(target.service, key, target.scope))
     parts: list[KeptPart] = [KeptEntry(row.entry, row.at_ms) for row in kept]
-    parts += _kept_promises(machine, request, record, kept)
-    parts += kept_text(machine.rows, request.invocation, kept)
+    parts += _kept_promises(context, request, record, kept)
+    parts += kept_text(context.rows, request.invocation, kept)
     for number, part in enumerate(parts):
-        machine.send(partition_key_of_id(new), CarryOver(request.invocation, new, number, part))
+        context.send(partition_key_of_id(new), CarryOver(request.invocation, new, number, part))
     call = replace(
-        call_again(machine, request, record, request.new_invocation), id=new, target=target
+        call_again(context, request, record, request.new_invocation), id=new, target=target
     )
-    machine.send(partition_key_of_id(new), ContinueWorkflow(request, call, pin_of(request, record)))
+    context.send(partition_key_of_id(new), ContinueWorkflow(request, call, pin_of(request, record)))
     return ControlStatus.ACCEPTED
 
 
 def _kept_promises(
-    machine: ApplyContext, request: Restart, record: InvocationRecord, kept: list[JournalRow]
+    context: ApplyContext, request: Restart, record: InvocationRecord, kept: list[JournalRow]
 ) -> Iterator[KeptPromise]:
     """Those that were completed at the entry of the restart, or whose outcome a kept entry has."""
-    meanings = (machine.codec.meaning(row.entry) for row in kept if is_command(row.entry.kind))
+    meanings = (context.codec.meaning(row.entry) for row in kept if is_command(row.entry.kind))
     used = {one.name for one in meanings if isinstance(one, GetPromise | CompletePromise)}
-    for name, promise in promises_of(machine.rows, owner_of(request.invocation, record)):
+    for name, promise in promises_of(context.rows, owner_of(request.invocation, record)):
         entries = len(kept) if promise.entries is None else min(promise.entries, len(kept))
         was_completed = promise.entries is not None and promise.entries <= request.copy_entries + 1
         if promise.outcome is not None and (was_completed or name in used):
             yield KeptPromise(name, promise.outcome, entries)
 
 
-def keep_part(machine: ApplyContext, message: CarryOver) -> None:
+def keep_part(context: ApplyContext, message: CarryOver) -> None:
     """Keep a part until the last message of its restart."""
-    machine.put(write_part(message))
+    context.put(write_part(message))
 
 
-def continue_workflow(machine: ApplyContext, message: ContinueWorkflow) -> None:
+def continue_workflow(context: ApplyContext, message: ContinueWorkflow) -> None:
     """Begin the workflow unless its key is taken, and answer the partition of the former key."""
     request, call = message.request, message.invocation
     prefix = parts_prefix(request.invocation, call.id)
-    holder = read_invocation(machine.rows, call.id)
+    holder = read_invocation(context.rows, call.id)
     is_free = holder is None or holder.is_hidden
     if is_free:
         if holder is not None:
-            forget(machine, call.id, holder)
-        parts = read_parts(machine.rows, prefix)
-        begin_again(machine, call, _restore(machine, call, parts), message.pinned)
-        restore_text(machine, call.id, (part for part in parts if isinstance(part, KeptText)))
-        note_operation(machine, call.id, request.control, request.by)
-    machine.clear(prefix)
+            forget(context, call.id, holder)
+        parts = read_parts(context.rows, prefix)
+        begin_again(context, call, _restore(context, call, parts), message.pinned)
+        restore_text(context, call.id, (part for part in parts if isinstance(part, KeptText)))
+        note_operation(context, call.id, request.control, request.by)
+    context.clear(prefix)
     answer = WorkflowContinued(request, call.id if is_free else None)
-    machine.send(partition_key_of_id(request.invocation), answer)
+    context.send(partition_key_of_id(request.invocation), answer)
 
 
-def _restore(machine: ApplyContext, call: Invocation, parts: list[KeptPart]) -> list[JournalRow]:
+def _restore(context: ApplyContext, call: Invocation, parts: list[KeptPart]) -> list[JournalRow]:
     """Write state and promises under the new key. Returns the journal."""
     target = call.target
     owner = StateOwner(partition_key_of_id(call.id), target.service, target.key, target.scope)
@@ -132,24 +132,24 @@ def _restore(machine: ApplyContext, call: Invocation, parts: list[KeptPart]) -> 
     for part in parts:
         if isinstance(part, KeptPromise):
             settle(
-                machine, owner, part.name, TimestampedPromise(part.outcome, entries=part.entries)
+                context, owner, part.name, TimestampedPromise(part.outcome, entries=part.entries)
             )
         elif isinstance(part, KeptEntry):
             journal.append(JournalRow(len(journal), part.entry, part.at_ms))
             if is_command(part.entry.kind):
-                change_state(machine, owner, machine.codec.meaning(part.entry))
+                change_state(context, owner, context.codec.meaning(part.entry))
     return journal
 
 
-def workflow_continued(machine: ApplyContext, answer: WorkflowContinued) -> None:
+def workflow_continued(context: ApplyContext, answer: WorkflowContinued) -> None:
     """Answer the operator. A request that was sent twice finds the key taken by its first copy."""
     request, new = answer.request, answer.new_invocation
     if new is not None:
-        note_operation(machine, request.invocation, request.control, request.by)
-        note_restart(machine, request, new)
-    new = new or result_of(machine, request)
+        note_operation(context, request.invocation, request.control, request.by)
+        note_restart(context, request, new)
+    new = new or result_of(context, request)
     status = ControlStatus.KEY_TAKEN if new is None else ControlStatus.DONE
-    machine.effects.append(OperationApplied(request.ticket, status, new))
+    context.effects.append(OperationApplied(request.ticket, status, new))
 
 
 COMMANDS: Final[Commands] = {

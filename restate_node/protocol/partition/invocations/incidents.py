@@ -84,45 +84,45 @@ class _Cause(NamedTuple):
     attempts: int
 
 
-def announce(machine: ApplyContext, report: AttemptProgress, record: InvocationRecord) -> None:
+def announce(context: ApplyContext, report: AttemptProgress, record: InvocationRecord) -> None:
     """The report pauses or fails the invocation. `record` has its entries and events."""
     invocation, is_paused = report.invocation, isinstance(report.end, Paused)
     if isinstance(report.end, Paused | Failed):
-        cause = _of_attempts(machine, invocation, record, report.end)
-    elif (cause := _of_handler(machine, invocation, record)) is None:
+        cause = _of_attempts(context, invocation, record, report.end)
+    elif (cause := _of_handler(context, invocation, record)) is None:
         return
     incident = _incident(invocation, record, "paused" if is_paused else "failed", cause)
-    machine.effects.append(incident)
-    if (event := _event_for(machine, report, record, incident)) is None:
+    context.effects.append(incident)
+    if (event := _event_for(context, report, record, incident)) is None:
         return
     if is_paused or (caller := _receiver_of_failure(record)) is None:
-        _send(machine, event)
-    elif read_format(machine.rows, machine.partition.id) >= Feature.PASSED_EVENTS.since:
+        _send(context, event)
+    elif read_format(context.rows, context.partition.id) >= Feature.PASSED_EVENTS.since:
         passed = PassEvent(caller.invocation, caller.waiter_seed, event)
-        machine.send(partition_key_of_id(caller.invocation), passed)
+        context.send(partition_key_of_id(caller.invocation), passed)
 
 
-def announce_timeout(machine: ApplyContext, command: AnnounceTimeout) -> None:
+def announce_timeout(context: ApplyContext, command: AnnounceTimeout) -> None:
     """Call the hook for the last failed attempt. The invocation goes on."""
     invocation = command.invocation
-    record = read_invocation(machine.rows, invocation)
+    record = read_invocation(context.rows, invocation)
     if record is not None and record.run == command.run and is_for_hook(record):
-        cause = _of_attempts(machine, invocation, record, None)
+        cause = _of_attempts(context, invocation, record, None)
         incident = _incident(invocation, record, "timed-out", cause)
-        _send(machine, _call_of(machine, command.hook, invocation, record, incident))
+        _send(context, _call_of(context, command.hook, invocation, record, incident))
 
 
-def take_passed_event(machine: ApplyContext, command: PassEvent) -> None:
+def take_passed_event(context: ApplyContext, command: PassEvent) -> None:
     """Keep the event until the caller ends. If it has ended already, send the event now."""
-    record = read_invocation(machine.rows, command.caller)
+    record = read_invocation(context.rows, command.caller)
     if (
         record is None
         or record.stage is Stage.COMPLETED
         or command.caller_seed not in (None, record.random_seed)
     ):
-        _send(machine, command.event)
+        _send(context, command.event)
     else:
-        machine.put(write_passed_event(command.caller, command.event))
+        context.put(write_passed_event(command.caller, command.event))
 
 
 def is_for_hook(record: InvocationRecord) -> bool:
@@ -148,18 +148,18 @@ def _incident(
 
 
 def _event_for(
-    machine: ApplyContext, report: AttemptProgress, record: InvocationRecord, incident: Incident
+    context: ApplyContext, report: AttemptProgress, record: InvocationRecord, incident: Incident
 ) -> Invocation | None:
     """The event for the invocation's own hook. Without one, a failure takes that of a callee."""
     hook = report.hook if isinstance(report, AttemptProgressWithHook) else None
     if hook is None or not is_for_hook(record):
         is_failure = incident.status == "failed"
-        return read_passed_event(machine.rows, report.invocation) if is_failure else None
-    return _call_of(machine, hook, report.invocation, record, incident)
+        return read_passed_event(context.rows, report.invocation) if is_failure else None
+    return _call_of(context, hook, report.invocation, record, incident)
 
 
 def _call_of(
-    machine: ApplyContext,
+    context: ApplyContext,
     hook: Hook,
     invocation: RawInvocationId,
     record: InvocationRecord,
@@ -173,7 +173,7 @@ def _call_of(
         Origin.HOOK,
         Caller(invocation, record.target),
         retention=hook.retention,
-        created_at_ms=machine.now_ms,
+        created_at_ms=context.now_ms,
         random_seed=int.from_bytes(hook.invocation[-8:], "big"),
     )
 
@@ -185,12 +185,12 @@ def _receiver_of_failure(record: InvocationRecord) -> Caller | Waiter | None:
     return next((waiter for waiter in record.waiters if waiter.is_call), None)
 
 
-def _send(machine: ApplyContext, event: Invocation) -> None:
-    machine.send(partition_key_of_id(event.id), Invoke(event))
+def _send(context: ApplyContext, event: Invocation) -> None:
+    context.send(partition_key_of_id(event.id), Invoke(event))
 
 
 def _of_attempts(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     end: Paused | Failed | None,
@@ -198,9 +198,9 @@ def _of_attempts(
     """The last failed attempt. Its event is the last one, or precedes that of the pause."""
     if isinstance(end, Paused):
         record = record.with_(events=max(0, record.events - 1))
-    last: dict[str, Any] = last_transient_error(machine.rows, invocation, record) or {}
+    last: dict[str, Any] = last_transient_error(context.rows, invocation, record) or {}
     failure = Failure(last.get("error_code", ATTEMPT_FAILED), last.get("error_message", ""))
-    counts = failure_counts(machine.rows, invocation, record) or NO_FAILURES
+    counts = failure_counts(context.rows, invocation, record) or NO_FAILURES
     return _Cause(
         end.failure if isinstance(end, Failed) else failure,
         last.get("related_command_name"),
@@ -209,40 +209,40 @@ def _of_attempts(
 
 
 def _of_handler(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> _Cause | None:
     """The handler's terminal error. None if that is its answer to a cancellation."""
     failure = record.outcome
     assert isinstance(failure, Failure), "a handler that succeeds causes no incident"
-    cancellation = read_notification(machine.rows, invocation, SignalIndex(CANCEL_SIGNAL))
+    cancellation = read_notification(context.rows, invocation, SignalIndex(CANCEL_SIGNAL))
     if cancellation is not None and failure.code == CANCELLED.code:
         return None
-    step, attempts = _failed_step(machine, invocation, record), 1
-    last = last_transient_error(machine.rows, invocation, record)
+    step, attempts = _failed_step(context, invocation, record), 1
+    last = last_transient_error(context.rows, invocation, record)
     if last is not None and (last.get("related_command_name") or None) == step:
-        attempts += (failure_counts(machine.rows, invocation, record) or NO_FAILURES).in_step
+        attempts += (failure_counts(context.rows, invocation, record) or NO_FAILURES).in_step
     return _Cause(failure, step, attempts)
 
 
 def _failed_step(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> str | None:
     """The name of the command with the last failed completion."""
-    codec, failed = machine.codec, None
+    codec, failed = context.codec, None
     for index in reversed(range(record.entries)[-ENTRIES_SEARCHED_MAX:]):
-        entry = read_entry(machine.rows, invocation, index)
+        entry = read_entry(context.rows, invocation, index)
         assert entry is not None, "a journal has the entries that its record counts"
         if not is_notification(entry.kind):
             if failed is not None and failed in codec.completions(entry):
-                return _name_of(machine, entry)
+                return _name_of(context, entry)
         elif failed is None and isinstance(codec.outcome(entry), Failure):
             identity = codec.notification_id(entry)
             failed = identity.number if isinstance(identity, CompletionId) else None
     return None
 
 
-def _name_of(machine: ApplyContext, command: Entry) -> str | None:
-    if name := machine.codec.command_name(command):
+def _name_of(context: ApplyContext, command: Entry) -> str | None:
+    if name := context.codec.command_name(command):
         return name
-    meaning = machine.codec.meaning(command)
+    meaning = context.codec.meaning(command)
     return f"{meaning.service}/{meaning.handler}" if isinstance(meaning, Call) else None

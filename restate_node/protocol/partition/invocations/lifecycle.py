@@ -85,16 +85,16 @@ def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwne
 
 
 def update(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, **changes: object
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, **changes: object
 ) -> InvocationRecord:
     """Write the record with changes, as modified now."""
-    changed = replace(record, modified_at_ms=machine.now_ms, **changes)
-    machine.put(write_invocation(invocation, changed))
+    changed = replace(record, modified_at_ms=context.now_ms, **changes)
+    context.put(write_invocation(invocation, changed))
     return changed
 
 
 def move(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     stage: Stage,
@@ -106,119 +106,119 @@ def move(
     assert stage in STAGES[record.stage].successors, f"{stage.name} after {record.stage.name}"
     assert phase in STAGES[stage].phases, f"{phase.name} while {stage.name}"
     if record.target.scope and phase is not Phase.RUNNING:  # only the scheduler gives out slots
-        machine.flow.move(invocation, phase, due_ms)
-    changed = replace(record, stage=stage, modified_at_ms=machine.now_ms, **changes)
-    machine.put(write_invocation(invocation, changed))
+        context.flow.move(invocation, phase, due_ms)
+    changed = replace(record, stage=stage, modified_at_ms=context.now_ms, **changes)
+    context.put(write_invocation(invocation, changed))
     return changed
 
 
 # ---------------------------------------------------------------- begin
 
 
-def enqueue(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def enqueue(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
     """Begin the invocation, or put it into the inbox until the key of its object is free."""
     if not record.target.kind.is_exclusive:
-        run(machine, invocation, record)
+        run(context, invocation, record)
         return
     owner = owner_of(invocation, record)
-    if read_lock(machine.rows, owner) is None:
-        machine.put(write_lock(owner, invocation))
-        run(machine, invocation, record)
+    if read_lock(context.rows, owner) is None:
+        context.put(write_lock(owner, invocation))
+        run(context, invocation, record)
         return
-    number = tables.read_inbox_number(machine.rows, machine.partition.id)
-    machine.put(
-        tables.write_inbox_number(machine.partition.id, number + 1),
+    number = tables.read_inbox_number(context.rows, context.partition.id)
+    context.put(
+        tables.write_inbox_number(context.partition.id, number + 1),
         write_inbox(owner, number, invocation),
     )
     move(
-        machine,
+        context,
         invocation,
         record,
         Stage.INBOXED,
         Phase.LOCKED_OUT,
-        inboxed_at_ms=machine.now_ms,
+        inboxed_at_ms=context.now_ms,
         inbox_number=number,
     )
 
 
 def run(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
     """Run the invocation, for the first time or again. In a scope, it first waits for slots."""
     if not record.target.scope or record.stage is Stage.INVOKED:
-        return _start(machine, invocation, record)
+        return _start(context, invocation, record)
     if record.has_begun:
-        awaiting = _last_wait(machine, record)
-        return move(machine, invocation, record, Stage.READY, Phase.IN_LINE, awaiting=awaiting)
-    since_ms = record.inboxed_at_ms or machine.now_ms
-    return move(machine, invocation, record, Stage.INBOXED, Phase.IN_LINE, inboxed_at_ms=since_ms)
+        awaiting = _last_wait(context, record)
+        return move(context, invocation, record, Stage.READY, Phase.IN_LINE, awaiting=awaiting)
+    since_ms = record.inboxed_at_ms or context.now_ms
+    return move(context, invocation, record, Stage.INBOXED, Phase.IN_LINE, inboxed_at_ms=since_ms)
 
 
-def start_admitted(machine: ApplyContext) -> None:
+def start_admitted(context: ApplyContext) -> None:
     """Start the invocations that get slots. This is the last step of a record."""
-    for invocation in machine.flow.admit():
-        record = read_invocation(machine.rows, invocation)
+    for invocation in context.flow.admit():
+        record = read_invocation(context.rows, invocation)
         assert record is not None, "an invocation that waits in a queue exists"
-        _start(machine, invocation, record)
+        _start(context, invocation, record)
 
 
 def _start(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> InvocationRecord:
-    machine.put(write_running(invocation, True))
-    machine.effects.append(RunInvocation(invocation, record.run + 1, record.target.service))
+    context.put(write_running(invocation, True))
+    context.effects.append(RunInvocation(invocation, record.run + 1, record.target.service))
     return move(
-        machine,
+        context,
         invocation,
         record,
         Stage.INVOKED,
         Phase.RUNNING,
         run=record.run + 1,
-        awaiting=_last_wait(machine, record),
-        running_at_ms=record.running_at_ms or machine.now_ms,
+        awaiting=_last_wait(context, record),
+        running_at_ms=record.running_at_ms or context.now_ms,
     )
 
 
 def stop(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stage: Stage
 ) -> InvocationRecord:
     """Let the leader stop the run. Reports that are not in the log yet will be dropped."""
     [phase] = STAGES[stage].phases
-    return _stop(machine, invocation, record, stage, phase)
+    return _stop(context, invocation, record, stage, phase)
 
 
 def back_off(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     backoff: BackingOff,
 ) -> None:
     """Free the slots of an invocation in a scope until its next attempt is due."""
-    _stop(machine, invocation, record, Stage.READY, Phase.BACKING_OFF, backoff.until_ms)
-    ticket = machine.flow.ticket(invocation)
+    _stop(context, invocation, record, Stage.READY, Phase.BACKING_OFF, backoff.until_ms)
+    ticket = context.flow.ticket(invocation)
     ticket.backoff, ticket.commands = backoff, record.commands
-    machine.set_timer(Timer(backoff.until_ms, TimerKind.RETRY, invocation))
+    context.set_timer(Timer(backoff.until_ms, TimerKind.RETRY, invocation))
 
 
 def _stop(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     stage: Stage,
     phase: Phase,
     due_ms: int | None = None,
 ) -> InvocationRecord:
-    machine.put(write_running(invocation, False))
-    machine.effects.append(StopRun(invocation))
-    awaiting = _last_wait(machine, record)
+    context.put(write_running(invocation, False))
+    context.effects.append(StopRun(invocation))
+    awaiting = _last_wait(context, record)
     return move(
-        machine, invocation, record, stage, phase, due_ms, run=record.run + 1, awaiting=awaiting
+        context, invocation, record, stage, phase, due_ms, run=record.run + 1, awaiting=awaiting
     )
 
 
-def _last_wait(machine: ApplyContext, record: InvocationRecord) -> AwaitPoint | None:
+def _last_wait(context: ApplyContext, record: InvocationRecord) -> AwaitPoint | None:
     """A check of other code needs it if the invocation's own code no longer answers."""
-    is_kept = record.awaiting is not None and machine.has(Feature.LAST_WAITS)
+    is_kept = record.awaiting is not None and context.has(Feature.LAST_WAITS)
     return record.awaiting if is_kept else None
 
 
@@ -226,39 +226,39 @@ def _last_wait(machine: ApplyContext, record: InvocationRecord) -> AwaitPoint | 
 
 
 def notify(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
 ) -> InvocationRecord:
     """Add a notification to the journal, once, and wake the invocation if it waits for it."""
-    record, is_new = add_notification(machine, invocation, record, entry)
+    record, is_new = add_notification(context, invocation, record, entry)
     if not is_new:
         return record
-    record = update(machine, invocation, record)
+    record = update(context, invocation, record)
     if record.stage is Stage.INVOKED:
         counts = record.entries, record.commands
-        machine.effects.append(EntriesStored(invocation, record.run, *counts, (entry,)))
+        context.effects.append(EntriesStored(invocation, record.run, *counts, (entry,)))
     elif record.stage is Stage.SUSPENDED:
         assert record.awaiting is not None, "a suspended invocation waits for something"
-        arrived = machine.codec.notification_id(entry)
-        known = arrivals(machine.rows, machine.codec, invocation, record.entries_read)
+        arrived = context.codec.notification_id(entry)
+        known = arrivals(context.rows, context.codec, invocation, record.entries_read)
         if wakes(record.awaiting, arrived, known):
-            record = run(machine, invocation, record)
+            record = run(context, invocation, record)
     return record
 
 
 def add_notification(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, entry: Entry
 ) -> tuple[InvocationRecord, bool]:
     """Add it to the journal. A second copy is ignored, unless the notification is repeatable. The
     caller writes the record.
     """
-    identity = machine.codec.notification_id(entry)
+    identity = context.codec.notification_id(entry)
     has_any = record.entries > record.commands
-    has_come = has_any and read_notification(machine.rows, invocation, identity) is not None
+    has_come = has_any and read_notification(context.rows, invocation, identity) is not None
     if has_come and not is_repeatable(identity):
         return record, False
     index = record.entries
-    machine.put(
-        write_entry(invocation, index, entry, machine.now_ms),
+    context.put(
+        write_entry(invocation, index, entry, context.now_ms),
         write_notification(invocation, identity, index),
     )
     return replace(record, entries=index + 1), True
@@ -287,105 +287,105 @@ def arrivals(
 
 
 def complete(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> None:
     """End the invocation: release its key, answer waiting callers, and retain the outcome."""
     if record.stage is Stage.INVOKED:
-        machine.put(write_running(invocation, False))
+        context.put(write_running(invocation, False))
     if record.target.kind.is_exclusive:
-        _pass_on(machine, invocation, record, owner_of(invocation, record))
-    tell(machine, record.caller, outcome)
+        _pass_on(context, invocation, record, owner_of(invocation, record))
+    tell(context, record.caller, outcome)
     for waiter in record.waiters:
         kind = MessageType.ATTACH_INVOCATION_COMPLETION
         if waiter.is_call:
             kind = MessageType.CALL_COMPLETION
-        respond(machine, waiter.invocation, waiter.completion, kind, outcome, waiter.waiter_seed)
-    ended = _keep(machine, invocation, record, outcome)
+        respond(context, waiter.invocation, waiter.completion, kind, outcome, waiter.waiter_seed)
+    ended = _keep(context, invocation, record, outcome)
     expires = ended.expires_at_ms
     assert expires is not None, "it has just ended"
-    machine.effects.append(InvocationEnded(invocation, record.target, outcome, expires, ended))
+    context.effects.append(InvocationEnded(invocation, record.target, outcome, expires, ended))
 
 
 def _keep(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, outcome: Outcome
 ) -> InvocationRecord:
     retention = record.retention
-    has_stream = type(record) is ExtendedRecord and end_stream(machine, invocation, record)
+    has_stream = type(record) is ExtendedRecord and end_stream(context, invocation, record)
     if type(outcome) is Failure:
-        record = with_final_stop(machine, invocation, record, outcome)
+        record = with_final_stop(context, invocation, record, outcome)
     ended = move(
-        machine,
+        context,
         invocation,
         record,
         Stage.COMPLETED,
         Phase.FINISHED,
         run=record.run + 1,
         outcome=outcome,
-        completed_at_ms=machine.now_ms,
+        completed_at_ms=context.now_ms,
         awaiting=None,
         inbox_number=None,
         waiters=(),
     )
     if ended.is_hidden:
         if record.target.scope:
-            machine.flow.move(invocation, None)
+            context.flow.move(invocation, None)
         if record.has_begun:
-            _clear_workflow(machine, invocation, record)
+            _clear_workflow(context, invocation, record)
     kept_ms = max(retention.outcome_ms, retention.journal_ms)
     if not kept_ms and (record.origin is Origin.INGRESS or has_stream):
         kept_ms = ANSWER_KEPT_MS
     if retention.journal_ms <= 0:
-        delete_journal(machine, invocation, record)
-        ended = update(machine, invocation, ended, entries=0, commands=0)
+        delete_journal(context, invocation, record)
+        ended = update(context, invocation, ended, entries=0, commands=0)
     elif retention.journal_ms < kept_ms:
-        at_ms = machine.now_ms + retention.journal_ms
-        machine.set_timer(Timer(at_ms, TimerKind.FORGET_JOURNAL, invocation))
+        at_ms = context.now_ms + retention.journal_ms
+        context.set_timer(Timer(at_ms, TimerKind.FORGET_JOURNAL, invocation))
     if kept_ms:
-        machine.set_timer(Timer(machine.now_ms + kept_ms, TimerKind.FORGET, invocation))
+        context.set_timer(Timer(context.now_ms + kept_ms, TimerKind.FORGET, invocation))
     else:
-        forget(machine, invocation, ended)
+        forget(context, invocation, ended)
     return ended
 
 
 def _pass_on(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, owner: StateOwner
 ) -> None:
     """Leave the inbox, or pass the key on to the next invocation in it."""
     if record.inbox_number is not None and record.stage is Stage.INBOXED:
-        machine.put(write_inbox(owner, record.inbox_number, None))
-    if read_lock(machine.rows, owner) != invocation:
+        context.put(write_inbox(owner, record.inbox_number, None))
+    if read_lock(context.rows, owner) != invocation:
         return
-    following = _take_next(machine, owner)
-    machine.put(write_lock(owner, following))
+    following = _take_next(context, owner)
+    context.put(write_lock(owner, following))
     if following is not None:
-        successor = read_invocation(machine.rows, following)
+        successor = read_invocation(context.rows, following)
         assert successor is not None, "an invocation that waits in an inbox exists"
-        run(machine, following, successor.with_(inbox_number=None))
+        run(context, following, successor.with_(inbox_number=None))
 
 
-def _take_next(machine: ApplyContext, owner: StateOwner) -> RawInvocationId | None:
+def _take_next(context: ApplyContext, owner: StateOwner) -> RawInvocationId | None:
     """The first invocation in the inbox; state patches before it take effect now."""
-    waiting = first_waiting(machine.rows, owner)
+    waiting = first_waiting(context.rows, owner)
     while waiting is not None:
         if waiting.invocation is not None:
-            machine.put(write_inbox(owner, waiting.number, None))
+            context.put(write_inbox(owner, waiting.number, None))
             return waiting.invocation
-        patch = read_patch(machine.rows, owner, waiting.number)
-        machine.put(*without_patch(owner, waiting.number))
-        replace_state(machine, owner, patch.new_state, patch.expected_version)
-        waiting = first_waiting(machine.rows, owner, after=waiting.number)
+        patch = read_patch(context.rows, owner, waiting.number)
+        context.put(*without_patch(owner, waiting.number))
+        replace_state(context, owner, patch.new_state, patch.expected_version)
+        waiting = first_waiting(context.rows, owner, after=waiting.number)
     return None
 
 
-def tell(machine: ApplyContext, caller: Caller | None, outcome: Outcome) -> None:
+def tell(context: ApplyContext, caller: Caller | None, outcome: Outcome) -> None:
     """Complete the Call of a waiting caller."""
     if caller is not None and caller.completion is not None:
         kind = MessageType.CALL_COMPLETION
-        respond(machine, caller.invocation, caller.completion, kind, outcome, caller.waiter_seed)
+        respond(context, caller.invocation, caller.completion, kind, outcome, caller.waiter_seed)
 
 
 def respond(
-    machine: ApplyContext,
+    context: ApplyContext,
     waiter: RawInvocationId,
     completion: int,
     kind: MessageType,
@@ -393,61 +393,61 @@ def respond(
     waiter_seed: int | None,
 ) -> None:
     """Send a completion to another invocation."""
-    machine.send(
+    context.send(
         partition_key_of_id(waiter), Respond(waiter, completion, kind, outcome, waiter_seed)
     )
 
 
-def expire(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def expire(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
     """The retention is over. If an ingress may still ask again, the record is only hidden."""
     until_ms = (record.completed_at_ms or 0) + ANSWER_KEPT_MS
-    may_be_asked = record.origin is Origin.INGRESS and machine.now_ms < until_ms
-    if record.is_hidden or not may_be_asked or not machine.has(Feature.SHORT_RETENTION):
-        forget(machine, invocation, record)
+    may_be_asked = record.origin is Origin.INGRESS and context.now_ms < until_ms
+    if record.is_hidden or not may_be_asked or not context.has(Feature.SHORT_RETENTION):
+        forget(context, invocation, record)
         return
-    delete_journal(machine, invocation, record)
-    _free_key(machine, invocation, record)
-    update(machine, invocation, record, retention=Retention(), entries=0, commands=0)
-    machine.set_timer(Timer(until_ms, TimerKind.FORGET, invocation))
+    delete_journal(context, invocation, record)
+    _free_key(context, invocation, record)
+    update(context, invocation, record, retention=Retention(), entries=0, commands=0)
+    context.set_timer(Timer(until_ms, TimerKind.FORGET, invocation))
 
 
-def forget(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
+def forget(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
     """Delete the invocation. For a workflow, this also deletes state and promises, unless that was
     done at its end: then a newer run may own them.
     """
-    machine.put(write_invocation(invocation, None))
-    delete_journal(machine, invocation, record)
+    context.put(write_invocation(invocation, None))
+    delete_journal(context, invocation, record)
     if type(record) is ExtendedRecord:
-        machine.clear(STREAM + invocation)
-    machine.put(*write_scoped_key(invocation, record.target, exists=False))
+        context.clear(STREAM + invocation)
+    context.put(*write_scoped_key(invocation, record.target, exists=False))
     if not record.is_hidden:
-        _free_key(machine, invocation, record)
+        _free_key(context, invocation, record)
 
 
-def _free_key(machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
-    _clear_workflow(machine, invocation, record)
+def _free_key(context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord) -> None:
+    _clear_workflow(context, invocation, record)
     if record.target.scope:
-        machine.flow.move(invocation, None)
+        context.flow.move(invocation, None)
 
 
 def delete_journal(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> None:
     """Delete entries, notifications and events. The counts in the record save most scans."""
     if record.entries <= SINGLE_DELETIONS_MAX:
-        machine.put(*without_entries(invocation, record.entries))
+        context.put(*without_entries(invocation, record.entries))
     else:
-        machine.clear(ENTRY + invocation)
+        context.clear(ENTRY + invocation)
     if record.entries > record.commands:
-        machine.clear(NOTIFICATION + invocation)
+        context.clear(NOTIFICATION + invocation)
     if record.events:
-        machine.clear(EVENT + invocation)
+        context.clear(EVENT + invocation)
 
 
 def _clear_workflow(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> None:
     if record.target.kind is TargetKind.WORKFLOW_RUN:
         owner = owner_of(invocation, record)
-        machine.clear(tables.owner_prefix(tables.STATE, owner))
-        machine.clear(tables.owner_prefix(PROMISE, owner))
+        context.clear(tables.owner_prefix(tables.STATE, owner))
+        context.clear(tables.owner_prefix(PROMISE, owner))

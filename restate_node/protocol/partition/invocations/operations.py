@@ -52,16 +52,16 @@ def paused_by(record: InvocationRecord) -> str | None:
 
 
 def note_operation(
-    machine: ApplyContext, invocation: RawInvocationId, control: ControlAction, by: str
+    context: ApplyContext, invocation: RawInvocationId, control: ControlAction, by: str
 ) -> None:
     """Add an operation that has just been applied, unless it has deleted the invocation."""
-    record = read_invocation(machine.rows, invocation)
+    record = read_invocation(context.rows, invocation)
     if record is not None and control in NOTED:
-        operations = (*operations_of(record), Operation(control, by, machine.now_ms))
+        operations = (*operations_of(record), Operation(control, by, context.now_ms))
         if not isinstance(record, AuditedRecord):
             record = AuditedRecord(*astuple(record))
         noted = record.with_(operations=operations[-OPERATIONS_MAX:])
-        machine.put(write_invocation(invocation, noted))
+        context.put(write_invocation(invocation, noted))
 
 
 def restarted_as(record: InvocationRecord) -> RawInvocationId | None:
@@ -75,19 +75,19 @@ def is_restarted(record: InvocationRecord) -> bool:
     return restarted_as(record) is not None or notes > (record.restarted_from is not None)
 
 
-def result_of(machine: ApplyContext, request: Restart) -> RawInvocationId | None:
+def result_of(context: ApplyContext, request: Restart) -> RawInvocationId | None:
     """The invocation that this very request has created, if it was applied before."""
-    record = read_invocation(machine.rows, request.invocation)
+    record = read_invocation(context.rows, request.invocation)
     if isinstance(record, RestartedRecord) and record.restart_request == request.new_invocation:
         return record.restarted_as
     return None
 
 
-def note_restart(machine: ApplyContext, request: Restart, new: RawInvocationId) -> None:
+def note_restart(context: ApplyContext, request: Restart, new: RawInvocationId) -> None:
     """Link the former invocation to the new one, unless it was deleted meanwhile."""
-    record = read_invocation(machine.rows, request.invocation)
+    record = read_invocation(context.rows, request.invocation)
     if record is not None and record.stage is Stage.COMPLETED:
         if not isinstance(record, RestartedRecord):
             record = RestartedRecord(*astuple(record))
         linked = record.with_(restarted_as=new, restart_request=request.new_invocation)
-        machine.put(write_invocation(request.invocation, linked))
+        context.put(write_invocation(request.invocation, linked))

@@ -42,43 +42,43 @@ KEPT_TEXT_BYTES_MAX: Final = 256 * 1024
 """A restart sends rows together until they have this size."""
 
 
-def add(machine: ApplyContext, invocation: RawInvocationId, write: StreamWrite) -> None:
+def add(context: ApplyContext, invocation: RawInvocationId, write: StreamWrite) -> None:
     """Add a write to the draft of its writer."""
-    head, key = table.read_head(machine.rows, invocation), table.draft_key(invocation, write.writer)
-    draft = table.read_passage(machine.rows, key) or Passage(
+    head, key = table.read_head(context.rows, invocation), table.draft_key(invocation, write.writer)
+    draft = table.read_passage(context.rows, key) or Passage(
         write.part, write.step, head.length, step_number=write.step_number
     )
     if write.chunks:
         if not head.length:
-            _mark(machine, invocation)
+            _mark(context, invocation)
         draft = replace(draft, size_bytes=draft.size_bytes + size_of(write.chunks))
-        machine.put(
+        context.put(
             table.write_row(invocation, head.length, Chunks(draft.part, draft.first, write.chunks)),
             table.write_head(invocation, replace(head, length=head.length + 1)),
             table.write_passage(key, draft),
         )
-        machine.effects.append(StreamAppended(invocation))
+        context.effects.append(StreamAppended(invocation))
     if write.is_last and draft.size_bytes and not write.is_replayed:
         whole = table.write_passage(table.whole_key(invocation, draft), draft)
-        machine.put(table.write_passage(key, None), whole)
+        context.put(table.write_passage(key, None), whole)
 
 
 def keep_whole_drafts(
-    machine: ApplyContext, invocation: RawInvocationId, result: Entry, entry: int
+    context: ApplyContext, invocation: RawInvocationId, result: Entry, entry: int
 ) -> None:
     """A step gets this result, at this index of the journal."""
-    drafts = table.whole_drafts(machine.rows, invocation)
+    drafts = table.whole_drafts(context.rows, invocation)
     has_numbers = any(draft.step_number is not None for draft in drafts.values())
-    number = _number_of_step(machine, invocation, result, entry) if has_numbers else None
+    number = _number_of_step(context, invocation, result, entry) if has_numbers else None
     for key, draft in drafts.items():
         if draft.step_number in (None, number):
-            _keep(machine, invocation, key, replace(draft, entry=entry))
+            _keep(context, invocation, key, replace(draft, entry=entry))
 
 
-def keep_uncommitted_drafts(machine: ApplyContext, invocation: RawInvocationId, entry: int) -> None:
+def keep_uncommitted_drafts(context: ApplyContext, invocation: RawInvocationId, entry: int) -> None:
     """The invocation changes its state, at this index of the journal."""
-    for key, draft in table.uncommitted_drafts(machine.rows, invocation).items():
-        _keep(machine, invocation, key, replace(draft, entry=entry))
+    for key, draft in table.uncommitted_drafts(context.rows, invocation).items():
+        _keep(context, invocation, key, replace(draft, entry=entry))
 
 
 def has_commit(rows: TableReader, invocation: RawInvocationId, indexes: range) -> bool:
@@ -87,24 +87,24 @@ def has_commit(rows: TableReader, invocation: RawInvocationId, indexes: range) -
     return any(one is not None and one.kind == MessageType.SET_STATE_COMMAND for one in entries)
 
 
-def _keep(machine: ApplyContext, invocation: RawInvocationId, key: bytes, draft: Passage) -> None:
-    head = table.read_head(machine.rows, invocation)
-    machine.put(
+def _keep(context: ApplyContext, invocation: RawInvocationId, key: bytes, draft: Passage) -> None:
+    head = table.read_head(context.rows, invocation)
+    context.put(
         table.write_passage(key, None),
         table.write_passage(table.kept_key(invocation, draft), draft),
         table.write_head(invocation, replace(head, kept_bytes=head.kept_bytes + draft.size_bytes)),
     )
 
 
-def mark_incomplete(machine: ApplyContext, invocation: RawInvocationId) -> None:
+def mark_incomplete(context: ApplyContext, invocation: RawInvocationId) -> None:
     """Text is missing. This uses up the number of a row, so that it is news to readers."""
-    head = table.read_head(machine.rows, invocation)
-    _mark(machine, invocation)
-    machine.put(
+    head = table.read_head(context.rows, invocation)
+    _mark(context, invocation)
+    context.put(
         table.write_incomplete(invocation),
         table.write_head(invocation, replace(head, length=head.length + 1)),
     )
-    machine.effects.append(StreamAppended(invocation))
+    context.effects.append(StreamAppended(invocation))
 
 
 def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) -> int:
@@ -116,14 +116,14 @@ def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) ->
 
 
 def _number_of_step(
-    machine: ApplyContext, invocation: RawInvocationId, result: Entry, entries: int
+    context: ApplyContext, invocation: RawInvocationId, result: Entry, entries: int
 ) -> int | None:
     """How many steps precede that of the result, in a journal with so many entries."""
-    head, codec = table.read_head(machine.rows, invocation), machine.codec
-    steps = count_steps(machine.rows, invocation, entries)
-    machine.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
+    head, codec = table.read_head(context.rows, invocation), context.codec
+    steps = count_steps(context.rows, invocation, entries)
+    context.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))
     identity = codec.notification_id(result)
-    for count, step in enumerate(_steps(machine.rows, invocation, reversed(range(entries))), 1):
+    for count, step in enumerate(_steps(context.rows, invocation, reversed(range(entries))), 1):
         if identity in [CompletionId(one) for one in codec.completions(step)]:
             return steps - count
     return None
@@ -137,16 +137,16 @@ def _steps(
 
 
 def take_back(
-    machine: ApplyContext, invocation: RawInvocationId, gone: dict[bytes, Passage]
+    context: ApplyContext, invocation: RawInvocationId, gone: dict[bytes, Passage]
 ) -> None:
     """Delete these passages, and add a reset for each of their parts."""
     if not gone:
         return
-    rows, firsts = machine.rows, {passage.first for passage in gone.values()}
-    machine.put(*(table.write_passage(key, None) for key in gone))
+    rows, firsts = context.rows, {passage.first for passage in gone.values()}
+    context.put(*(table.write_passage(key, None) for key in gone))
     for number, row in table.rows_from(rows, invocation, min(firsts)):
         if isinstance(row, Chunks) and row.passage in firsts:
-            machine.put(table.write_row(invocation, number, None))
+            context.put(table.write_row(invocation, number, None))
     kept = table.kept_passages(rows, invocation).values()
     rests: dict[str, int] = {}
     for other in (*kept, *table.drafts(rows, invocation).values()):
@@ -154,20 +154,20 @@ def take_back(
     head = table.read_head(rows, invocation)
     length = head.length
     for part in dict.fromkeys(passage.part for passage in gone.values()):
-        machine.put(table.write_row(invocation, length, Reset(part, rests.get(part))))
+        context.put(table.write_row(invocation, length, Reset(part, rests.get(part))))
         length += 1
     head = replace(head, length=length, kept_bytes=_size_of(kept))
-    machine.put(table.write_head(invocation, head))
-    machine.effects.append(StreamAppended(invocation))
+    context.put(table.write_head(invocation, head))
+    context.effects.append(StreamAppended(invocation))
 
 
 def end_stream(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord
 ) -> bool:
     """The invocation ends. Its last attempt counts if it has an output. False without a stream."""
     if record.outcome is None:
-        take_back(machine, invocation, table.drafts(machine.rows, invocation))
-    return table.read_head(machine.rows, invocation).length > 0
+        take_back(context, invocation, table.drafts(context.rows, invocation))
+    return table.read_head(context.rows, invocation).length > 0
 
 
 # ---------------------------------------------------------------- restarts
@@ -191,12 +191,12 @@ def kept_text(
 
 
 def restore_text(
-    machine: ApplyContext, invocation: RawInvocationId, text: Iterable[KeptText]
+    context: ApplyContext, invocation: RawInvocationId, text: Iterable[KeptText]
 ) -> None:
     """Give `kept_text` to an invocation that has just begun."""
     for portion in text:
-        _mark(machine, invocation)
-        machine.put(*(Mutation(STREAM + invocation + key, row) for key, row in portion.rows))
+        _mark(context, invocation)
+        context.put(*(Mutation(STREAM + invocation + key, row) for key, row in portion.rows))
 
 
 def _kept_rows(
@@ -227,11 +227,11 @@ def _kept_rows(
             yield table.write_row(invocation, number, row)
 
 
-def _mark(machine: ApplyContext, invocation: RawInvocationId) -> None:
+def _mark(context: ApplyContext, invocation: RawInvocationId) -> None:
     """This is no change of the invocation: SDKs limit retries by the time since the last one."""
-    record = read_invocation(machine.rows, invocation)
+    record = read_invocation(context.rows, invocation)
     assert record is not None, "only an invocation has a stream"
-    machine.put(write_invocation(invocation, marked(machine.rows, invocation, record)))
+    context.put(write_invocation(invocation, marked(context.rows, invocation, record)))
 
 
 def _size_of(passages: Iterable[Passage]) -> int:

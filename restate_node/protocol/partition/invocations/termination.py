@@ -54,29 +54,29 @@ def marked(
 
 
 def ended_by(
-    machine: ApplyContext,
+    context: ApplyContext,
     invocation: RawInvocationId,
     record: InvocationRecord,
     stop: TerminationKind,
 ) -> InvocationRecord:
     """The record of an invocation that the partition is about to end by force."""
-    if not machine.has(Feature.STOPS):
+    if not context.has(Feature.STOPS):
         return record
-    return marked(machine.rows, invocation, record).with_(stop=stop)
+    return marked(context.rows, invocation, record).with_(stop=stop)
 
 
 def with_final_stop(
-    machine: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, failure: Failure
 ) -> InvocationRecord:
     """The record of an invocation that is about to fail. It also says that a 409 is no stop."""
-    if not machine.has(Feature.STOPS):
+    if not context.has(Feature.STOPS):
         return record
     if isinstance(record, ExtendedRecord) and record.stop is not None:
         return record
-    stop = _of_signals(machine.rows, invocation, record)
+    stop = _of_signals(context.rows, invocation, record)
     if stop is None and failure.code != CANCELLED.code:
         return record
-    return marked(machine.rows, invocation, record).with_(stop=stop)
+    return marked(context.rows, invocation, record).with_(stop=stop)
 
 
 def _of_signals(

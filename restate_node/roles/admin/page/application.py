@@ -92,7 +92,7 @@ class PageSources:
     reasons: InvocationExplainer
     streams: StreamEvents
     clock: Clock
-    gates: Authenticators
+    authenticators: Authenticators
     ingress: AsgiApplication
     """Behind `gates.page_calls`, which takes the page's credentials, and removes them."""
     admin_api: AsgiApplication
@@ -108,7 +108,9 @@ class PageApplication:
     def __init__(self, sources: PageSources) -> None:
         self._sources = sources
         self._peers = AdminPeers(sources.node_name, sources.cluster)
-        logins = self._logins = Logins(sources.gates.admin, sources.gates.page_calls)
+        logins = self._logins = Logins(
+            sources.authenticators.admin, sources.authenticators.page_calls
+        )
         read, invoke = AccessRole.READ, AccessRole.INVOKE
         self.paths = [
             AdminRoute("POST", "/ui/api/cluster", self._cluster, "The cluster", role=read),
@@ -123,7 +125,7 @@ class PageApplication:
             AdminRoute("POST", "/ui/api/logout", logins.log_out, "Log out", role=None),
         ]
         self._handlers = {
-            (one.method, one.path): guarded(one, sources.gates.admin) for one in self.paths
+            (one.method, one.path): guarded(one, sources.authenticators.admin) for one in self.paths
         }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -134,7 +136,7 @@ class PageApplication:
 
     async def _route(self, request: Request) -> AsgiApplication:
         if (objection := self._objection(request)) is not None:
-            return forbidden(self._sources.gates.admin, request.scope, objection)
+            return forbidden(self._sources.authenticators.admin, request.scope, objection)
         if (handler := self._handlers.get((request.method, request.scope["path"]))) is not None:
             return await handler(request)
         match request.method, request.scope["path"]:

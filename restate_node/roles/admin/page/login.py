@@ -18,7 +18,7 @@ from restate_node.access.auth_middleware import Authenticator
 from restate_node.protocol.access.credentials import COOKIE, cookies_for
 from restate_node.protocol.access.keyring import SIGNED_BYTES_MAX
 from restate_node.protocol.access.principals import Principal
-from restate_node.roles.admin.rest.authorization import visit_of
+from restate_node.roles.admin.rest.authorization import auth_of
 from restate_node.roles.admin.rest.json_bodies import ApiError, ErrorResponse, json_response, read
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.options.choices import AuthMode
@@ -49,7 +49,7 @@ class Logins:
         caller = self._admin.identify(token.encode(errors="replace"))
         denial = caller.denial(AccessRole.READ)
         if denial is not None and (self._admin.is_enforcing or not isinstance(caller, Principal)):
-            visit_of(request).report(denial)
+            auth_of(request).report(denial)
             return json_response(denial.status, ErrorResponse(denial.reason), dict([denial.header]))
         if len(token) > SIGNED_BYTES_MAX or not _TOKEN.fullmatch(token):
             allowed = f"at most {SIGNED_BYTES_MAX} letters, digits and marks of base64"
@@ -66,7 +66,7 @@ class Logins:
         """The caller, and the `services` that it may call; None if no port checks tokens."""
         if self._calls.mode is AuthMode.OFF:
             return None
-        caller = self._calls.visit(request.scope).caller
+        caller = self._calls.authenticate(request.scope).caller
         known = caller if isinstance(caller, Principal) else None
         return {
             "name": known and known.name,
@@ -77,8 +77,8 @@ class Logins:
 
     def may(self, request: Request, role: AccessRole) -> bool:
         """Whether the user's requests with this role would be served."""
-        gate = self._calls if role is AccessRole.INVOKE else self._admin
-        return gate.visit(request.scope).may(role)
+        authenticator = self._calls if role is AccessRole.INVOKE else self._admin
+        return authenticator.authenticate(request.scope).may(role)
 
 
 def _with_cookie(request: Request, root: str, token: str) -> Response:

@@ -342,7 +342,7 @@ class _PageBuilder:
                 if isinstance(misfit, Mismatch):
                     name, home = f"{service}/{handler}", scope.home_of(service, None)
                     group = MismatchGroup(name, "schedule", home, misfit, 1, [view.name])
-                    self._report.add_misfits(group)
+                    self._report.add_mismatches(group)
 
     async def fill(self, completed_max: int) -> CheckPage:
         """Check invocations until the page is full."""
@@ -445,7 +445,7 @@ class _PageBuilder:
         subject = _SUBJECTS.get(one.status, "open")
         if isinstance(verdict, Mismatch):
             home = self._scope.home_of(one.service, one.pinned)
-            report.add_misfits(MismatchGroup(name, subject, home, verdict, 1, [one.id]))
+            report.add_mismatches(MismatchGroup(name, subject, home, verdict, 1, [one.id]))
         elif verdict is None and subject == "completed":
             report.completed_fit += 1
         elif verdict is None:

@@ -70,7 +70,7 @@ async def pause_misfits(
         for group in page.misfits:
             if group.subject == "open" and group.misfit.cause.is_certain:
                 await _pause(checks, controls, checks.deployment(deployment).id, group)
-            report.add_misfits(replace(group, ids=group.ids[:IDS_MAX]))
+            report.add_mismatches(replace(group, ids=group.ids[:IDS_MAX]))
         if page.next is None:
             return _lines(report.page().misfits, resumed, held, program)
         wanted = replace(wanted, after=page.next)

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from restate_node.cluster.destination import BODY_SHOWN_MAX, Destination
 from restate_node.protocol.invocation.check_scope import obstacle_to_replay, version_of
-from restate_node.protocol.invocation.input_compatibility import input_misfit
+from restate_node.protocol.invocation.input_compatibility import input_mismatch
 from restate_node.protocol.invocation.replay import Answer, Replay, has_progress
 from restate_node.protocol.invocation.replay_continuation import (
     Continuation,
@@ -110,7 +110,7 @@ class Replayer:
         which the invocation runs now. It gets the journal if the partition knows too little.
         """
         if not has_progress(journal):
-            return await self._in_thread(partial(_input_misfit, journal, code, own))
+            return await self._in_thread(partial(_input_mismatch, journal, code, own))
         if own is not None and (own.uri == code.uri or _input_of(journal, own) is None):
             own = None
         new = await self._ending(journal, code)
@@ -250,13 +250,13 @@ class Replayer:
         return self._destinations[name, version]
 
 
-def _input_misfit(journal: Journal, code: Deployment, own: Deployment | None) -> Mismatch | None:
+def _input_mismatch(journal: Journal, code: Deployment, own: Deployment | None) -> Mismatch | None:
     rules = _input_of(journal, code)
     assert rules is not None, "the code has the handler"
     value, _ = service_commands.argument(journal.entries[0])
     if own is None:
-        return input_misfit(value, rules, None)
-    return input_misfit(value, rules, _input_of(journal, own), is_replaced=own.uri == code.uri)
+        return input_mismatch(value, rules, None)
+    return input_mismatch(value, rules, _input_of(journal, own), is_replaced=own.uri == code.uri)
 
 
 def _input_of(journal: Journal, code: Deployment) -> InputRules | None:

@@ -82,13 +82,13 @@ class AdminContext:
 
     about: ServerInfo
     defaults: Watch[HandlerDefaults]
-    gate: Authenticator
+    authenticator: Authenticator
     nodes: Watch[NodesConfiguration]
     registry: SchemaRegistry
     services: ServiceTransport
     patcher: StatePatchSender
     controls: InvocationController
-    page_rule: OriginPolicy
+    origin_policy: OriginPolicy
     flow: FlowControl
     query: Handler
     """Answers `POST /query`."""
@@ -109,22 +109,24 @@ class AdminApplication:
         self.paths = [*_pages(sources), description]
         handlers: dict[str, dict[str, Handler]] = {}
         for page in self.paths:
-            handlers.setdefault(page.path, {})[page.method] = guarded(page, sources.gate)
+            handlers.setdefault(page.path, {})[page.method] = guarded(page, sources.authenticator)
         routes = [_route(path, by_method) for path, by_method in handlers.items()]
-        self._gate = sources.gate
+        self._authenticator = sources.authenticator
         self._version = sources.about.version
-        self._page_rule = sources.page_rule
+        self._origin_policy = sources.origin_policy
         self._starlette = Starlette(
             routes=routes, exception_handlers={HTTPException: _without_body}
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         found = _VERSIONED.fullmatch(scope.get("path", ""))
-        objection = self._page_rule.objection(scope.get("method", "GET"), scope.get("headers", ()))
+        objection = self._origin_policy.objection(
+            scope.get("method", "GET"), scope.get("headers", ())
+        )
         if objection is not None:
-            answer = forbidden(self._gate, scope, objection)
+            answer = forbidden(self._authenticator, scope, objection)
         elif found and not ADMIN_API_VERSION_MIN <= int(found[1]) <= ADMIN_API_VERSION_MAX:
-            answer = closed(self._gate, scope) or _unsupported(int(found[1]))
+            answer = closed(self._authenticator, scope) or _unsupported(int(found[1]))
         else:
             if found is not None:
                 path = found[2] or "/"
@@ -133,10 +135,10 @@ class AdminApplication:
         await answer(scope, receive, send)
 
     def _refusal_if_unknown(self, scope: Scope) -> Response | None:
-        routes = () if self._gate.mode is AuthMode.OFF else self._starlette.routes
+        routes = () if self._authenticator.mode is AuthMode.OFF else self._starlette.routes
         if not routes or any(route.matches(scope)[0] is Match.FULL for route in routes):
             return None
-        return closed(self._gate, scope)
+        return closed(self._authenticator, scope)
 
     async def _openapi(self, _: Request) -> Response:
         return json_response(200, describe(self.paths, self._version))

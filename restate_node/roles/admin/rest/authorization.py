@@ -25,7 +25,7 @@ from restate_node.roles.admin.rest.routes import AdminRoute
 from restate_node.runtime.asgi import Scope
 from restate_node.types.cluster.access import AccessRole
 
-_VISIT: Final = "restate.visit"
+_AUTH_CONTEXT: Final = "restate.visit"
 _CHANGE: Final = "restate.change"
 RELAYED: Final = "restate.relayed"
 
@@ -41,18 +41,18 @@ class ProxiedCaller:
     """What it says about itself, for the audit trail."""
 
 
-def guarded(path: AdminRoute, gate: Authenticator) -> Handler:
+def guarded(path: AdminRoute, authenticator: Authenticator) -> Handler:
     """The handler of the path, for callers with its role."""
     handler = answering(path.handler)
     is_change = path.method != "GET" and path.role not in (None, AccessRole.READ)
 
     async def answer(request: Request) -> Response:
-        visit = request.scope[_VISIT] = _visit(gate, request.scope)
-        if path.role is not None and (refusal := _refusal(visit, path.role)) is not None:
+        auth = request.scope[_AUTH_CONTEXT] = _auth(authenticator, request.scope)
+        if path.role is not None and (refusal := _refusal(auth, path.role)) is not None:
             return refusal
         if not (is_change or path.is_audited):
             return await handler(request)
-        with audited(_change(path, request, visit)) as change:
+        with audited(_change(path, request, auth)) as change:
             request.scope[_CHANGE] = change
             response = await handler(request)
             change.result = "ok" if response.status_code < 400 else "failed"
@@ -62,28 +62,28 @@ def guarded(path: AdminRoute, gate: Authenticator) -> Handler:
     return answer
 
 
-def closed(gate: Authenticator, scope: Scope) -> Response | None:
+def closed(authenticator: Authenticator, scope: Scope) -> Response | None:
     """The refusal of a request that no path serves. Only readers may learn that there is none."""
-    return _refusal(_visit(gate, scope), AccessRole.READ)
+    return _refusal(_auth(authenticator, scope), AccessRole.READ)
 
 
-def forbidden(gate: Authenticator, scope: Scope, objection: str) -> Response:
+def forbidden(authenticator: Authenticator, scope: Scope, objection: str) -> Response:
     """Refuse a request that a web page may not send, whatever its role is."""
-    gate.visit(scope).report(Denial(403, objection))
+    authenticator.authenticate(scope).report(Denial(403, objection))
     return json_response(403, ErrorResponse(objection))
 
 
-def visit_of(request: Request) -> AuthContext:
+def auth_of(request: Request) -> AuthContext:
     """The caller of a request that has passed its guard."""
-    return request.scope[_VISIT]
+    return request.scope[_AUTH_CONTEXT]
 
 
 def operator_of(request: Request) -> str:
     """The name that an invocation keeps of a caller. Without a name, its address must do."""
     if (relayed := _relayed(request.scope)) is not None:
         return relayed.operator
-    visit = visit_of(request)
-    return visit.name or f"{visit.who}@{address_of(request.scope)}"
+    auth = auth_of(request)
+    return auth.name or f"{auth.who}@{address_of(request.scope)}"
 
 
 def audit(request: Request, *targets: str, **details: object) -> None:
@@ -97,16 +97,20 @@ def _relayed(scope: Scope) -> ProxiedCaller | None:
     return scope.get(RELAYED)
 
 
-def _visit(gate: Authenticator, scope: Scope) -> AuthContext:
+def _auth(authenticator: Authenticator, scope: Scope) -> AuthContext:
     relayed = _relayed(scope)
-    return gate.visit(scope) if relayed is None else AuthContext(gate, scope, relayed.principal, [])
+    return (
+        authenticator.authenticate(scope)
+        if relayed is None
+        else AuthContext(authenticator, scope, relayed.principal, [])
+    )
 
 
-def _change(path: AdminRoute, request: Request, visit: AuthContext) -> AuditRecord:
+def _change(path: AdminRoute, request: Request, auth: AuthContext) -> AuditRecord:
     via = "page" if "origin" in request.headers else "admin-api"
     what = path.name or f"{path.method} {path.path}"
     change = AuditRecord(
-        visit.who, address_of(request.scope), via, what, [*request.path_params.values()]
+        auth.who, address_of(request.scope), via, what, [*request.path_params.values()]
     )
     if (relayed := _relayed(request.scope)) is not None:
         change.via = "restatectl"
@@ -114,9 +118,9 @@ def _change(path: AdminRoute, request: Request, visit: AuthContext) -> AuditReco
     return change
 
 
-def _refusal(visit: AuthContext, role: AccessRole) -> Response | None:
+def _refusal(auth: AuthContext, role: AccessRole) -> Response | None:
     try:
-        visit.require(role)
+        auth.require(role)
     except AccessDenied as denied:
         headers = dict([denied.header])
         return json_response(denied.status, ErrorResponse(str(denied)), headers)

@@ -29,7 +29,7 @@ from restate_node.roles.admin.registry import (
     RegistryError,
     SchemaRegistry,
 )
-from restate_node.roles.admin.rest.authorization import audit, visit_of
+from restate_node.roles.admin.rest.authorization import audit, auth_of
 from restate_node.roles.admin.rest.json_bodies import ApiError, flag, json_response, read
 from restate_node.roles.admin.rest.routes import Parameter, serves
 from restate_node.roles.admin.rest.view_types import (
@@ -380,7 +380,7 @@ def _checked_headers(headers: dict[str, str], *, old_http: bool) -> dict[str, st
 
 def _shown(deployment: Deployment, request: Request) -> Deployment:
     """The headers of a deployment are usually credentials. A reader could call it with them."""
-    if not deployment.additional_headers or visit_of(request).may(AccessRole.ADMIN):
+    if not deployment.additional_headers or auth_of(request).may(AccessRole.ADMIN):
         return deployment
     hidden = dict.fromkeys(deployment.additional_headers, HIDDEN)
     return dataclasses.replace(deployment, additional_headers=hidden)

@@ -64,8 +64,8 @@ class BackupAgent:
     def __init__(self, context: BackupContext) -> None:
         self.context = context
         self.uploader: Uploader | None = None
-        self.keeper: BackupScheduler | None = None
-        self._inspector: VerificationScheduler | None = None
+        self.scheduler: BackupScheduler | None = None
+        self._verifier: VerificationScheduler | None = None
         """These three exist while this node uploads."""
         self._uploading: list[asyncio.Task[None]] = []
         self._heard = BackupStatus()
@@ -128,7 +128,7 @@ class BackupAgent:
     async def note_verification(self, found: VerificationReport | None) -> None:
         """Store an operator's result, and let the uploader act on it. None: it could not tell."""
         if found is not None:
-            await self.context.proofs.note_verification(found, self.context.now_ms())
+            await self.context.verifications.note_verification(found, self.context.now_ms())
         if self.uploader is None:
             request = GetBackupStatus(has_verified=True)
             self._heard = await self._ask_lower_workers(request, UPLOAD_S_MAX) or self._heard
@@ -197,23 +197,23 @@ class BackupAgent:
         return self.status
 
     async def _poll_again(self) -> None:
-        if self._inspector is not None:
-            self._inspector.is_check_wanted.set()
+        if self._verifier is not None:
+            self._verifier.is_check_wanted.set()
             with suppress(MetadataError):
-                await self.context.proofs.read()
+                await self.context.verifications.read()
 
     def _begin_uploading(self) -> None:
         uploader = self.uploader = Uploader(self.context, self._schemas, self._rule_books)
-        keeper = self.keeper = BackupScheduler(self.context, uploader)
-        inspector = self._inspector = VerificationScheduler(self.context, uploader)
+        scheduler = self.scheduler = BackupScheduler(self.context, uploader)
+        verifier = self._verifier = VerificationScheduler(self.context, uploader)
         spawn = self.context.worker.tasks.spawn
         # A fault of the backup must not stop the node. The next poll begins again.
         self._uploading = [
             spawn(TaskKind.PARTITION_PROCESSOR, name, work, partial(self._ended, uploader))
             for name, work in (
-                ("full backups", keeper.keep_full()),
-                ("backup checks", inspector.keep_checking()),
-                ("backup verifications", inspector.keep_verifying()),
+                ("full backups", scheduler.keep_full()),
+                ("backup checks", verifier.keep_checking()),
+                ("backup verifications", verifier.keep_verifying()),
                 ("uploads", uploader.keep_uploading()),
             )
         ]
@@ -224,7 +224,7 @@ class BackupAgent:
 
     def _stop_uploading(self) -> None:
         self._heard = self.status
-        self.uploader = self.keeper = self._inspector = None
+        self.uploader = self.scheduler = self._verifier = None
         for task in self._uploading:
             task.cancel()
 

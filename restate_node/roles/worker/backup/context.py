@@ -37,7 +37,7 @@ class BackupContext:
     alive: Watch[frozenset[GenerationalNodeId]]
     leaders: Watch[Mapping[PartitionId, Leadership]]
     full_disks: Callable[[], Collection[PlainNodeId]]
-    proofs: VerificationStore
+    verifications: VerificationStore
     replays_max: int = 1
 
     @property
@@ -49,7 +49,7 @@ class BackupContext:
         """The files of this cluster."""
         return self.archive.history(self.cache.fingerprint)
 
-    def workshop(
+    def workspace(
         self, progress: Progress, *, is_urgent: bool
     ) -> AbstractAsyncContextManager[Workspace]:
         """The space and processes of a verification or drill: one idle core, unless urgent."""

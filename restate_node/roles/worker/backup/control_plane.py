@@ -62,10 +62,10 @@ class BackupSvc:
 
     def create_backup(self, request: messages.BackupRequest) -> AsyncIterator[messages.Report]:
         """Take a full backup. The result is a `FullBackupInfo`."""
-        _, keeper = self._uploading()
+        _, scheduler = self._uploading()
 
         async def work(progress: Progress) -> FullBackupInfo:
-            return listed_full(await keeper.take_full(progress))
+            return listed_full(await scheduler.take_full(progress))
 
         return reported(self._tasks, work)
 
@@ -74,8 +74,8 @@ class BackupSvc:
         context = self._context
 
         async def work(progress: Progress) -> VerificationReport:
-            async with self._proving(), context.workshop(progress, is_urgent=True) as workshop:
-                found = await verify(context.archive, workshop, context.now_ms())
+            async with self._proving(), context.workspace(progress, is_urgent=True) as workspace:
+                found = await verify(context.archive, workspace, context.now_ms())
             await self._note(found)
             return found
 
@@ -86,8 +86,8 @@ class BackupSvc:
         context = self._context
 
         async def work(progress: Progress) -> DrillResult:
-            async with self._proving(), context.workshop(progress, is_urgent=True) as workshop:
-                result = await drill(context.archive, workshop, context.now_ms, context)
+            async with self._proving(), context.workspace(progress, is_urgent=True) as workspace:
+                result = await drill(context.archive, workspace, context.now_ms, context)
             await self._note(result.found)
             return result
 
@@ -95,11 +95,11 @@ class BackupSvc:
 
     def expire_backup(self, request: messages.ExpireRequest) -> AsyncIterator[messages.Report]:
         """Delete what is older than the retention. The result is an `ExpiryResult`."""
-        (_, keeper), retention_ms = self._uploading(), self._context.options.retention_ms
+        (_, scheduler), retention_ms = self._uploading(), self._context.options.retention_ms
         kept_ms = request.kept_ms if request.HasField("kept_ms") else retention_ms
         return reported(
             self._tasks,
-            lambda progress: keeper.expire(kept_ms, progress, is_dry_run=request.dry_run),
+            lambda progress: scheduler.expire(kept_ms, progress, is_dry_run=request.dry_run),
         )
 
     def reclaim_backup(self, request: messages.BackupRequest) -> AsyncIterator[messages.Report]:
@@ -137,10 +137,10 @@ class BackupSvc:
             )
 
     def _uploading(self) -> tuple[Uploader, BackupScheduler]:
-        if self._agent.uploader is None or self._agent.keeper is None:
+        if self._agent.uploader is None or self._agent.scheduler is None:
             reason = self._agent.status.problem or "another worker uploads the backup, or will"
             raise GrpcError(StatusCode.ABORTED, reason)
-        return self._agent.uploader, self._agent.keeper
+        return self._agent.uploader, self._agent.scheduler
 
 
 def reported(

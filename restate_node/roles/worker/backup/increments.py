@@ -8,7 +8,7 @@ committed by then. With a schema from after the records, it has each deployment 
 A log that cannot be read does not delay the others: the increment is not whole, and the next round
 continues. Readers deliver only committed records, so any node may upload at any time.
 
-`sharing` and `record_files` turn the records into files. Drives `protocol.backup.clock_steps`.
+`coordinator` and `record_files` turn the records into files. Drives `protocol.backup.clock_steps`.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class IncrementWriter:
     def __init__(
         self,
         context: BackupContext,
-        sharing: UploadCoordinator,
+        coordinator: UploadCoordinator,
         schemas: MetadataHistory,
         rule_books: MetadataHistory,
         catalog: Catalog,
@@ -79,7 +79,7 @@ class IncrementWriter:
         self.has_more = False
         """It has reached its size limit."""
         self._context = context
-        self._sharing = sharing
+        self._coordinator = coordinator
         self._schemas = schemas
         self._rule_books = rule_books
         self._catalog = catalog
@@ -201,7 +201,7 @@ class IncrementWriter:
         first = self._number % len(self._partitions)
         logs = [one.id for one in self._partitions[first:] + self._partitions[:first]]
         records = RecordFiles(self._context, self._number, after, self._ends)
-        await self._sharing.upload(records, logs)
+        await self._coordinator.upload(records, logs)
         self._positions, self._files = records.positions, records.files
         self._record_bytes += records.record_bytes
         if records.unfinished(logs):

@@ -56,7 +56,7 @@ class OfflineStore:
                 f"{type(error).__name__}: {error}"
             ) from error
 
-    async def pace(self) -> None:
+    async def throttle(self) -> None:
         """Count a change, and commit now and then. A commit replaces `rows`."""
         self._steps += 1
         if self._steps >= STEPS_PER_TURN_MAX or self.rows.size_bytes >= BYTES_PER_TURN_MAX:

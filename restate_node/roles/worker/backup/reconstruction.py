@@ -50,17 +50,17 @@ STORES_AT_ONCE_MIN: Final = 4
 """Some are downloaded while others are replayed."""
 
 
-def stores_at_once(workshop: Workspace) -> int:
+def stores_at_once(workspace: Workspace) -> int:
     """How many stores are on the disk at a time, unless all are kept."""
-    return max(STORES_AT_ONCE_MIN, workshop.jobs.processes_max + 1)
+    return max(STORES_AT_ONCE_MIN, workspace.jobs.processes_max + 1)
 
 
 async def fetch_store(
-    history: ClusterArchive, copy: StoreCheckpoint, workshop: Workspace, path: str
+    history: ClusterArchive, copy: StoreCheckpoint, workspace: Workspace, path: str
 ) -> ScanResult:
     """Download a store, and read all its rows. Raises FAILURES."""
-    await history.read_store(copy.directory, copy.files, DiskDirectory(workshop.disk, path))
-    return _result(copy, await workshop.jobs.run(ScanJob(path, copy.partition), ScanResult))
+    await history.read_store(copy.directory, copy.files, DiskDirectory(workspace.disk, path))
+    return _result(copy, await workspace.jobs.run(ScanJob(path, copy.partition), ScanResult))
 
 
 class Reconstruction:
@@ -72,7 +72,7 @@ class Reconstruction:
         self,
         history: ClusterArchive,
         window: CutBounds,
-        workshop: Workspace,
+        workspace: Workspace,
         marks: Mapping[PartitionId, Lsn] | None = None,
     ) -> None:
         """It hashes the rows of a partition at its mark, if the replay to the floor passes that."""
@@ -81,7 +81,7 @@ class Reconstruction:
             for copy in window.base.full.stores
         }
         self.table = PartitionTable(FIRST_VERSION, partitions)
-        self.spool = Spool(workshop.disk, f"{workshop.path}/records", history)
+        self.spool = Spool(workspace.disk, f"{workspace.path}/records", history)
         self.rows = 0
         """How many the full backup has."""
         self.records = 0
@@ -93,16 +93,16 @@ class Reconstruction:
         self.hashes: dict[PartitionId, RowHashes] = {}
         self._history = history
         self._window = window
-        self._workshop = workshop
+        self._workspace = workspace
         self._marks = marks or {}
 
     def path_of(self, partition: PartitionId) -> str:
         """Where its store is."""
-        return f"{self._workshop.path}/stores/{partition}"
+        return f"{self._workspace.path}/stores/{partition}"
 
     async def find_cut(self, *, keeps_stores: bool) -> dict[PartitionId, Lsn]:
         """The cut for the time of the window."""
-        full, progress = self._window.base.full, self._workshop.progress
+        full, progress = self._window.base.full, self._workspace.progress
         if (reason := objection(max(copy.format for copy in full.stores))) is not None:
             raise BackupError(f"the full backup {full.name} has {reason}")
         await self.spool.fill(self._window, progress)
@@ -115,12 +115,12 @@ class Reconstruction:
             except (StoreCorrupted, CorruptTable) as error:
                 raise _damaged(copy, str(error)) from None
             if not keeps_stores:
-                await self._workshop.disk.discard(self.path_of(copy.partition))
+                await self._workspace.disk.discard(self.path_of(copy.partition))
 
         # The longest replay begins first, so that no core is left with it at the end.
         stores = sorted(full.stores, key=self._work_ms, reverse=True)
         progress.begin("replaying partitions", sum(map(self._work_ms, stores)))
-        await side_by_side(stores, survey, stores_at_once(self._workshop))
+        await side_by_side(stores, survey, stores_at_once(self._workspace))
         return await run_steps(consistent_cut(dict(sorted(traffic.items()))))
 
     async def reach_cut(self, offline: OfflineStore, cut: Lsn) -> None:
@@ -129,7 +129,7 @@ class Reconstruction:
             self.named.update(_names_in(envelope))
             offline.apply(envelope, written)
             self.records += 1
-            await offline.pace()
+            await offline.throttle()
 
     async def aclose(self) -> None:
         await self.spool.aclose()
@@ -142,13 +142,13 @@ class Reconstruction:
         return 1 + work_ms(records=records, size_bytes=copy.size_bytes)
 
     async def _reach_floor(self, copy: StoreCheckpoint) -> None:
-        number, workshop = copy.partition, self._workshop
+        number, workspace = copy.partition, self._workspace
         path, floor = self.path_of(number), self._window.floor(number)
         left_ms = self._work_ms(copy)
 
         def advance(done_ms: int) -> None:
             nonlocal left_ms
-            workshop.progress.done += min(done_ms, left_ms)
+            workspace.progress.done += min(done_ms, left_ms)
             left_ms -= min(done_ms, left_ms)
 
         async def replay(applied: Lsn, last: Lsn) -> Lsn:
@@ -157,21 +157,21 @@ class Reconstruction:
                     path, self.table.partitions[number], f"{path}-records", last, keeps_index
                 )
                 await self.spool.copy_to(job.spool_path)
-                outcome = await workshop.jobs.run(
+                outcome = await workspace.jobs.run(
                     job, ReplayResult, lambda n: advance(work_ms(records=n))
                 )
-                await workshop.disk.discard(job.spool_path)
+                await workspace.disk.discard(job.spool_path)
                 self._check_reached(number, _result(copy, outcome).applied, last)
                 self.records += last - applied
             return max(applied, last)
 
-        read = await fetch_store(self._history, copy, workshop, path)
+        read = await fetch_store(self._history, copy, workspace, path)
         advance(work_ms(size_bytes=copy.size_bytes))
         self.rows += read.rows
         applied, keeps_index = read.applied, floor - read.applied <= read.rows
         if applied <= (mark := self._marks.get(number, Lsn(-1))) <= max(applied, floor):
             applied = await replay(applied, mark)
-            hashed = await workshop.jobs.run(ScanJob(path, number, with_hashes=True), ScanResult)
+            hashed = await workspace.jobs.run(ScanJob(path, number, with_hashes=True), ScanResult)
             if (hashes := _result(copy, hashed).hashes) is not None:
                 self.hashes[number] = hashes
         await replay(applied, floor)
@@ -180,7 +180,7 @@ class Reconstruction:
     # ------------------------------------------------------------ above the floor
 
     async def _survey(self, copy: StoreCheckpoint) -> MessageHistory:
-        disk, partition = self._workshop.disk, self.table.partitions[copy.partition]
+        disk, partition = self._workspace.disk, self.table.partitions[copy.partition]
         path, ceiling = self.path_of(partition.id), self._window.ceiling(partition.id)
         async with opened(disk, path, partition) as offline:
             if offline.applied > ceiling:
@@ -203,7 +203,7 @@ class Reconstruction:
             offline.apply(envelope, written)
             traffic.after(lsn, offline.rows)
             self.observed += 1
-            await offline.pace()
+            await offline.throttle()
 
     def _records(self, offline: OfflineStore, last: Lsn) -> Iterator[tuple[Lsn, Envelope, int]]:
         """The records that the store lacks, each with its format. The caller applies each."""

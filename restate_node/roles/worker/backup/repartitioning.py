@@ -58,9 +58,9 @@ async def _deliver(
             receiver.apply(
                 Envelope(None, message.partition_key, piece, message.at_ms), Feature.PIECES.since
             )
-            await receiver.pace()
+            await receiver.throttle()
     receiver.apply(envelope, format_of_record(record))
-    await receiver.pace()
+    await receiver.throttle()
 
 
 async def divide(parent: OfflineStore, children: Mapping[PartitionId, OfflineStore]) -> None:
@@ -69,5 +69,5 @@ async def divide(parent: OfflineStore, children: Mapping[PartitionId, OfflineSto
     rows = {number: child.rows for number, child in children.items()}
     for _ in PartitionSplit(parent.partition.id, parent.rows, table, rows).steps():
         for number, child in children.items():
-            await child.pace()
+            await child.throttle()
             rows[number] = child.rows

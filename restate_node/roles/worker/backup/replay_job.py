@@ -48,7 +48,7 @@ class ReplayJob(msgspec.Struct, frozen=True, array_like=True, tag="replay"):
             records = spool.between(self.partition.id, offline.applied, self.last)
             for count, (lsn, envelope, written) in enumerate(records, 1):
                 offline.apply(envelope, written, lsn)
-                await offline.pace()
+                await offline.throttle()
                 if count % RECORDS_PER_REPORT == 0:
                     report(RECORDS_PER_REPORT)
             return ReplayResult(offline.applied)

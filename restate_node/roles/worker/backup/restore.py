@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from restate_node.protocol.backup.cut_bounds import CutBounds, versions_from
-from restate_node.protocol.backup.pending_work import add_outlook
+from restate_node.protocol.backup.pending_work import add_pending_work
 from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog, advice_to_stop_at
 from restate_node.protocol.backup.split import children_of
 from restate_node.protocol.partition.rows import tables
@@ -76,7 +76,7 @@ async def restore(
     archive: Archive,
     catalog: Catalog,
     order: RestoreSpec,
-    workshop: Workspace,
+    workspace: Workspace,
     now_ms: int,
     marks: Mapping[PartitionId, Lsn] | None = None,
 ) -> RestoreResult:
@@ -86,12 +86,12 @@ async def restore(
     passed_over: list[str] = []
     for base in bases_for(catalog, order):
         factor = _factor(len(base.full.stores), order.partitions)
-        await workshop.disk.discard(workshop.path)
-        check_space(workshop, base, factor)
+        await workspace.disk.discard(workspace.path)
+        check_space(workspace, base, factor)
         history = archive.history(base.full.fingerprint)
         window = CutBounds(catalog, base, order.to_ms, now_ms)
         try:
-            restored = await _RestoreAttempt(history, window, workshop, now_ms).run(factor, marks)
+            restored = await _RestoreAttempt(history, window, workspace, now_ms).run(factor, marks)
         except CorruptBackup as damage:
             passed_over.append(str(damage))
             continue
@@ -109,12 +109,12 @@ def bases_for(catalog: Catalog, order: RestoreSpec) -> list[BaseBackup]:
     return bases
 
 
-def check_space(workshop: Workspace, base: BaseBackup, factor: int = 1) -> None:
+def check_space(workspace: Workspace, base: BaseBackup, factor: int = 1) -> None:
     """Raise RestoreRefused unless the disk has room for the stores, and for the records in the
     spool and in the stores.
     """
     largest_bytes = max(copy.size_bytes for copy in base.full.stores) if factor > 1 else 0
-    workshop.check_space(base.full.size_bytes + largest_bytes + 2 * base.record_bytes)
+    workspace.check_space(base.full.size_bytes + largest_bytes + 2 * base.record_bytes)
 
 
 def _warnings(
@@ -147,17 +147,19 @@ class _RestoreAttempt:
     """An attempt to restore from one full backup."""
 
     def __init__(
-        self, history: ClusterArchive, window: CutBounds, workshop: Workspace, now_ms: int
+        self, history: ClusterArchive, window: CutBounds, workspace: Workspace, now_ms: int
     ) -> None:
         self._history = history
         self._window = window
-        self._workshop = workshop
+        self._workspace = workspace
         self._now_ms = now_ms
         self._result = RestoreResult(window.base, window.at_ms or window.base.newest_ms)
 
     async def run(self, factor: int, marks: Mapping[PartitionId, Lsn] | None) -> RestoreResult:
         result, window = self._result, self._window
-        async with aclosing(Reconstruction(self._history, window, self._workshop, marks)) as former:
+        async with aclosing(
+            Reconstruction(self._history, window, self._workspace, marks)
+        ) as former:
             await self._reach(former, await former.find_cut(keeps_stores=True))
         if factor > 1:
             await self._split(former, factor)
@@ -173,23 +175,23 @@ class _RestoreAttempt:
     # ------------------------------------------------------------ stores
 
     async def _reach(self, former: Reconstruction, cut: dict[PartitionId, Lsn]) -> None:
-        workshop = self._workshop
-        workshop.progress.begin("reaching the cut", len(cut))
+        workspace = self._workspace
+        workspace.progress.begin("reaching the cut", len(cut))
         for number, partition in former.table.partitions.items():
-            async with opened(workshop.disk, former.path_of(number), partition) as offline:
+            async with opened(workspace.disk, former.path_of(number), partition) as offline:
                 await former.reach_cut(offline, cut[number])
                 await offline.commit()
                 offline.rows.put(tables.without_former_cluster(number))
                 await self._finish(offline, former.path_of(number))
-            workshop.progress.done += 1
+            workspace.progress.done += 1
 
     async def _finish(self, offline: OfflineStore, path: str) -> None:
         await offline.commit()
-        await run_steps(add_outlook(self._result.outlook, offline.rows, self._now_ms))
+        await run_steps(add_pending_work(self._result.outlook, offline.rows, self._now_ms))
         self._result.stores.append(RestoredStore(offline.partition, path, offline.applied))
 
     async def _split(self, former: Reconstruction, factor: int) -> None:
-        disk, progress = self._workshop.disk, self._workshop.progress
+        disk, progress = self._workspace.disk, self._workspace.progress
         parents, self._result.stores = self._result.stores, []
         self._result.outlook = PendingWork()
         progress.begin("splitting partitions", len(parents))
@@ -198,7 +200,7 @@ class _RestoreAttempt:
             await deliver_outboxes(former.table, stores)
         for parent in parents:
             paths = {
-                child: f"{self._workshop.path}/children/{child.id}"
+                child: f"{self._workspace.path}/children/{child.id}"
                 for child in children_of(parent.partition, factor)
             }
             async with AsyncExitStack() as stack:
@@ -217,7 +219,7 @@ class _RestoreAttempt:
     ) -> dict[PartitionId, OfflineStore]:
         stores: dict[PartitionId, OfflineStore] = {}
         for partition, path in paths:
-            opening = opened(self._workshop.disk, path, partition)
+            opening = opened(self._workspace.disk, path, partition)
             stores[partition.id] = await stack.enter_async_context(opening)
             await asyncio.sleep(0)
         return stores

@@ -39,7 +39,7 @@ UPLOADS_S_MAX: Final = 30.0
 
 async def drill(
     archive: Archive,
-    workshop: Workspace,
+    workspace: Workspace,
     now_ms: Callable[[], int],
     cluster: BackupContext | None = None,
 ) -> DrillResult:
@@ -47,17 +47,17 @@ async def drill(
     catalog = await find_catalog(archive)
     if not catalog.bases:
         catalog.bases_for(None)
-    check_space(workshop, catalog.bases[-1])
+    check_space(workspace, catalog.bases[-1])
     live: Mapping[PartitionId, StoreHashed] = {}
     if cluster is not None and catalog.bases[-1].full.fingerprint == cluster.cache.fingerprint:
-        live = await _hash_live_rows(cluster, workshop)
+        live = await _hash_live_rows(cluster, workspace)
         catalog = await find_catalog(archive)
     newest, loop = catalog.bases[-1].full, asyncio.get_running_loop()
     found, began_s = VerificationReport(full_backup=newest.name), loop.time()
     compared, warnings = 0, list[str]()
     try:
         marks = {partition: one.lsn for partition, one in live.items()}
-        restored = await restore(archive, catalog, RestoreSpec(""), workshop, now_ms(), marks)
+        restored = await restore(archive, catalog, RestoreSpec(""), workspace, now_ms(), marks)
     except RestoreRefused:
         raise
     except BackupError as error:
@@ -80,7 +80,7 @@ async def drill(
 
 
 async def _hash_live_rows(
-    cluster: BackupContext, workshop: Workspace
+    cluster: BackupContext, workspace: Workspace
 ) -> dict[PartitionId, StoreHashed]:
     """Hash the rows of the partitions whose leaders answer."""
     if not cluster.worker.cluster_format.has(Feature.DRILLS):
@@ -94,11 +94,11 @@ async def _hash_live_rows(
             while partition.id not in found:
                 if (answer := await cluster.calls.call(key, lambda _: request, StoreHashed)).hashes:
                     found[partition.id] = answer
-        workshop.progress.done += 1
+        workspace.progress.done += 1
 
-    workshop.progress.begin("hashing the rows of the cluster", len(partitions))
+    workspace.progress.begin("hashing the rows of the cluster", len(partitions))
     await side_by_side(partitions, ask)
-    workshop.progress.begin("waiting for the next uploads", 0)
+    workspace.progress.begin("waiting for the next uploads", 0)
     wait_s = (INTERVALS_AWAITED + 0.5) * cluster.options.upload_interval_ms / 1000
     await asyncio.sleep(wait_s if wait_s <= UPLOADS_S_MAX else 0)
     return found

@@ -10,7 +10,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.protocol.backup.scheduling import BackupReason, occasion_for_full
+from restate_node.protocol.backup.scheduling import BackupReason, full_backup_reason
 from restate_node.roles.worker.backup.archive import ARCHIVE_FAILURES
 from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.expiry import expire
@@ -48,7 +48,7 @@ class BackupScheduler:
                 await self._do_what_is_due()
                 failures = 0
             except ARCHIVE_FAILURES as error:
-                self._uploader.note("full backup" if self._occasion else "expiry", str(error))
+                self._uploader.note("full backup" if self._reason else "expiry", str(error))
                 pause_s = FULL_BACKOFF.pause_s(failures, self._context.worker.rng)
                 failures += 1
                 await asyncio.sleep(pause_s)
@@ -76,39 +76,39 @@ class BackupScheduler:
     async def _do_what_is_due(self) -> None:
         context, uploader = self._context, self._uploader
         async with self._changing:
-            if (occasion := self._occasion) is not None:
-                await self._take_full(occasion, Progress())
+            if (reason := self._reason) is not None:
+                await self._take_full(reason, Progress())
             uploader.note("full backup", None)
         has_old = uploader.known.expired(context.now_ms(), context.options.retention_ms)
-        if occasion or has_old or uploader.is_failing("expiry"):
+        if reason or has_old or uploader.is_failing("expiry"):
             await self.expire(context.options.retention_ms, Progress(), is_dry_run=False)
 
     @property
-    def _occasion(self) -> BackupReason | None:
+    def _reason(self) -> BackupReason | None:
         context = self._context
-        occasion = occasion_for_full(
+        reason = full_backup_reason(
             self._uploader.known,
-            context.proofs.known.value,
+            context.verifications.known.value,
             context.options,
             context.now_ms(),
             reads_rows=context.worker.cluster_format.has(Feature.READ_COPIES),
         )
         is_early = context.worker.clock.monotonic() < self._repair_at_s
-        return None if occasion is BackupReason.DAMAGE and is_early else occasion
+        return None if reason is BackupReason.DAMAGE and is_early else reason
 
-    async def _take_full(self, occasion: BackupReason, progress: Progress) -> FullBackup:
+    async def _take_full(self, reason: BackupReason, progress: Progress) -> FullBackup:
         worker, uploader = self._context.worker, self._uploader
         uploader.renews_metadata = True
-        is_extra = occasion is BackupReason.LOAD
+        is_extra = reason is BackupReason.LOAD
         full = await take_full_backup(self._context, uploader.upload_all, progress, is_extra)
         await uploader.reread()
         uploader.note("full backup", None)
         logger.info(
-            "full backup taken", name=full.name, size_bytes=full.size_bytes, reason=occasion.value
+            "full backup taken", name=full.name, size_bytes=full.size_bytes, reason=reason.value
         )
-        if occasion is BackupReason.DAMAGE:
+        if reason is BackupReason.DAMAGE:
             pause_s = REPAIR_BACKOFF.pause_s(self._repairs, worker.rng)
             self._repairs, self._repair_at_s = self._repairs + 1, worker.clock.monotonic() + pause_s
-        elif occasion is BackupReason.AGE:
+        elif reason is BackupReason.AGE:
             self._repairs = 0
         return full

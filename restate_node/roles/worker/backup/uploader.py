@@ -38,7 +38,7 @@ from restate_node.types.messages.backups import BackupStatus
 logger = structlog.get_logger(__name__)
 
 REREAD_S: Final = 300.0
-PATIENCE_S: Final = 20.0
+TIMEOUT_S: Final = 20.0
 """How long a full backup repeats rounds that fail."""
 ROUND_PAUSE_S: Final = 1.0
 LOST_RACES_MAX: Final = 2
@@ -63,7 +63,7 @@ class Uploader:
         self._context = context
         self._versions = schemas, rule_books
         self._ownership = Ownership(context)
-        self._sharing = UploadCoordinator(context)
+        self._coordinator = UploadCoordinator(context)
         self._reread_at_s = 0.0
         self._written: WrittenIncrement | None = None
         self._lost_races = 0
@@ -82,7 +82,7 @@ class Uploader:
         if catalog is None:
             return replace(former, uploader=me, problem=problem)
         positions = {} if catalog.head is None else catalog.head.positions
-        proof, newest_ms = self._context.proofs.known.value, catalog.newest_ms
+        proof, newest_ms = self._context.verifications.known.value, catalog.newest_ms
         if newest_ms is not None and catalog.current is not None:
             newest_ms += self._clock_step_ms()
         return BackupStatus(
@@ -145,7 +145,7 @@ class Uploader:
     async def upload_all(self) -> Increment:
         """Repeat `upload` for a while. Raises BackupError."""
         clock = self._context.worker.clock
-        last_s = clock.monotonic() + PATIENCE_S
+        last_s = clock.monotonic() + TIMEOUT_S
         while (increment := await self.upload()) is None:
             if clock.monotonic() > last_s:
                 raise BackupError(self._problems.get("upload", "another node uploads, too"))
@@ -162,7 +162,7 @@ class Uploader:
         claim = await self._ownership.claim(is_ordered=is_ordered, despite_hold=despite_hold)
         if self.catalog.value is None:
             try:
-                await context.proofs.read()
+                await context.verifications.read()
             except MetadataError as error:
                 raise BackupError(f"the metadata cannot be read: {error}") from None
         self.catalog.set(await read_catalog(context.archive, claim, self.catalog.value))
@@ -176,7 +176,7 @@ class Uploader:
         if now_s >= self._reread_at_s or has_paused:
             await self._reread()
         while True:
-            round_ = IncrementWriter(self._context, self._sharing, *self._versions, self.known)
+            round_ = IncrementWriter(self._context, self._coordinator, *self._versions, self.known)
             self._written = await round_.write(self._written, renews_metadata=self.renews_metadata)
             increment, self.renews_metadata = self._written.increment, False
             self.inventory.add(increment)

@@ -35,13 +35,13 @@ PROBLEMS_MAX: Final = 100
 
 
 async def verify(
-    archive: Archive, workshop: Workspace, now_ms: int, *, is_thorough: bool = True
+    archive: Archive, workspace: Workspace, now_ms: int, *, is_thorough: bool = True
 ) -> VerificationReport:
     """Damage is in the result. Raises `workspace.FAILURES` if it cannot tell."""
     catalog = await find_catalog(archive)
-    result = await _Verifier(archive, workshop, now_ms).run(catalog, is_thorough)
+    result = await _Verifier(archive, workspace, now_ms).run(catalog, is_thorough)
     if result.problems and _has_expired(catalog, newer := await find_catalog(archive, catalog)):
-        return await _Verifier(archive, workshop, now_ms).run(newer, is_thorough)
+        return await _Verifier(archive, workspace, now_ms).run(newer, is_thorough)
     return result
 
 
@@ -51,9 +51,9 @@ def _has_expired(before: Catalog, after: Catalog) -> bool:
 
 
 class _Verifier:
-    def __init__(self, archive: Archive, workshop: Workspace, now_ms: int) -> None:
+    def __init__(self, archive: Archive, workspace: Workspace, now_ms: int) -> None:
         self._archive = archive
-        self._workshop = workshop
+        self._workspace = workspace
         self._now_ms = now_ms
         self._result = VerificationReport()
         self._read_versions: set[tuple[int, str]] = set()
@@ -68,8 +68,8 @@ class _Verifier:
             catalog.bases[-1],
             sorted(c.size_bytes for c in catalog.bases[-1].full.stores),
         )
-        stores_bytes = sum(sizes[-stores_at_once(self._workshop) :])
-        self._workshop.check_space(stores_bytes + 2 * newest.record_bytes)
+        stores_bytes = sum(sizes[-stores_at_once(self._workspace) :])
+        self._workspace.check_space(stores_bytes + 2 * newest.record_bytes)
         result.full_backup = newest.full.name
         result.damage = catalog.damaged_end or await self._replay(catalog)
         if is_thorough:
@@ -85,7 +85,7 @@ class _Verifier:
     async def _read_series(self, bases: Sequence[BaseBackup]) -> None:
         history, progress = (
             self._archive.history(bases[0].full.fingerprint),
-            self._workshop.progress,
+            self._workspace.progress,
         )
         copies = [copy for base in bases for copy in base.full.stores]
         numbers = range(min(base.full.first for base in bases), bases[0].end.number + 1)
@@ -93,7 +93,7 @@ class _Verifier:
         await side_by_side(
             copies,
             lambda copy: self._step(self._read_store(history, copy)),
-            stores_at_once(self._workshop),
+            stores_at_once(self._workspace),
         )
         await side_by_side(
             numbers, lambda number: self._step(self._read_increment(history, number))
@@ -104,17 +104,17 @@ class _Verifier:
             await reading
         except CorruptBackup as damage:
             self._note(str(damage))
-        self._workshop.progress.done += 1
+        self._workspace.progress.done += 1
 
     async def _read_store(self, history: ClusterArchive, copy: StoreCheckpoint) -> None:
         if copy.rows is not None:  # Its leader has read the rows of the same bytes.
             await history.read_store(copy.directory, copy.files, NullTarget())
         else:
-            path = f"{self._workshop.path}/unread/{history.fingerprint}/{copy.directory}"
+            path = f"{self._workspace.path}/unread/{history.fingerprint}/{copy.directory}"
             try:
-                await fetch_store(history, copy, self._workshop, path)
+                await fetch_store(history, copy, self._workspace, path)
             finally:
-                await self._workshop.disk.discard(path)
+                await self._workspace.disk.discard(path)
         self._result.files += len(copy.files)
         self._result.size_bytes += copy.size_bytes
 
@@ -135,11 +135,11 @@ class _Verifier:
 
     async def _replay(self, catalog: Catalog) -> str | None:
         """Do what a restore of the newest time does. Returns its first problem."""
-        base, workshop, result = catalog.bases[-1], self._workshop, self._result
+        base, workspace, result = catalog.bases[-1], self._workspace, self._result
         history = self._archive.history(base.full.fingerprint)
         window = CutBounds(catalog, base, None, self._now_ms)
-        await workshop.disk.discard(workshop.path)
-        async with aclosing(Reconstruction(history, window, workshop)) as former:
+        await workspace.disk.discard(workspace.path)
+        async with aclosing(Reconstruction(history, window, workspace)) as former:
             try:
                 await former.find_cut(keeps_stores=False)
                 for versions in (window.schemas, window.rule_books):

@@ -3,7 +3,7 @@
     keep_checking    are all files there?              as often as their number allows
     keep_verifying   can their rows be read and replayed?   every `backup.verify-interval`
 
-Both store the damage that they find (`proofs`), and the keeper then takes a full backup.
+Both store the damage that they find (`verifications`), and the keeper then takes a full backup.
 
 Drives `protocol.backup.scheduling`.
 """
@@ -56,15 +56,15 @@ class VerificationScheduler:
             await wait_at_most(pause_s, self.is_check_wanted.wait())
 
     async def _check(self) -> None:
-        proofs, catalog = self._context.proofs, await self._uploader.reread()
+        verifications, catalog = self._context.verifications, await self._uploader.reread()
         with suppress(MetadataError):
-            await proofs.read()
-        if (base := catalog.current) is None or damage_of(catalog, proofs.known.value):
+            await verifications.read()
+        if (base := catalog.current) is None or damage_of(catalog, verifications.known.value):
             return
         try:
             await self._uploader.inventory.check(base)
         except CorruptBackup as damage:
-            await proofs.note_damage(BackupCorruption(base.full.name, str(damage)))
+            await verifications.note_damage(BackupCorruption(base.full.name, str(damage)))
 
     async def keep_verifying(self) -> None:
         """Verify the backup whenever that is due, until cancelled."""
@@ -73,14 +73,17 @@ class VerificationScheduler:
         while True:
             await catalogs.changed(catalogs.revision)
             uploading_ms = int((context.worker.clock.monotonic() - began_s) * 1000)
-            proof, interval_ms = context.proofs.known.value, context.options.verify_interval_ms
+            proof, interval_ms = (
+                context.verifications.known.value,
+                context.options.verify_interval_ms,
+            )
             try:
                 if catalogs.value and is_verification_due(
                     catalogs.value, proof, interval_ms, context.now_ms(), uploading_ms
                 ):
                     await self._verify()
                 self._uploader.note("verification", None)
-                is_failing = (last := context.proofs.known.value.verified) and last.problem
+                is_failing = (last := context.verifications.known.value.verified) and last.problem
                 failures = failures + 1 if is_failing and last != proof.verified else 0
             except FAILURES as error:
                 self._uploader.note("verification", str(error))
@@ -90,6 +93,6 @@ class VerificationScheduler:
 
     async def _verify(self) -> None:
         context = self._context
-        async with context.workshop(Progress(), is_urgent=False) as workshop:
-            found = await verify(context.archive, workshop, context.now_ms(), is_thorough=False)
-        await context.proofs.note_verification(found, context.now_ms())
+        async with context.workspace(Progress(), is_urgent=False) as workspace:
+            found = await verify(context.archive, workspace, context.now_ms(), is_thorough=False)
+        await context.verifications.note_verification(found, context.now_ms())

@@ -75,14 +75,14 @@ class ConsistencyChecker:
         self,
         store: PartitionStore,
         context: WorkerContext,
-        duty: LeaderElector,
+        elector: LeaderElector,
         copies: RowCheckpoints,
         replicas: Callable[[], Collection[PlainNodeId]],
     ) -> None:
         self._partition = store.partition
         self._store = store
         self._context = context
-        self._duty = duty
+        self._elector = elector
         self._copies = copies
         self._replicas = replicas
 
@@ -124,7 +124,7 @@ class ConsistencyChecker:
 
     async def _begin(self) -> Lsn:
         """Write the record, and return its LSN."""
-        await self._until(lambda: self._duty.propose(wal.CompareRows()))
+        await self._until(lambda: self._elector.propose(wal.CompareRows()))
         copy = await self._copies.reaching(Lsn(self._store.applied + 1))
         if copy is None:
             raise RpcFailure(RpcCode.FAILED, NO_APPENDS)
@@ -153,7 +153,7 @@ class ConsistencyChecker:
             last = tables.read_comparison(self._store, self._partition)
             return last is not None and last.lsn >= note.lsn
 
-        await self._until(lambda: self._duty.propose(note))
+        await self._until(lambda: self._elector.propose(note))
         await self._until(is_applied)
 
     async def _until(self, is_done: Callable[[], bool]) -> None:
@@ -212,7 +212,7 @@ class ConsistencyChecker:
             raise obstacle
 
     def _obstacle(self) -> RpcFailure | None:
-        if self._context.fabric is None or not self._duty.leadership.is_leader:
+        if self._context.fabric is None or not self._elector.leadership.is_leader:
             return RpcFailure(RpcCode.NOT_READY, f"it does not lead partition {self._partition}")
         if not self._context.cluster_format.has(Feature.COMPARISONS):
             return RpcFailure(RpcCode.FORBIDDEN, "upgrade all nodes to release 0.3.0 first")

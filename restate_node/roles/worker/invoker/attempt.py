@@ -165,8 +165,8 @@ class Attempt:
         """The beginnings of steps that are not reported yet."""
         self._calls = 0
         self._fan_out: FanOut | None = None
-        self._nudges: WakeupSender | None = None
-        self._giving_way: Preemption | None = None
+        self._wakeups: WakeupSender | None = None
+        self._preemption: Preemption | None = None
         self._last_activity = 0.0
         self._deadlines = Deadlines(self, run.invocation, destination, context)
         self._is_released = False
@@ -219,7 +219,7 @@ class Attempt:
                 sender.finish()
             elif isinstance(exchange, SlottedExchange):
                 timeouts = self._context.timeouts
-                self._giving_way = Preemption(
+                self._preemption = Preemption(
                     exchange, timeouts, self._has_waited, self.suspend, may_finish=self._has_runner
                 )
             if self._memory.size_bytes:
@@ -243,10 +243,10 @@ class Attempt:
             self._session = None
             if self._sender is not None:
                 self._sender.close()
-            if self._nudges is not None:
-                self._nudges.close()
-            if self._giving_way is not None:
-                self._giving_way.close()
+            if self._wakeups is not None:
+                self._wakeups.close()
+            if self._preemption is not None:
+                self._preemption.close()
             self._deadlines.close()
             if self._held:
                 self._take_held()
@@ -289,8 +289,8 @@ class Attempt:
         if data := b"".join(out):
             sender.send(data)
             self._is_notified = True
-            if self._nudges is not None:
-                self._nudges.notified(effect.notifications)
+            if self._wakeups is not None:
+                self._wakeups.notified(effect.notifications)
 
     # ------------------------------------------------------------ the conversation
 
@@ -323,7 +323,7 @@ class Attempt:
             else:
                 result = await self._hear(session, cutter, data)
             if result is not None:
-                if self._giving_way is not None and self._giving_way.is_leaving:
+                if self._preemption is not None and self._preemption.is_leaving:
                     await self._run.all_written()  # The node may stop as soon as the slot is free.
                 if (
                     self._is_completed
@@ -465,9 +465,9 @@ class Attempt:
         if entry.kind in _PLAIN:
             return ProposedEntry(entry.kind, entry.payload)
         check(entry.kind, self._destination.handler)
-        if entry.kind in LAZY_READS and self._needs_nudges():
-            self._nudges = self._nudges or WakeupSender(self._loop, self._nudge)
-            self._nudges.asked()
+        if entry.kind in LAZY_READS and self._needs_wakeups():
+            self._wakeups = self._wakeups or WakeupSender(self._loop, self._wakeup)
+            self._wakeups.asked()
         if entry.kind not in WITH_TARGET:
             return ProposedEntry(entry.kind, entry.payload)
         meaning = self._context.services.journal.meaning(entry)
@@ -502,16 +502,16 @@ class Attempt:
 
     # ------------------------------------------------------------ silence
 
-    def _needs_nudges(self) -> bool:
+    def _needs_wakeups(self) -> bool:
         """A session reads its input in a task of its own."""
         is_python = (self.server or "").startswith(PYTHON_SDK)
         return is_python and not self._destination.handler.is_session
 
-    def _nudge(self) -> None:
+    def _wakeup(self) -> None:
         if (session := self._session) is not None and session.may_send and self._sender:
             kind = MessageType.GET_LAZY_STATE_COMPLETION
-            nudge = self._context.services.journal.completion(kind, 0, None)
-            self._sender.send(session.notify(nudge))
+            wakeup = self._context.services.journal.completion(kind, 0, None)
+            self._sender.send(session.notify(wakeup))
 
     @property
     def _has_runner(self) -> bool:

@@ -44,7 +44,7 @@ class FailureTracker:
         self._context = context
         stored = last_transient_error(context.store, invocation, record)
         self._last = None if stored is None else failure_of_event(stored)
-        self._headway: ProgressTracker | None = None
+        self._progress: ProgressTracker | None = None
         self._has_new_entries = False
         self.counts = failure_counts(context.store, invocation, record) or NO_FAILURES
         self.total = 0
@@ -71,19 +71,19 @@ class FailureTracker:
 
     def begin_attempt(self, journal: Sequence[Entry], *, is_session: bool) -> None:
         """The next attempt gets this journal."""
-        self._headway = ProgressTracker(
+        self._progress = ProgressTracker(
             journal, self._context.services.journal, is_session=is_session
         )
 
     def reported(self, progress: AttemptProgress) -> tuple[JournalEvent, ...]:
         """Follow a report of the attempt. Returns the events that must be stored with it."""
         self._has_new_entries |= bool(progress.entries)
-        if self._headway is None or self._last is None or not self.is_failing:
+        if self._progress is None or self._last is None or not self.is_failing:
             return ()
         for proposed in progress.entries:
-            self._headway.add(Entry(proposed.kind, proposed.payload))
+            self._progress.add(Entry(proposed.kind, proposed.payload))
         if not recovered(
-            self._last, self._headway.course, suspends=type(progress.end) is Suspended
+            self._last, self._progress.course, suspends=type(progress.end) is Suspended
         ):
             return ()
         self.counts = FailureCounts(in_step=self.counts.in_step)
@@ -95,7 +95,7 @@ class FailureTracker:
         """Count a failure. Returns whether the handler's policy limits its retries, and the events
         to store. Equal failures at one place of the journal share an event.
         """
-        course = ProgressStatus.UNKNOWN if self._headway is None else self._headway.course
+        course = ProgressStatus.UNKNOWN if self._progress is None else self._progress.course
         last = self.last
         limited = not is_interruption and is_limited(failure, course)
         has_new_entries = self._has_new_entries
@@ -103,7 +103,7 @@ class FailureTracker:
             self.counts, last, failure, limited=limited, has_new_entries=has_new_entries
         )
         self.total += 1
-        self._last, self._headway, self._has_new_entries = failure, None, False
+        self._last, self._progress, self._has_new_entries = failure, None, False
         is_repeated = last is not None and not has_new_entries and _gist(last) == _gist(failure)
         new = () if is_repeated else (transient_error(failure),)
         return limited, new + self._stored_counts()

@@ -25,24 +25,24 @@ class FanOut:
 
     def __init__(self, context: RunContext) -> None:
         self.keys = FanOutKeys(context.services.distance, context.rng)
-        self._pace = BurstThrottle(context.services.portions)
+        self._throttle = BurstThrottle(context.services.portions)
         self._partition = context.store.partition
 
     def all_stored(self) -> None:
         """The journal has all entries that the attempt has reported."""
-        self._pace.applied(self._partition)
+        self._throttle.applied(self._partition)
 
     async def in_portions(
         self, batch: EntriesProposed, report: Callable[[EntriesProposed], object]
     ) -> EntriesProposed:
         """Report a batch portion by portion, except the last one, which the caller reports."""
-        pace, start = self._pace, 0
+        throttle, start = self._throttle, 0
         for index, entry in enumerate(batch.entries):
             if entry.kind not in WITH_TARGET:
                 continue
-            if pace.units <= 0:
+            if throttle.units <= 0:
                 report(EntriesProposed(batch.entries[start:index], []))
                 start = index
-                await pace.room(self._partition)
-            pace.use(CALL_UNITS)
+                await throttle.room(self._partition)
+            throttle.use(CALL_UNITS)
         return replace(batch, entries=batch.entries[start:])

@@ -51,17 +51,17 @@ class WakeupSender:
         if answers := sum(entry.kind in _ANSWERS for entry in entries):
             self._open_reads -= answers
             self.close()
-            self._nudge_after(max(PAUSE_S_MIN, FIRST_ROUND_S / self._tasks))
+            self._wakeup_after(max(PAUSE_S_MIN, FIRST_ROUND_S / self._tasks))
 
     def close(self) -> None:
         """Send no further nudge."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _nudge_after(self, pause_s: float) -> None:
-        self._timer = self._loop.call_later(pause_s, self._nudge, pause_s)
+    def _wakeup_after(self, pause_s: float) -> None:
+        self._timer = self._loop.call_later(pause_s, self._wakeup, pause_s)
 
-    def _nudge(self, pause_s: float) -> None:
+    def _wakeup(self, pause_s: float) -> None:
         self._send()
         if pause_s * self._tasks < ROUND_S_MAX:
-            self._nudge_after(pause_s * 2 ** (1 / self._tasks))
+            self._wakeup_after(pause_s * 2 ** (1 / self._tasks))

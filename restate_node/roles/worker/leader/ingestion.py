@@ -54,7 +54,7 @@ class Backlogs:
         self._term = term
         self._invoker = invoker
         self._slots = context.services.slots
-        self._pace = context.drain_pace
+        self._throttle = context.drain_throttle
         self._stalled: dict[bytes, set[str]] = {}
         """For producers without room, the services of their next calls."""
         self._cluster_format = context.cluster_format
@@ -66,7 +66,7 @@ class Backlogs:
         if read_backlog(self._store, batch.producer).size_bytes >= BACKLOG_BYTES_MAX:
             return None
         if batch.is_burst:
-            self._pace.note_burst()
+            self._throttle.note_burst()
         defer = batch.is_burst or not self._has_room(_services(call for _, call in batch.calls))
         if batch.bookmark and self._cluster_format.has(Feature.BOOKMARKS):
             return wal.IngestWithBookmark(batch.producer, batch.calls, defer, batch.bookmark)
@@ -97,7 +97,7 @@ class Backlogs:
         return has_room
 
     async def _drain(self, producer: bytes) -> None:
-        async with self._pace.turn():
+        async with self._throttle.turn():
             self.drained.clear()
             self._term.propose(self._key, wal.DrainBacklog(producer))
             with suppress(TimeoutError):

@@ -175,9 +175,9 @@ def missed_runs(record: ScheduleRecord, now_ms: int) -> MissedRuns | None:
         return None
     if record.running is not None and record.last is not None:
         with suppress(InvalidSchedule):
-            timetable = Recurrence(name, record.schedule.timing, ZoneInfo)
-            first = timetable.after(record.last.at_ms)
-            second = first and timetable.after(first.at_ms)
+            recurrence = Recurrence(name, record.schedule.timing, ZoneInfo)
+            first = recurrence.after(record.last.at_ms)
+            second = first and recurrence.after(first.at_ms)
             if first and second and second.at_ms < due.at_ms:
                 return MissedRuns(name, now_ms - first.at_ms, id_text(record.running))
     return MissedRuns(name, late_ms) if late_ms > LATE_MS_MAX else None

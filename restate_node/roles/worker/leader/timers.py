@@ -55,9 +55,9 @@ class TimerService:
         clock: Clock,
         schedules: ScheduleRunner,
         is_held: Watch[bool],
-        pace: BurstThrottle,
+        throttle: BurstThrottle,
     ) -> None:
-        self._pace = pace
+        self._throttle = throttle
         self._is_held = is_held
         self._schedules = schedules
         self._store = store
@@ -85,7 +85,7 @@ class TimerService:
         previous timer, so it makes none.
         """
         if kind is not TimerKind.SCHEDULE:
-            self._pace.add(_UNITS.get(kind, CALL_UNITS))
+            self._throttle.add(_UNITS.get(kind, CALL_UNITS))
         if self._next_ms is None or at_ms < self._next_ms:
             self._wake.set()
 
@@ -95,7 +95,7 @@ class TimerService:
             self._wake.set()
         if self._portion_end and read_timer(self._store, self._portion_end) is None:
             self._portion_end = None
-            self._pace.applied(self._store.partition)
+            self._throttle.applied(self._store.partition)
 
     async def run(self) -> None:
         """Fire timers until cancelled. Cancellation-safe: unproposed ones stay in the table."""
@@ -126,14 +126,14 @@ class TimerService:
         return SLEEP_MAX_S if self._proposed else None
 
     async def _propose_portion(self) -> None:
-        pace, steps = self._pace, 0
-        await pace.room(self._store.partition)
-        for timer in self._scan(min(pace.units, ROWS_MAX)):
-            if pace.units <= 0 or self._is_held.value or self._term.is_full:
+        throttle, steps = self._throttle, 0
+        await throttle.room(self._store.partition)
+        for timer in self._scan(min(throttle.units, ROWS_MAX)):
+            if throttle.units <= 0 or self._is_held.value or self._term.is_full:
                 break
             self._propose(timer)
             self._portion_end = timer.key
-            pace.use(_UNITS.get(timer.kind, CALL_UNITS))
+            throttle.use(_UNITS.get(timer.kind, CALL_UNITS))
             if (steps := steps + (timer.kind is TimerKind.SCHEDULE)) == STEPS_MAX:
                 await asyncio.sleep(0)
                 break

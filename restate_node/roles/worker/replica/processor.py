@@ -103,9 +103,9 @@ class ProcessorIncarnation:
     ) -> None:
         self.store = store
         self._context = context
-        self.duty = LeaderElector(partition, store, context, asked_to_lead)
+        self.elector = LeaderElector(partition, store, context, asked_to_lead)
         self.copies = RowCheckpoints(store, context)
-        self.comparer = ConsistencyChecker(store, context, self.duty, self.copies, replicas)
+        self.comparer = ConsistencyChecker(store, context, self.elector, self.copies, replicas)
         self.replay = LogApplier(
             partition, store, context, self._applied, self._is_leader, self.copies.make
         )
@@ -138,11 +138,11 @@ class ProcessorIncarnation:
                 group.create_task(self.replay.find_target())
                 group.create_task(self.replay.keep_flushed())
                 group.create_task(complete_index(self.store, self._context))
-                group.create_task(self.duty.run(self.replay))
+                group.create_task(self.elector.run(self.replay))
                 if self.snapshots is not None:
                     group.create_task(self.snapshots.run(self._may_export))
         finally:
-            self.duty.stop()
+            self.elector.stop()
 
     async def _watch_store(self, caught_up: Callable[[], Awaitable[None]]) -> None:
         """Raise StoreCorrupted as soon as any reader of the store has met damage."""
@@ -167,11 +167,11 @@ class ProcessorIncarnation:
             for effect in effects:
                 if type(effect) is DurabilityAdvanced:
                     self.trims.note(effect.point, effect.unix_ms)
-            self.duty.follow(effects)
-        self.duty.applied(effects)
+            self.elector.follow(effects)
+        self.elector.applied(effects)
 
     def _is_leader(self) -> bool:
-        return self.duty.leadership.is_leader
+        return self.elector.leadership.is_leader
 
     def _may_export(self) -> bool:
         is_active = self.replay.status is ReplayStatus.ACTIVE
@@ -261,7 +261,7 @@ class PartitionProcessor:
         self._planned_mode = mode
         if mode is RunMode.FOLLOWER:
             self._asked_to_lead.clear()
-        elif self._life is None or self._life.duty.leadership.state is RunState.FOLLOWER:
+        elif self._life is None or self._life.elector.leadership.state is RunState.FOLLOWER:
             self._asked_to_lead.set()
 
     @property
@@ -270,12 +270,12 @@ class PartitionProcessor:
         if self._life is None:
             text = f"partition {self._partition.id} does not run here now"
             raise RpcFailure(RpcCode.NOT_READY, text)
-        return self._life.duty.work
+        return self._life.elector.work
 
     def led(self) -> LeaderPartition | None:
         """What the trimmer of logs needs, if this node leads the partition and may trim it."""
         life = self._life
-        if life is None or not life.duty.leadership.is_leader or life.differs_at_lsn is not None:
+        if life is None or not life.elector.leadership.is_leader or life.differs_at_lsn is not None:
             return None
         recorded = tables.read_durable_point(life.store, self._partition.id)
         return LeaderPartition(
@@ -284,13 +284,13 @@ class PartitionProcessor:
             life.store.durable,
             None if recorded is None else recorded.lsn,
             life.trims,
-            life.duty.propose,
+            life.elector.propose,
         )
 
     async def create_snapshot(self, request: CreateSnapshot) -> SnapshotCreated:
         """Take a snapshot on request. Raises RpcFailure."""
         life, number = self._life, self._partition.id
-        if life is None or not life.duty.leadership.is_leader:
+        if life is None or not life.elector.leadership.is_leader:
             raise RpcFailure(RpcCode.NOT_READY, f"partition {number} is not led by this node now")
         if life.snapshots is None:
             text = "no snapshot repository is configured: set worker.snapshots.destination"
@@ -438,8 +438,8 @@ class PartitionProcessor:
     def status(self) -> ProcessorStatus:
         """The status for the control plane. It has no positions between two lives."""
         life = self._life
-        state = RunState.FOLLOWER if life is None else life.duty.leadership.state
-        observed = None if life is None else life.duty.leadership.observed
+        state = RunState.FOLLOWER if life is None else life.elector.leadership.state
+        observed = None if life is None else life.elector.leadership.observed
         is_leader = state is RunState.LEADER
         is_behind = life is None or life.replay.status is not ReplayStatus.ACTIVE
         return ProcessorStatus(

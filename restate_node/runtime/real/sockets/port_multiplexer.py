@@ -198,37 +198,37 @@ class PortMultiplexer:
 class ProtocolSniffer(asyncio.Protocol):
     """A connection whose first bytes have not arrived."""
 
-    def __init__(self, front: PortMultiplexer, head: bytes) -> None:
-        self._front = front
+    def __init__(self, multiplexer: PortMultiplexer, head: bytes) -> None:
+        self._multiplexer = multiplexer
         self._head = head
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if not self._front.admit(self._transport):
+        if not self._multiplexer.admit(self._transport):
             self._transport.abort()
             return
         if self._head:  # Another process has served it as an ordinary one.
-            self._front.hand_over(self._transport, self._head, is_magical=False)
+            self._multiplexer.hand_over(self._transport, self._head, is_magical=False)
             return
-        timeout_s = self._front.options.identify_timeout_ms / 1000
+        timeout_s = self._multiplexer.options.identify_timeout_ms / 1000
         self._timer = asyncio.get_running_loop().call_later(timeout_s, self._transport.abort)
 
     def data_received(self, data: bytes) -> None:
         self._head += data
         if (
-            len(self._head) < len(self._front.magic)
+            len(self._head) < len(self._multiplexer.magic)
             or self._transport is None
             or self._timer is None
         ):
             return
         self._timer.cancel()
-        is_magical = self._head.startswith(self._front.magic)
-        self._front.hand_over(self._transport, self._head, is_magical=is_magical)
+        is_magical = self._head.startswith(self._multiplexer.magic)
+        self._multiplexer.hand_over(self._transport, self._head, is_magical=is_magical)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
         if self._transport is not None:
-            self._front.forget(self._transport)
+            self._multiplexer.forget(self._transport)

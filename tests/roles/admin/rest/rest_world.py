@@ -219,14 +219,14 @@ class Bench:
             AdminContext(
                 about=ServerInfo("1.7.12", "1.2.3", lambda: "http://ingress:8080/"),
                 defaults=Watch(HandlerDefaults()),
-                gate=Authenticator("admin", StoppedClock(), Meters(), is_for_page=True),
+                authenticator=Authenticator("admin", StoppedClock(), Meters(), is_for_page=True),
                 nodes=self.cache.nodes,
                 registry=registry,
                 services=self.endpoints,
                 patcher=self.patches,
                 controls=self.controls,
                 no_room=lambda: self.no_room,
-                page_rule=OriginPolicy(()),
+                origin_policy=OriginPolicy(()),
                 flow=FlowControl(RuleStore(self.store), self.cache, no_partitions, StoppedClock()),
                 query=no_rows,
             )

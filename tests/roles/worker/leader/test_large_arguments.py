@@ -93,7 +93,7 @@ def test_a_snapshot_has_the_pieces_and_their_timers(
         await two.ask(SubmitPiece(P0, call.id, Piece(continued, 1, b"two")))
         assert (await submit(two, call)).outcome == Success(b"one two")
 
-        stored = two.medium.stores[store_path(P0)].families[FAMILY]
+        stored = two.volume.stores[store_path(P0)].families[FAMILY]
         prefix = value_table.PIECE + abandoned
         assert any(stored.rows(prefix, successor(prefix), 1, reverse=False))
         await asyncio.sleep(value_table.KEPT_MS / 1000 + 1)  # virtual time

@@ -245,9 +245,9 @@ def test_a_new_timer_makes_room_for_its_kind(kind: TimerKind, units: int) -> Non
     """Goal: schedules with the same moment stay in small portions, though each step sets a timer.
     How: a table.
     """
-    pace = BurstBudget().of_timers
-    TimerService(Mock(), Mock(), Mock(), Mock(), Watch(False), pace).set(0, kind)
-    assert pace.units == units
+    throttle = BurstBudget().of_timers
+    TimerService(Mock(), Mock(), Mock(), Mock(), Watch(False), throttle).set(0, kind)
+    assert throttle.units == units
 
 
 async def test_a_backlog_begins_over_many_turns() -> None:

@@ -151,17 +151,17 @@ def test_the_index_agrees_with_the_rows(seed: int) -> None:
     lives of invocations, a crash, then records that another release applied.
     """
 
-    async def main(loop: SimLoop, medium: SimVolume) -> None:
+    async def main(loop: SimLoop, volume: SimVolume) -> None:
         rng = Random(seed)
         process = loop.boot("node")
-        store = await PartitionStore.open(SimDisk(medium, process), P)
+        store = await PartitionStore.open(SimDisk(volume, process), P)
         for _ in range(20):
             commit(store, rng)
             check(view_of(store.summaries, store.index, rng), rng)
             if rng.random() < 0.3:
                 await store.flush()
         loop.kill(process)
-        store = await PartitionStore.open(SimDisk(medium, loop.boot("node")), P)
+        store = await PartitionStore.open(SimDisk(volume, loop.boot("node")), P)
         check(view_of(store.summaries, store.index, rng), rng)
 
     run(main, seed)
@@ -172,9 +172,9 @@ def test_the_index_is_built_anew_after_another_release(seed: int) -> None:
     rows are read by key. How: such a write, then commits between the steps of the building.
     """
 
-    async def main(loop: SimLoop, medium: SimVolume) -> None:
+    async def main(loop: SimLoop, volume: SimVolume) -> None:
         rng = Random(seed)
-        disk = SimDisk(medium, loop.boot("node"))
+        disk = SimDisk(volume, loop.boot("node"))
         store = await PartitionStore.open(disk, P)
         for _ in range(10):
             commit(store, rng)
@@ -202,8 +202,8 @@ def test_leaders_find_the_keys_of_a_service() -> None:
     with many calls each; one key is forgotten, and another in part.
     """
 
-    async def main(loop: SimLoop, medium: SimVolume) -> None:
-        store = await PartitionStore.open(SimDisk(medium, loop.boot("node")), P)
+    async def main(loop: SimLoop, volume: SimVolume) -> None:
+        store = await PartitionStore.open(SimDisk(volume, loop.boot("node")), P)
         target, retention = TARGETS[2], Retention(1000)
         calls = [raw_id(key, number) for key in range(3) for number in range(40)]
         record = InvocationRecord(Stage.COMPLETED, target, 1, 1, 1, retention)
@@ -228,8 +228,8 @@ def test_a_list_reads_no_other_invocations() -> None:
     damaged, so that reading them would fail.
     """
 
-    async def main(loop: SimLoop, medium: SimVolume) -> None:
-        store = await PartitionStore.open(SimDisk(medium, loop.boot("node")), P)
+    async def main(loop: SimLoop, volume: SimVolume) -> None:
+        store = await PartitionStore.open(SimDisk(volume, loop.boot("node")), P)
         transaction = store.begin()
         transaction.put([write_applied(P, Lsn(1))])
         for number in range(500):

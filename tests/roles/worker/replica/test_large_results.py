@@ -55,8 +55,8 @@ async def test_the_state_is_the_same_wherever_results_lie(loop: SimLoop, written
     """Goal: lists read no large result, all others read whole rows, and nodes of format 1 never
     meet another row. How: ended invocations in a store of each format.
     """
-    medium = SimVolume("node", loop.streams.stream("disk"))
-    disk = SimDisk(medium, loop.boot("node"))
+    volume = SimVolume("node", loop.streams.stream("disk"))
+    disk = SimDisk(volume, loop.boot("node"))
     store = await PartitionStore.open(disk, P)
     raised = store.begin()
     raised.put([write_applied(P, Lsn(1)), write_format(P, written)])

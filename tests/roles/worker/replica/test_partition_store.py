@@ -44,11 +44,11 @@ class Host:
 
     def __init__(self, loop: SimLoop) -> None:
         self.loop = loop
-        self.medium = SimVolume("node", loop.streams.stream("disk"))
+        self.volume = SimVolume("node", loop.streams.stream("disk"))
         self.process = loop.boot("node")
 
     async def open(self) -> PartitionStore:
-        return await PartitionStore.open(SimDisk(self.medium, self.process), P)
+        return await PartitionStore.open(SimDisk(self.volume, self.process), P)
 
     async def crash(self) -> PartitionStore:
         self.loop.kill(self.process)
@@ -99,7 +99,7 @@ def test_unwritten_rows_are_read_like_written_ones() -> None:
     """
 
     async def main(host: Host) -> None:
-        rows = BufferedRows(SimDisk(host.medium, host.process).open_store("rows", STORE_OPTIONS))
+        rows = BufferedRows(SimDisk(host.volume, host.process).open_store("rows", STORE_OPTIONS))
         rng, keys, model = Random(1), [b"%02d" % n for n in range(16)], dict[bytes, bytes | None]()
         has_cleared = False
         for step in range(3000):
@@ -132,11 +132,11 @@ def test_a_flush_waits_for_a_busy_database() -> None:
     async def main(host: Host) -> None:
         store = await host.open()
         write(store, 1, a="1")
-        host.medium.faults = DiskFaults(busy_probability=1.0)
+        host.volume.faults = DiskFaults(busy_probability=1.0)
         flushing = asyncio.ensure_future(store.flush())
         await asyncio.wait([flushing], timeout=1)
         assert store.durable == 0
-        host.medium.faults = DiskFaults()
+        host.volume.faults = DiskFaults()
         await flushing
         assert (await host.crash()).get(b"a") == b"1"
 
@@ -181,14 +181,14 @@ def test_a_refused_write_may_be_repeated() -> None:
 
     async def main(host: Host) -> None:
         store = await host.open()
-        host.medium.faults = DiskFaults(busy_probability=1.0)
+        host.volume.faults = DiskFaults(busy_probability=1.0)
         write(store, 1, large="x" * UNWRITTEN_BYTES_MAX)
         transaction = store.begin()
         transaction.put([write_applied(P, Lsn(2)), Mutation(b"a", b"1")])
         with pytest.raises(StoreBusy):
             store.commit(transaction)
         assert store.applied == 1 and store.get(b"a") is None
-        host.medium.faults = DiskFaults()
+        host.volume.faults = DiskFaults()
         store.commit(transaction)
         assert store.applied == 2 and store.get(b"a") == b"1"
 
@@ -201,7 +201,7 @@ def test_a_failed_flush_makes_nothing_durable() -> None:
     async def main(host: Host) -> None:
         store = await host.open()
         write(store, 2)
-        host.medium.faults = DiskFaults(sync_error_probability=1.0)
+        host.volume.faults = DiskFaults(sync_error_probability=1.0)
         with pytest.raises(StoreError):
             await store.flush()
         assert store.durable == 0
@@ -218,7 +218,7 @@ def test_a_damaged_store_is_closed_again() -> None:
         await store.flush()
         await store.close()
         mutation = write_applied(P, Lsn(2))
-        host.medium.stores[store_path(P)].families["data"].put(mutation.key, b"?")
+        host.volume.stores[store_path(P)].families["data"].put(mutation.key, b"?")
         for _ in range(2):
             with pytest.raises(CorruptTable):
                 await host.open()
@@ -280,10 +280,10 @@ def test_a_deleted_range_is_gone_with_its_transaction() -> None:
         transaction = store.begin()
         transaction.clear(b"b", b"c")
         transaction.put([write_applied(P, Lsn(3)), Mutation(b"b2", b"new")])
-        host.medium.faults = DiskFaults(busy_probability=1.0)
+        host.volume.faults = DiskFaults(busy_probability=1.0)
         store.commit(transaction)
         check(store)
-        host.medium.faults = DiskFaults()
+        host.volume.faults = DiskFaults()
         await store.flush()
         check(store)
         check(await host.crash())

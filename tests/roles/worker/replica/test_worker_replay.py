@@ -96,7 +96,7 @@ def test_an_orderly_stop_flushes_and_steps_down() -> None:
         await one.shut_down()
         assert one.events[-1] == "follower 0"
         one.kill()
-        image = one.medium.stores[store_path(P0)]
+        image = one.volume.stores[store_path(P0)]
         assert image.owner is None and not image.pending
         assert tables.read_applied(_Image(one), P0) == last
 
@@ -107,7 +107,7 @@ class _Image:
     """The disk contents of a stopped node."""
 
     def __init__(self, worker: Worker) -> None:
-        self._rows = worker.medium.stores[store_path(P0)].families["data"]
+        self._rows = worker.volume.stores[store_path(P0)].families["data"]
 
     def get(self, key: bytes) -> bytes | None:
         return self._rows.get(key)
@@ -196,7 +196,7 @@ def test_a_damaged_record_stops_this_partition_only(bad: bytes) -> None:
             await asyncio.sleep(20)
         stopped = [line for line in lines if line.get("reason", "").startswith("LSN 4: ")]
         assert 2 <= len(stopped) <= 5
-        store = one.medium.stores[store_path(P0)]
+        store = one.volume.stores[store_path(P0)]
         assert store.families["data"].rows(b"", b"\xff", 100, reverse=False)
         assert not one.tasks.is_stopping
         world.log.records[3] = record("k", 8)
@@ -243,7 +243,7 @@ def test_a_cancelled_final_flush_still_closes_the_store(monkeypatch: pytest.Monk
         await flushing.wait()
         task.cancel()
         await asyncio.wait([task])
-        assert one.medium.stores[store_path(P0)].owner is None
+        assert one.volume.stores[store_path(P0)].owner is None
 
     run(main)
 
@@ -281,11 +281,11 @@ def test_a_failing_disk_is_survived() -> None:
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
         await world.elect(one)
-        one.medium.faults = DiskFaults(write_error_probability=0.5, busy_probability=0.3)
+        one.volume.faults = DiskFaults(write_error_probability=0.5, busy_probability=0.3)
         for number in range(10):
             world.log.append(pack([record(f"k{number}", number)]))
             await asyncio.sleep(FLUSH_INTERVAL_S)
-        one.medium.faults = DiskFaults()
+        one.volume.faults = DiskFaults()
         await world.caught_up(one)
         assert one.hash() == world.expected_hash()
         assert one.events[:3] == ["leader 0", "announce 0 epoch 1", "follower 0"]

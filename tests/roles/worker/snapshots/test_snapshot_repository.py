@@ -401,7 +401,7 @@ def test_failed_snapshots_do_not_pile_up(
 
     async def scenario() -> None:
         nodes = Nodes()
-        nodes.bucket.habits = ObjectStoreQuirks(lists_unordered=True)
+        nodes.bucket.quirks = ObjectStoreQuirks(lists_unordered=True)
         repository = nodes.node()
         await publish(repository, 1)
         refuse_pointers(monkeypatch, kind("said the service"))
@@ -427,10 +427,10 @@ def test_failed_deletions_are_reported_and_repeated() -> None:
         await publish(repository, 1)
         await nodes.settled()
         await publish(repository, 2)
-        nodes.bucket.habits = ObjectStoreQuirks(has_expired_credentials=True)
+        nodes.bucket.quirks = ObjectStoreQuirks(has_expired_credentials=True)
         await nodes.settled()
         assert "ExpiredToken" in str(repository.prune_failure(P0))
-        nodes.bucket.habits = ObjectStoreQuirks()
+        nodes.bucket.quirks = ObjectStoreQuirks()
         await repository.prune_again(P0)
         assert (repository.prune_failure(P0), len(nodes.bucket.objects)) == (None, 5)
 

@@ -46,7 +46,7 @@ def test_a_leader_publishes_what_it_has_applied() -> None:
         assert first.min_applied_lsn == status.applied_lsn == status.archived_lsn
         latest = json.loads(world.bucket.objects["prefix/0/latest.json"])
         assert latest["snapshot_id"] == first.snapshot_id
-        assert not [path for path in one.medium.files if "snapshots" in path]
+        assert not [path for path in one.volume.files if "snapshots" in path]
         assert await one.snapshot() == first
         await one.patch("k", value="later")
         assert await one.snapshot(at_least=first.min_applied_lsn) == first
@@ -291,10 +291,10 @@ def test_exports_of_a_former_process_are_removed() -> None:
         world.add_bucket()
         (one,) = await world.add_workers(1)
         one.kill()
-        one.medium.files["db-snapshots/0/snap/000001.sst"] = b"x"
-        one.medium.files["pp-snapshots/0/000001.sst"] = b"x"
+        one.volume.files["db-snapshots/0/snap/000001.sst"] = b"x"
+        one.volume.files["pp-snapshots/0/000001.sst"] = b"x"
         await one.boot()
-        assert not one.medium.files
+        assert not one.volume.files
         await world.elect(one)
         assert P0 in one.manager.stores()
 

@@ -63,8 +63,10 @@ async def running(*services: PortMultiplexer | ControlPlane) -> AsyncIterator[No
         await asyncio.wait(tasks)
 
 
-async def connect(front: PortMultiplexer) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    return await asyncio.open_connection(front.bound.host, front.bound.port)
+async def connect(
+    multiplexer: PortMultiplexer,
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    return await asyncio.open_connection(multiplexer.bound.host, multiplexer.bound.port)
 
 
 async def read_all(reader: asyncio.StreamReader) -> bytes:
@@ -88,10 +90,10 @@ def test_frames_go_to_the_data_plane(runner: asyncio.Runner) -> None:
     """Goal: no byte is lost or doubled in the switch. How: the magic whole and in parts."""
 
     async def scenario() -> None:
-        front = PortMultiplexer(LOCAL, Echo, Echo)
-        async with running(front):
+        multiplexer = PortMultiplexer(LOCAL, Echo, Echo)
+        async with running(multiplexer):
             for parts in ([FRAME_MAGIC + b"hello"], [b"R", b"S", b"TNhel", b"lo"]):
-                reader, writer = await connect(front)
+                reader, writer = await connect(multiplexer)
                 for part in parts:
                     writer.write(part)
                     await asyncio.sleep(0)
@@ -100,7 +102,7 @@ def test_frames_go_to_the_data_plane(runner: asyncio.Runner) -> None:
                 assert await asyncio.wait_for(reader.readexactly(6), 5) == b" AGAIN"
                 writer.close()
                 await writer.wait_closed()
-            assert front.unidentified_count == 0
+            assert multiplexer.unidentified_count == 0
 
     runner.run(scenario())
 
@@ -118,10 +120,10 @@ def test_http_goes_to_the_control_plane(runner: asyncio.Runner, tmp_path: Path) 
 
     async def scenario() -> None:
         pages = control_plane(tmp_path / "fabric.sock")
-        front = PortMultiplexer(LOCAL, Echo, pages.accept)
-        async with running(pages, front):
+        multiplexer = PortMultiplexer(LOCAL, Echo, pages.accept)
+        async with running(pages, multiplexer):
             answers = await asyncio.gather(
-                *(asyncio.to_thread(get_health, front.bound.port) for _ in range(3))
+                *(asyncio.to_thread(get_health, multiplexer.bound.port) for _ in range(3))
             )
             assert answers == [(200, b"{}")] * 3
 
@@ -131,9 +133,9 @@ def test_http_goes_to_the_control_plane(runner: asyncio.Runner, tmp_path: Path) 
 async def test_grpc_goes_to_the_control_plane(tmp_path: Path) -> None:
     """Goal: as above. How: grpcio's client on the node's port."""
     services = control_plane(tmp_path / "fabric.sock")
-    front = PortMultiplexer(LOCAL, Echo, services.accept)
-    async with running(services, front):
-        async with grpc.aio.insecure_channel(str(front.bound)) as channel:
+    multiplexer = PortMultiplexer(LOCAL, Echo, services.accept)
+    async with running(services, multiplexer):
+        async with grpc.aio.insecure_channel(str(multiplexer.bound)) as channel:
             answer = await channel.unary_unary(f"/{NODE}/GetIdent")(b"", timeout=10)
             assert services.connection_count == 1
         assert node_ctl_svc_pb2.IdentResponse.FromString(answer).cluster_name == "test"
@@ -143,12 +145,12 @@ def test_those_who_come_at_once_are_let_in_at_once(runner: asyncio.Runner) -> No
     """Goal: a loaded node, whose turns take long, lets a crowd in. How: count turns."""
 
     async def scenario() -> None:
-        front = PortMultiplexer(LOCAL, Echo, Echo)
-        async with running(front):
-            address = (front.bound.host, front.bound.port)
+        multiplexer = PortMultiplexer(LOCAL, Echo, Echo)
+        async with running(multiplexer):
+            address = (multiplexer.bound.host, multiplexer.bound.port)
             crowd = [socket.create_connection(address, timeout=5) for _ in range(100)]
             turns = 0
-            while front.unidentified_count < len(crowd):
+            while multiplexer.unidentified_count < len(crowd):
                 await asyncio.sleep(0)
                 turns += 1
                 assert turns < 20
@@ -163,20 +165,20 @@ def test_out_of_descriptors(runner: asyncio.Runner, monkeypatch: pytest.MonkeyPa
 
     async def scenario() -> None:
         monkeypatch.setattr(listener, "PAUSE_S", 0.01)
-        front = PortMultiplexer(LOCAL, Echo, Echo)
-        async with running(front):
+        multiplexer = PortMultiplexer(LOCAL, Echo, Echo)
+        async with running(multiplexer):
             soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
             late = socket.socket()
             resource.setrlimit(resource.RLIMIT_NOFILE, (late.fileno() + 1, hard))
             try:
                 with structlog.testing.capture_logs() as logs:
-                    late.connect((front.bound.host, front.bound.port))
+                    late.connect((multiplexer.bound.host, multiplexer.bound.port))
                     await until(lambda: len(logs) > 0)
                 assert "ulimit -n" in logs[0]["event"]
-                assert front.unidentified_count == 0
+                assert multiplexer.unidentified_count == 0
             finally:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-            await until(lambda: front.unidentified_count == 1)
+            await until(lambda: multiplexer.unidentified_count == 1)
             late.close()
 
     runner.run(scenario())
@@ -187,14 +189,14 @@ def test_silent_connections_are_closed(runner: asyncio.Runner) -> None:
 
     async def scenario() -> None:
         options = MultiplexerOptions(identify_timeout_ms=20)
-        front = PortMultiplexer(LOCAL, Echo, Echo, options)
-        async with running(front):
+        multiplexer = PortMultiplexer(LOCAL, Echo, Echo, options)
+        async with running(multiplexer):
             for part in (b"", b"RST"):
-                reader, writer = await connect(front)
+                reader, writer = await connect(multiplexer)
                 writer.write(part)
                 assert await read_all(reader) == b""
                 writer.close()
-            assert front.unidentified_count == 0
+            assert multiplexer.unidentified_count == 0
 
     runner.run(scenario())
 
@@ -205,11 +207,11 @@ def test_silent_connections_give_their_places(runner: asyncio.Runner) -> None:
     """
 
     async def scenario() -> None:
-        front = PortMultiplexer(LOCAL, Echo, Echo, MultiplexerOptions(unidentified_max=2))
-        async with running(front):
-            peers = [await connect(front) for _ in range(3)]
+        multiplexer = PortMultiplexer(LOCAL, Echo, Echo, MultiplexerOptions(unidentified_max=2))
+        async with running(multiplexer):
+            peers = [await connect(multiplexer) for _ in range(3)]
             assert await read_all(peers[0][0]) == b""
-            assert front.unidentified_count == 2
+            assert multiplexer.unidentified_count == 2
             for reader, writer in peers[1:]:
                 writer.write(FRAME_MAGIC)
                 assert await asyncio.wait_for(reader.readexactly(4), 5) == FRAME_MAGIC
@@ -225,15 +227,15 @@ async def test_an_acceptor_that_fails_costs_one_connection() -> None:
     def refuse(_transport: asyncio.Transport, _head: bytes) -> asyncio.BaseProtocol:
         raise RuntimeError("a mistake")
 
-    front = PortMultiplexer(LOCAL, Echo, refuse)
-    async with running(front):
+    multiplexer = PortMultiplexer(LOCAL, Echo, refuse)
+    async with running(multiplexer):
         with structlog.testing.capture_logs() as logs:
-            reader, writer = await connect(front)
+            reader, writer = await connect(multiplexer)
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
             assert await read_all(reader) == b""
             writer.close()
         assert [log["log_level"] for log in logs] == ["error"]
-        reader, writer = await connect(front)
+        reader, writer = await connect(multiplexer)
         writer.write(FRAME_MAGIC)
         assert await asyncio.wait_for(reader.readexactly(4), 5) == FRAME_MAGIC
         writer.close()
@@ -247,9 +249,9 @@ def test_a_used_port_is_explained(runner: asyncio.Runner) -> None:
             taken.bind(("127.0.0.1", 0))
             taken.listen()
             port = taken.getsockname()[1]
-            front = PortMultiplexer(ListenAddress("127.0.0.1", port), Echo, Echo)
+            multiplexer = PortMultiplexer(ListenAddress("127.0.0.1", port), Echo, Echo)
             with pytest.raises(BindError) as caught:
-                await front.run()
+                await multiplexer.run()
         text = str(caught.value)
         assert f"127.0.0.1:{port}" in text
         assert "set another bind-address or bind-port" in text

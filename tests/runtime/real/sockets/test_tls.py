@@ -47,11 +47,11 @@ class Echo(asyncio.Protocol):
 async def serving(tls: ServerTls, plane: DataPlane | None = None) -> AsyncIterator[str]:
     """A port with an echo, and a data plane for frames; gives its address without a scheme."""
     magical = Echo if plane is None else plane.accept_connection
-    front = PortMultiplexer(ListenAddress(HERE, 0), magical, Echo, tls=tls)
-    task = asyncio.create_task(front.run())
-    await front.started.wait()
+    multiplexer = PortMultiplexer(ListenAddress(HERE, 0), magical, Echo, tls=tls)
+    task = asyncio.create_task(multiplexer.run())
+    await multiplexer.started.wait()
     try:
-        yield str(front.bound)
+        yield str(multiplexer.bound)
     finally:
         task.cancel()
         await asyncio.wait([task])
