@@ -1,4 +1,5 @@
-"""The gate of a port: it identifies the caller of a request, and enforces the mode of the port.
+"""Authentication and authorization: identifies the caller of a request, and enforces the mode of
+the port.
 
     mode      a caller that lacks the role      Authorization reaches handlers
     off       is served                         always
@@ -46,11 +47,13 @@ class Authenticator:
     def __init__(
         self, port: str, clock: Clock, meters: Meters, *, is_for_page: bool = False
     ) -> None:
-        """A gate for the page also accepts its cookie, and never passes credentials on."""
+        """An authenticator for the web UI also accepts its cookie, and never passes
+        credentials on.
+        """
         self.mode = AuthMode.OFF
         self.keyring = Keyring(AuthOptions())
         self.is_idle = not is_for_page
-        """Requests need no visit: there is nothing to check, and nothing to remove."""
+        """Requests need no `AuthContext`: there is nothing to check, and nothing to remove."""
         self.is_for_page = is_for_page
         self.refusals = DenialLog(port, clock, meters)
         self._unix_ms = clock.unix_ms
@@ -88,7 +91,7 @@ class Authenticator:
 
 
 class AuthContext:
-    """One request at a gate."""
+    """The caller of one request, and the checks of its roles."""
 
     __slots__ = ("_authenticator", "_is_reported", "_scope", "caller", "headers")
 
@@ -143,13 +146,13 @@ class AuthContext:
 
 
 class Authenticators:
-    """The gates of one process."""
+    """The authenticators of one process."""
 
     def __init__(self, clock: Clock, meters: Meters) -> None:
         self.admin = Authenticator("admin", clock, meters, is_for_page=True)
         self.ingress = Authenticator("ingress", clock, meters)
         self.page_calls = Authenticator("admin", clock, meters, is_for_page=True)
-        """For calls that the page starts. They use both ports, so the stricter mode applies."""
+        """For calls that the web UI starts. They use both ports, so the stricter mode applies."""
         self.workers = Authenticator("workers", clock, meters)
 
     def configure(self, options: NodeOptions, keyring: Keyring) -> None:

@@ -2,7 +2,7 @@
 
     partition key ─▶ partition ─▶ leader, if it is alive ─▶ request ─▶ answer
                          ▲             │ none yet, not ready, connection lost, another leads now
-                         └── a moment ─┘                              until the patience is over
+                         └── a moment ─┘                              until the timeout
 
 A request may arrive twice. If that could have a second effect, send it with `once`: it is then
 repeated only while it certainly had no effect.

@@ -1,6 +1,6 @@
 """Reads a stream from the leader of its partition, whichever node that is.
 
-Drives `protocol.invocation.stream_cursor`, for the ingress, the page and the clusters of tests.
+Drives `protocol.invocation.stream_cursor`, for the ingress, the web UI and the clusters of tests.
 """
 
 from __future__ import annotations

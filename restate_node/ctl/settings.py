@@ -73,7 +73,7 @@ class RawOptions:
         str | None,
         typer.Option(
             metavar="FILE",
-            help="Authorities that sign certificates of nodes, for https:// addresses. "
+            help="CAs that sign certificates of nodes, for https:// addresses. "
             f"[env: {TLS_CA_VARIABLE}; default: those of the system]",
         ),
     ] = None
@@ -107,7 +107,7 @@ class Credentials:
     """The PEM files for https:// addresses, and the cluster secret."""
 
     ca: str | None = None
-    """Authorities to trust; None: those of the system."""
+    """CAs to trust; None: those of the system."""
     certificate: str | None = None
     key: str | None = None
     is_anybody_trusted: bool = False

@@ -29,7 +29,7 @@ DEFAULTS: Final = {
     "worker.invoker.http2-keep-alive-interval": "0s",
 }
 GRACE_S: Final = 10.0
-"""Longer than an orderly stop of a node takes."""
+"""Longer than a graceful stop of a node takes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,8 +51,8 @@ async def process_group(program: Program) -> AsyncGenerator[Callable[[], Awaitab
 
 
 def _start(program: Program) -> tuple[subprocess.Popen[bytes], int]:
-    """Returns the keeper, and our end of its pipe. A subprocess of asyncio would not do: after a
-    cancellation, asyncio kills it, and the command would have no keeper.
+    """Returns the supervisor, and our end of its pipe. A subprocess of asyncio would not do: after
+    a cancellation, asyncio kills it, and the command would have no supervisor.
     """
     far, near = os.pipe()
     keeping = (sys.executable, "-I", "-S", supervisor.__file__, str(far), str(program.grace_s))

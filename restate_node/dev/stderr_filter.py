@@ -1,7 +1,7 @@
 """Passes the standard error of a command to the terminal, except during a check.
 
 SDKs log a mismatch for each replay of a check, also if the code fits. The node reports the real
-misfits, and the failures of attempts.
+mismatches, and the failures of attempts.
 """
 
 from __future__ import annotations

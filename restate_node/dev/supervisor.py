@@ -3,7 +3,8 @@
     python supervisor.py PIPE GRACE_S COMMAND…
 
 `process_group` holds the other end of the pipe, which the system closes even after `kill -9`.
-The keeper exits with the command's code. It imports only the standard library, to start quickly.
+The supervisor exits with the command's code. It imports only the standard library, to start
+quickly.
 """
 
 from __future__ import annotations

@@ -178,7 +178,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="URL",
         help=f"ingress of a node; repeatable ({INGRESS_DEFAULT})",
     )
-    add("--ca-file", type=_reader(read_ca_bundle), metavar="FILE", help="authorities for https://")
+    add("--ca-file", type=_reader(read_ca_bundle), metavar="FILE", help="CAs for https://")
     add(
         "--token-file",
         type=_checked(TokenFile),

@@ -1,6 +1,6 @@
 """Reads the credentials of `restate-ingest` from their files, also after they were renewed.
 
-A token is read again for each call. Authorities and Kafka's properties are fixed in the clients, so
+A token is read again for each call. CAs and Kafka's properties are fixed in the clients, so
 `until_changed` tells when to create new ones.
 """
 

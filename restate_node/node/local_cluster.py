@@ -30,7 +30,7 @@ from restate_node.types.options.node import NodeOptions
 CONFIG_DIRECTORY: Final = "config/three-nodes"
 BASE_DIRECTORY: Final = "cluster-data"
 STOP_WITHIN_S: Final = 10.0
-"""Longer than an orderly stop of a node takes; the remaining nodes are then killed."""
+"""Longer than a graceful stop of a node takes; the remaining nodes are then killed."""
 
 LAST_WORDS_BYTES_MAX: Final = 4096
 

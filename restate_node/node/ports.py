@@ -45,7 +45,7 @@ class Ports:
     cores: int = 1
     """How many the node may use."""
     loop_cpu_s: Callable[[], float] = lambda: 0.0
-    """The processor time of the event loop's thread. In a simulation, work takes none."""
+    """The CPU time of the event loop's thread. In a simulation, work takes none."""
     secret_bytes: Callable[[int], bytes] = os.urandom
     """Draws secrets. Those of `rng` could be predicted from the ids that it has made."""
 

@@ -416,7 +416,7 @@ def _follow_signals(stop: Callable[[str], None]) -> None:
 
 
 def _keep_reloading(node: Node, file: ConfigFile | None, ends_with_terminal: bool) -> asyncio.Event:
-    """Follow the files, SIGHUP and the identity provider. The event is set when the provider was
+    """Follow the files, SIGHUP and the OIDC provider. The event is set when the provider was
     asked once.
     """
     reloader, keys = Reloader(node.live, file), JwksRefresher(node.live)

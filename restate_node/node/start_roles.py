@@ -104,7 +104,7 @@ async def open_log_server(node: BaseNode) -> OpenLogServer | None:
 def with_repairs(
     node: BaseNode, membership: Membership, log: LogComponents, opened: OpenLogServer
 ) -> LogServerComponents:
-    """Start the repair of damage, and add the service that repairs lost data. A node repairs no
+    """Start the repair of corruption, and add the service that repairs lost data. A node repairs no
     other log server.
     """
     server, store = opened

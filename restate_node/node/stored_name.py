@@ -52,7 +52,9 @@ def stored_name(options: NodeOptions) -> str | None:
 
 
 def _has_data(directory: Path) -> bool:
-    """Whether its node has ever joined a cluster. An operator may have removed a damaged marker."""
+    """Whether its node has ever joined a cluster. An operator may have removed a corrupted
+    marker.
+    """
     return any(os.path.exists(directory / name) for name in (MARKER_FILE, OWN_LOG_STORE))
 
 

@@ -15,7 +15,7 @@ has lost, whatever the metadata store says. Until a leader reads the announcemen
 two nodes may consider themselves leader. `dedup` drops what the older one writes in that time
 (invariant P2). An epoch below the highest one read cannot win, so it is not announced.
 
-Driven by the leader's duty of a partition processor (`roles.worker.leader.election`).
+Driven by the `LeaderElector` of a partition processor (`roles.worker.leader.election`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Which certificates belong to nodes and operators of this cluster.
 
-An authority often signs certificates for a whole company, so its signature does not prove that the
+A CA often signs certificates for a whole company, so its signature does not prove that the
 owner is a node. Patterns select the allowed names: `*.restate.example.com`, or
 `spiffe://example.com/restate/*`.
 

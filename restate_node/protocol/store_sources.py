@@ -2,7 +2,7 @@
 
 A source must have caught up with the log: that shows that its store belongs to this log, and that
 the log still has the records that follow it. Followers come first, because a transfer takes
-processor time, and leaders serve calls. While replicas differ, any of them may be the wrong one, so
+CPU time, and leaders serve calls. While replicas differ, any of them may be the wrong one, so
 only an operator can make one a source.
 
 Driven by `roles.worker.snapshots.checkpoint_client`.

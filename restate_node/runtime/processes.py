@@ -52,7 +52,7 @@ class Coprocess(Protocol):
         ...
 
     async def receive(self, count: int) -> bytes:
-        """Read exactly so many bytes. Raises ProcessEnded."""
+        """Read exactly this many bytes. Raises ProcessEnded."""
         ...
 
     async def close(self) -> None:

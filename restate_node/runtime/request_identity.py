@@ -1,4 +1,4 @@
-"""How a service knows that a request comes from its cluster: a signed token in two headers.
+"""How a service knows that a request comes from its cluster: a JWT in two headers.
 
     x-restate-signature-scheme: v1          (or `unsigned`)
     x-restate-jwt-v1: <header>.<claims>.<signature>    each part base64url without padding

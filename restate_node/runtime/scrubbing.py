@@ -1,8 +1,8 @@
-"""Reads all rows of a store slowly, to find damage while other nodes still have sound copies.
+"""Reads all rows of a store slowly, to find corruption while other nodes still have sound copies.
 
 The reads pass the caches of the store and of the operating system: a sound copy in memory would
-hide a damaged one on the disk. The pause after each page grows with the time that the page took. So
-the cost is the same share of a core on any machine, and a slow disk gets fewer reads.
+hide a corrupted one on the disk. The pause after each page grows with the time that the page took.
+So the cost is the same share of a core on any machine, and a slow disk gets fewer reads.
 
 Log servers and workers each scrub one store at a time.
 """

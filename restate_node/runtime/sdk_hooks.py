@@ -45,7 +45,9 @@ from restate_node.runtime.step_host import STEP_HOST
 
 MODULE: Final = "restate.server_context"
 START_TURNS: Final = 4
-"""In so many turns of the loop, a task that the handler has just created reaches its first wait."""
+"""In this many turns of the loop, a task that the handler has just created reaches its
+first wait.
+"""
 OWN_TASKS: Final = (
     "ServerInvocationContext._create_fetch_result_coroutine.<locals>.fetch_result",
     "ReceiveChannel.__init__.<locals>.loop",

@@ -72,7 +72,7 @@ BEFORE_ALL_STAGES = min(kind.stage for kind in TaskKind) - 1
 
 @dataclass(frozen=True, slots=True)
 class ShutdownCause:
-    """Why the node stops. `error` is None for an orderly shutdown."""
+    """Why the node stops. `error` is None for a graceful shutdown."""
 
     reason: str
     error: BaseException | None = None

@@ -1,6 +1,6 @@
-"""What it means to trust an authority, for every TLS connection that Python makes or accepts.
+"""What it means to trust a CA, for every TLS connection that Python makes or accepts.
 
-Any trusted certificate ends a chain, so an intermediate authority needs no root. Authorities made
+Any trusted certificate ends a chain, so an intermediate CA needs no root. CAs made
 with a plain `openssl req -x509` count, too. gRPC and curl decide the same. Python's defaults do not
 allow the first before 3.13, nor the second since then.
 

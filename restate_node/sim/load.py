@@ -73,7 +73,7 @@ class Load:
         if not self.has_large_values:
             return limits
         # Each call of a counter writes all its tokens, and waits for the log after each piece. A
-        # single counter gets so many tokens that small pieces would take longer than V3 allows.
+        # single counter gets this many tokens that small pieces would take longer than V3 allows.
         piece_bytes = 48 if self.keys_max > 1 else 192
         return [
             *limits,

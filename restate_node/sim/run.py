@@ -241,7 +241,7 @@ class SimulatedRun:
         return Handlers(self.recorder, tracker, rng, now_ms, skew_seconds, may_pause=may_pause)
 
     def patches(self) -> list[Patch]:
-        """The probes, the ambush and the changed constants of this run."""
+        """The probes, the targeted pause and the changed constants of this run."""
         others = [*self.targeted_pause.patches(), *self.scenario.pace.patches()]
         probes: list[RecordProbe] = []
         if (load := self.stage.load) is not None:

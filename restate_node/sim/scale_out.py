@@ -18,7 +18,7 @@ TRIMMED_LOGS_MAX: Final = 5
 
 
 async def grow(world: World, operator: Operator) -> None:
-    """Returns when the new replication is set. The new replicas have no stores yet."""
+    """Grow from one host to all, and raise the replication. New replicas have no stores yet."""
     first, *others = world.hosts
     world.start(first)
     history, partitions = world.recorder.history, set(range(world.options.partitions))

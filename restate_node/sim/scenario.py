@@ -3,7 +3,7 @@
     snapshots   a repository on the simulated object store, with its policy and its retention
     durability  the mode that says what may be trimmed, and how soon
     pace        what the product does every half minute, often enough for a run of half a minute
-    losses      copies that rot, lost or damaged stores, a lost host: within the replication
+    losses      copies that rot, lost or corrupted stores, a lost host: within the replication
     growth      a single node without a repository, which gets two others after it has trimmed
 
 One run has all of one kind and little of another, so that each combination comes up within a few
@@ -31,7 +31,7 @@ COPY_IDLE_SECONDS: Final = 5.0
 
 
 class DataLossKind(Enum):
-    """Damage to records that were stored durably."""
+    """Corruption of records that were stored durably."""
 
     NONE = "none"
     ROT = "rot"
@@ -41,7 +41,7 @@ class DataLossKind(Enum):
     HOST = "host"
     """One host is gone with its log store, and so no node reports the loss."""
     REPLICA = "replica"
-    """Partition stores are damaged, on one host of the run."""
+    """Partition stores are corrupted, on one host of the run."""
     BEYOND = "beyond what is tolerated"
     """Two log servers lose theirs, and records have two copies: some are lost permanently. The
     cluster may then refuse any request, but its answers must be true."""

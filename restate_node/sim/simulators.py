@@ -19,7 +19,7 @@ from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.workers import run as workers
 
 RIGHT_SHARE_MIN: Final = 0.9
-"""Of the seeds, so many must have the right cause first in the diagnosis."""
+"""Of the seeds, this many must have the right cause first in the diagnosis."""
 
 
 @dataclass(frozen=True, slots=True)

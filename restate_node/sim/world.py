@@ -124,7 +124,7 @@ class Host:
     volume: SimVolume
     clock: SimClock
     step_seconds: float = 0.0
-    """How long each callback of a process keeps the processor busy."""
+    """How long each callback of a process keeps the CPU busy."""
     wanted: bool = False
     """A process should run here."""
     excuses: int = 0
@@ -246,8 +246,8 @@ class World:
         self.machines[host].clock.offset_ms += by_ms
 
     def rot(self, host: str) -> None:
-        """Damage a copy that other log servers have, too. No log survives damage of the only copy,
-        even if its record was not acknowledged.
+        """Corrupt a copy that other log servers have, too. No log survives corruption of the
+        only copy, even if its record was not acknowledged.
         """
         others = [self.volume(name) for name in self.machines if name != host]
         records = [

@@ -81,7 +81,7 @@ class ClusterOptions:
     payloads: Form | None = None
     """The form of arguments and results, where a handler has two."""
     failures_max: int | None = None
-    """So many failures of a handler in a row end the test, whatever its policy allows."""
+    """This many failures of a handler in a row end the test, whatever its policy allows."""
     all_tracebacks: bool = False
     """The SDK logs each failed attempt."""
 
@@ -369,7 +369,7 @@ class Cluster(Client):
     # ------------------------------------------------------------ inside
 
     def _is_timed(self, failing: InvocationStatus) -> bool:
-        """Whether the time limit of `watch_failures` holds: no count will end its failures soon."""
+        """Whether the timeout of `watch_failures` holds: no count will end its failures soon."""
         node = next((machine.node for machine in self._machines.ready), None)
         if failing.status == "paused" or node is None:
             return True

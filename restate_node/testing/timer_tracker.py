@@ -2,7 +2,7 @@
 attempt.
 
     Timers.run ─┐ a probe records the tasks     earliest ─▶ how far time may jump
-    Run.drive  ─┘ and drops those that ended    nudge    ─▶ check the clock again
+    Run.drive  ─┘ and drops those that ended    wakeup   ─▶ check the clock again
                                                 are_late ─▶ time must not jump
 
 These tasks sleep by the monotonic clock until a time of the wall clock. A jump does not change the
@@ -27,7 +27,7 @@ from restate_node.runtime.simulated.patching import Original, Patch, around
 from restate_node.types.execution.attempts import ErrorCode
 
 FAILURES_MAX: Final = 100
-"""So many failures in a row end a test. The policy of the SDK's agents allows 100,000."""
+"""This many failures in a row end a test. The policy of the SDK's agents allows 100,000."""
 MODEST_ATTEMPTS_MAX: Final = 1000
 """A policy that allows no more attempts than this runs to its end."""
 

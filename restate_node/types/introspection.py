@@ -4,7 +4,7 @@
              FROM sys_service    ─▶ the registered services, which every node knows
              FROM sys_rules      ─▶ the rule book in the metadata store
 
-Clients (the `restate` command, the web interface) select columns by name and insist on types:
+Clients (the `restate` command, the web UI) select columns by name and insist on types:
 names, types and order are those of Restate 1.7, followed by those of 1.8 and our own.
 
 Each column is declared here once, in the notation of `columns_of`, and `make config` writes the

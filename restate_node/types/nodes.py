@@ -109,7 +109,7 @@ class MetadataServerState(Enum):
 
 
 class WorkerState(Enum):
-    """Whether a worker runs partitions."""
+    """Whether a worker node runs partitions."""
 
     PROVISIONING = "provisioning"
     ACTIVE = "active"

@@ -66,7 +66,7 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class PartitionTable:
-    """All partitions at one version. Replication None means on every worker."""
+    """All partitions at one version. Replication None means on every worker node."""
 
     version: Version
     partitions: Mapping[PartitionId, Partition] = field(

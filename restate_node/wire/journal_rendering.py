@@ -4,7 +4,7 @@
     Notification: Sleep  {"Notification": {"Completion": {"Sleep": {"completion_id": 2}}}}
 
 The lite text leaves out the data of users: a query over many journals needs no payloads. Names and
-structure are those of Restate 1.7, whose command-line tool and web interface parse them. The
+structure are those of Restate 1.7, whose command-line tool and web UI parse them. The
 parameters of a call are under `request`, in the full text only. A notification has its type in the
 full text, and its `id` in the lite one. Credentials of callers are hidden in both.
 """

@@ -8,7 +8,7 @@ whose nodes know a newer format can still go back to an older release while noth
 A record is encoded once, by its writer, and decoded once by each replica.
 
 A record that cannot be decoded is a value, not an exception: the reader must stop there and say
-why. The reason tells damage from a newer release.
+why. The reason tells corruption from a newer release.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ _LAST_ERROR = re.compile(r"last error: [A-Z_]+: (.*)")
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """The time limits for connecting and for each call."""
+    """The timeouts for connecting and for each call."""
 
     connect_ms: int = 3_000
     request_ms: int = 13_000

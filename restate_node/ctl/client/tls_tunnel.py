@@ -2,12 +2,12 @@
 
     gRPC, in plaintext ─▶ a unix socket that only this user can reach ─▶ Python's TLS ─▶ node
 
-gRPC always demands a host name in the certificate, and does not know the authorities of the system.
+gRPC always demands a host name in the certificate, and does not know the CAs of the system.
 The tunnel accepts:
 
     --insecure-skip-tls-verify   any certificate
-    --tls-ca                     one that these authorities have signed, with only a SPIFFE id
-    neither                      one for the host, from an authority that the system trusts
+    --tls-ca                     one that these CAs have signed, with only a SPIFFE id
+    neither                      one for the host, from a CA that the system trusts
 
 Used by `ctl.client.node_client`.
 """

@@ -1,7 +1,7 @@
 """`restatectl backup`: the continuous backup of the cluster.
 
-Workers read and write the destination, so operators need no credentials. With `--from`, this
-process reads it instead, and needs no cluster.
+Nodes with the worker role read and write the destination, so operators need no credentials. With
+`--from`, this process reads it instead, and needs no cluster.
 """
 
 from __future__ import annotations
@@ -101,7 +101,8 @@ async def verify(session: Session, source: Source = None) -> Report:
     """Read every byte of the backup, and replay it to its newest time.
 
     The replay needs disk space for four partitions and the records since the newest full backup:
-    at a worker, or with --from in TMPDIR. The exit code is 1 if anything is wrong.
+    at a node with the worker role, or with --from in TMPDIR. The exit code is 1 if anything is
+    wrong.
 
     Examples:
       restatectl backup verify
@@ -125,7 +126,8 @@ async def drill(session: Session, source: Source = None) -> Report:
 
     It reads all rows, compares them with the running cluster, and removes the directory. It calls
     no service, and writes nothing to the backup. It needs the cores and the disk space of a
-    restore: at a worker, or with --from in TMPDIR. The exit code is 1 if anything is wrong.
+    restore: at a node with the worker role, or with --from in TMPDIR. The exit code is 1 if
+    anything is wrong.
 
     Examples:
       restatectl backup drill

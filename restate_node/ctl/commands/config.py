@@ -52,14 +52,15 @@ app = noun("The configuration of the cluster: partitions, replication, log provi
 async def get_configuration(session: Session) -> Report:
     """Show the number and replication of partitions, and the provider and replication of logs.
 
-    Partition replication * means on every worker; nodeset size 0 means as the replication needs.
+    Partition replication * means on every node with the worker role; nodeset size 0 means as the
+    replication needs.
 
     Example:
       restatectl config get
 
     JSON:
       {"num_partitions", "partition_replication", "provider", "log_replication",
-       "target_nodeset_size"}; partition_replication null means every worker
+       "target_nodeset_size"}; partition_replication null means every node with the worker role
     """
     return configuration_report(await session.cluster.configuration())
 

@@ -14,12 +14,13 @@ async def hold(session: Session) -> Report:
     """Stop all handlers and timers, until `restatectl release`.
 
     Running attempts end at once, and continue later from their journals. The ingress still accepts
-    calls, which wait. SQL, the web page and the admin API work. A restart does not end the hold.
+    calls, which wait. SQL, the web UI and the admin API work. A restart does not end the hold.
 
     Example:
       restatectl hold
 
     JSON:
-      {"on_hold", "since", "changed", "unconfirmed"}; unconfirmed are workers that did not answer
+      {"on_hold", "since", "changed", "unconfirmed"}; unconfirmed are nodes with the worker role
+      that did not answer
     """
     return await set_hold(session, is_held=True)

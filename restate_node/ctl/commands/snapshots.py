@@ -1,7 +1,8 @@
 """`restatectl snapshots`: copies of partitions in the snapshot repository.
 
 The leader of a partition writes its snapshot. If there is one already that is new enough, the
-leader returns that, so a repeated request is harmless. For `list` and `verify`, workers read the
+leader returns that, so a repeated request is harmless. For `list` and `verify`, nodes with the
+worker role read the
 repository: so operators need no access to it, and no credentials.
 """
 
@@ -126,8 +127,8 @@ async def verify(
 ) -> Report:
     """Read every byte of snapshots, and compare lengths and SHA-256 with their manifests.
 
-    A worker reads the files without storing them. Progress goes to stderr; Ctrl-C ends the check.
-    The exit code is 1 if a snapshot is bad.
+    A node with the worker role reads the files without storing them. Progress goes to stderr;
+    Ctrl-C ends the check. The exit code is 1 if a snapshot is bad.
 
     Examples:
       restatectl snapshots verify
@@ -148,7 +149,7 @@ async def _chosen(session: Session, ranges: Sequence[str]) -> list[PartitionId]:
 
 
 async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list[SnapshotListing]:
-    """Ask a worker for the snapshots of each partition."""
+    """Ask a node with the worker role for the snapshots of each partition."""
 
     async def one(partition: PartitionId) -> ListSnapshotsResponse:
         return await session.cluster.try_each(
@@ -167,7 +168,9 @@ async def _listings(session: Session, partitions: Sequence[PartitionId]) -> list
 async def _verify_all(
     session: Session, listings: Sequence[SnapshotListing], only: Collection[str]
 ) -> list[VerificationRow]:
-    """One snapshot at a time: a worker reads several files of it at once already."""
+    """One snapshot at a time: a node with the worker role reads several files of it at once
+    already.
+    """
     chosen = [
         (listing.partition, snapshot)
         for listing in listings

@@ -22,7 +22,7 @@ from restate_node.types.texts.timestamps import HLC_EPOCH_MS
 from restate_node.wire.logs import encode_params
 
 HLC_LOGICAL_BITS = 22
-"""A hybrid timestamp is milliseconds since 2022 above a counter of so many bits."""
+"""A hybrid timestamp is milliseconds since 2022 above a counter of this many bits."""
 
 NOT_APPLICABLE = "N/A"
 UNKNOWN_MOMENT = "--"

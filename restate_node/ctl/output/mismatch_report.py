@@ -18,7 +18,7 @@ LIMITS: Final = (
 
 
 def check_lines(result: CheckPage, *, with_completed: bool) -> list[str]:
-    """The misfits, and the totals. Open and completed invocations are counted apart."""
+    """The mismatches, and the totals. Open and completed invocations are counted apart."""
     lines = [*_details(result), _total("Open invocations", result.fit, result, "open", "delayed")]
     if schedules := _count(result, "schedule"):
         lines.append(f"Schedules: {schedules} without a handler.")

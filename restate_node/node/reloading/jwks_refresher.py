@@ -1,4 +1,4 @@
-"""Fetches the public keys of the identity provider from `auth.jwt.jwks-url`.
+"""Fetches the public keys of the OIDC provider from `auth.jwt.jwks-url`.
 
 No request waits for it. It asks again after the refresh interval, and sooner after a failure or
 when a token names an unknown key. The last good keys stay in use while the provider is down.
@@ -30,7 +30,7 @@ PAUSE_S_MIN: Final = 5.0
 
 
 class JwksRefresher:
-    """Keeps the keys of the identity provider current, in the first member of a host."""
+    """Keeps the keys of the OIDC provider current, in the first member of a host."""
 
     def __init__(self, live: LiveSettings) -> None:
         self._live = live

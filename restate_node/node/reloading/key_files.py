@@ -1,4 +1,4 @@
-"""Reads the file of tokens, and that with the keys of an identity provider."""
+"""Reads the file of tokens, and that with the keys of an OIDC provider."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The settings that may change while a node runs, and the parts that follow them.
 
-    Settings ─▶ LiveSettings of the first member ─┬▶ gates, watches, followers
+    Settings ─▶ LiveSettings of the first member ─┬▶ authenticators, watches, followers
                                                   └▶ those of further members
 
 `BaseNode.options` keeps the values of the start. An option that is marked `reloaded` MUST be read
@@ -35,7 +35,7 @@ class Settings(msgspec.Struct, frozen=True):
     options: NodeOptions
     tokens: tuple[TokenEntry, ...] = ()
     key_set: bytes = b""
-    """The public keys of the identity provider. Empty while they are not known."""
+    """The public keys of the OIDC provider. Empty while they are not known."""
     is_provider_down: bool = False
     """The last request for those keys has failed."""
 

@@ -1,4 +1,4 @@
-"""Builds the admin API and the web page from the parts of a node."""
+"""Builds the admin API and the web UI from the parts of a node."""
 
 from __future__ import annotations
 
@@ -49,7 +49,9 @@ OPERATOR_CHARACTERS_MAX = 128
 
 
 def admin_api(node: Node, authenticator: Authenticator | None = None) -> AsgiApplication:
-    """The admin API of a node that is ready, by default behind the gate of the admin port."""
+    """The admin API of a node that is ready, by default behind the authenticator of the
+    admin port.
+    """
     registry, admin = _registry(node), node.parts.admin
     listed = InvocationList(node.parts.calls, node.cache.partition_table, node.cluster_format)
     return AdminApplication(
@@ -84,7 +86,7 @@ def admin_api(node: Node, authenticator: Authenticator | None = None) -> AsgiApp
 
 
 def admin_api_with_page(node: Node) -> AsgiApplication:
-    """The admin API behind the web page, unless the page is disabled."""
+    """The admin API behind the web UI, unless the web UI is disabled."""
     if node.options.admin.disable_web_ui:
         return admin_api(node)
     admin = node.parts.admin

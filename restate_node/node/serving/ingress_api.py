@@ -36,7 +36,9 @@ READERS_SHARE_MAX: Final = 0.75
 
 
 def ingress_api(node: Node, authenticator: Authenticator | None = None) -> Ingress:
-    """The application of a node that is ready, by default behind the gate of the ingress port."""
+    """The application of a node that is ready, by default behind the authenticator of the ingress
+    port.
+    """
     live, parts, rng = node.live, node.parts, node.ports.stream()
     cluster_format, tracer = node.cluster_format, node.ports.tracer
     client = InvocationClient(parts.calls, node.clock, rng, cluster_format)

@@ -2,7 +2,7 @@
 
 credentials           the token in the headers of a request
 keyring               token or network ─▶ principal
-claims                the claims of a signed token ─▶ principal
+claims                the claims of a JWT ─▶ principal
 principals            principal and role ─▶ allowed, 401 or 403
 unknown_credentials   a token or key that the node lacks ─▶ 503 for a while, then 401
 denial_sampling       which refusals the log gets

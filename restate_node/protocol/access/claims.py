@@ -1,4 +1,4 @@
-"""Turns the claims of a signed token into a principal. The signature was checked before.
+"""Turns the claims of a JWT into a principal. The signature was checked before.
 
     {"sub": "ada", "roles": ["read", "invoke:Cart", "staff"], "exp": 1900000000}
 

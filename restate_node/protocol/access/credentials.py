@@ -1,6 +1,6 @@
 """Finds the token in the headers of a request, and removes it.
 
-Programs send `Authorization: Bearer …`, and the web page a cookie. Browsers send a cookie to all
+Programs send `Authorization: Bearer …`, and the web UI a cookie. Browsers send a cookie to all
 ports of a host, so the ingress gets it, too. It does not accept the cookie, and only removes it.
 Browsers drop large cookies, so a long token continues in `restate_token_1`, `restate_token_2` ….
 """
@@ -15,7 +15,7 @@ PAGE_HEADER: Final = b"x-restate-page"
 """Browsers also send the cookie for pages at other ports of the host, but not this header."""
 COOKIE_BYTES_MAX: Final = 4000
 COOKIES: Final = (COOKIE, *(f"{COOKIE}_{number}" for number in range(1, 5)))
-"""Together, they have room for the longest signed token."""
+"""Together, they have room for the longest JWT."""
 _NAME: Final = COOKIE.encode()
 _STARTS: Final = tuple(f"{name}=".encode() for name in COOKIES)
 
@@ -28,7 +28,7 @@ def bearer_token(authorization: bytes) -> bytes | None:
 
 
 def cookie_token(headers: Fields) -> bytes | None:
-    """The token in the cookie of the web page, unless another page has sent the request."""
+    """The token in the cookie of the web UI, unless another page has sent the request."""
     names = {name for name, _ in headers}
     if b"origin" in names and PAGE_HEADER not in names:
         return None
@@ -50,7 +50,7 @@ def cookies_for(token: str) -> dict[str, str]:
 
 
 def credentials_of(headers: Fields) -> list[tuple[bytes, bytes]]:
-    """The Authorization header and the cookie of the web page, out of all headers."""
+    """The Authorization header and the cookie of the web UI, out of all headers."""
     found = [header for header in headers if header[0] == b"authorization"]
     if (token := cookie_token(headers)) is not None:
         found.append((b"cookie", _STARTS[0] + token))
@@ -58,7 +58,7 @@ def credentials_of(headers: Fields) -> list[tuple[bytes, bytes]]:
 
 
 def without_cookie(headers: Fields) -> list[tuple[bytes, bytes]]:
-    """The headers without the cookie of the web page. Other cookies stay."""
+    """The headers without the cookie of the web UI. Other cookies stay."""
     kept: list[tuple[bytes, bytes]] = []
     for name, value in headers:
         if name != b"cookie" or _NAME not in value:

@@ -1,6 +1,6 @@
 """Finds the principal for a token, or for the address of a client without one.
 
-A token is looked up by its hash, so the time of a comparison tells nothing about it. A signed token
+A token is looked up by its hash, so the time of a comparison tells nothing about it. A JWT
 is verified once, and then looked up in the same way.
 
 Invariant: tokens that are not accepted take a bounded amount of memory.
@@ -67,7 +67,7 @@ class Keyring:
         *,
         are_keys_current: bool = True,
     ) -> None:
-        """The keys are current if the last request to the identity provider has succeeded."""
+        """The keys are current if the last request to the OIDC provider has succeeded."""
         self._unknown = unknown or UnknownCredentialCache()
         self._key_grace_ms: float = 0
         if options.jwt.jwks_url is not None:

@@ -66,7 +66,7 @@ class Principal(msgspec.Struct, frozen=True):
     """The only services that it may invoke. None: all."""
     expires_at_ms: int = NEVER_MS
     claimed: str | None = None
-    """The roles as a signed token has them, also those that mean nothing here."""
+    """The roles as a JWT has them, also those that mean nothing here."""
     serve_grants: frozenset[Grant] = frozenset({Grant(AccessRole.SERVE)})
     """What it may serve, if it has that role."""
     has_shared_scope: bool = False

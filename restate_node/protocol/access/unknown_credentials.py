@@ -16,7 +16,7 @@ from typing import Final
 
 CREDENTIALS_MAX: Final = 1024
 KEY_FETCH_GRACE_MS: Final = 15_000
-"""By then, the node has asked the identity provider again, or knows that it is down."""
+"""By then, the node has asked the OIDC provider again, or knows that it is down."""
 FILE_GRACE_MS: Final = 120_000
 """Kubernetes can take over a minute to update a mounted file."""
 

@@ -2,7 +2,7 @@
 
 ownership          which cluster may write to a destination
 log_continuity     whether a log still continues what was uploaded
-upload_assignment  which worker uploads which logs
+upload_assignment  which worker node uploads which logs
 clock_steps        which times a wrong clock has put in doubt
 recovery_windows   which times can be restored, from which full backup, and what may be deleted
 scheduling         when a full backup or a verification is due

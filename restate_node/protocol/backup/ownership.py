@@ -63,5 +63,5 @@ def is_silent(unchanged_ms: int, interval_ms: int) -> bool:
 
 
 def silence_needed_ms(interval_ms: int) -> int:
-    """For how long the owner must write nothing before another cluster takes its place."""
+    """The lease timeout: after this long without a write, another cluster may take over."""
     return max(SILENT_MS_MIN, SILENT_INTERVALS * interval_ms)

@@ -255,7 +255,7 @@ def doubt_text(times: TimeRange) -> str:
 
 
 def advice_to_stop_at(last_good_ms: int) -> str:
-    """How to restore a backup that is damaged after this time."""
+    """How to restore a backup that is corrupted after this time."""
     return f"--to-time {moment_text(last_good_ms)} restores what is before that"
 
 

@@ -56,7 +56,7 @@ def full_backup_reason(
 
 
 def damage_of(catalog: Catalog, proof: VerificationRecord) -> str | None:
-    """The known damage, until a newer full backup has made the damaged files needless."""
+    """The known corruption, until a newer full backup has made the corrupted files needless."""
     if proof.damage is None or not catalog.bases:
         return None
     return proof.damage.reason if proof.damage.full_backup == catalog.bases[-1].full.name else None

@@ -1,4 +1,5 @@
-"""Decides which worker uploads which logs, in a round that is too large for the uploader alone.
+"""Decides which worker node uploads which logs, in a round that is too large for the uploader
+alone.
 
 Each leader gets the logs of its partitions, because it has their newest records in its memory. The
 uploader keeps all others: its own, those without a leader, and those of a leader that has failed
@@ -38,7 +39,7 @@ class UploadAssigner:
         alive: Collection[GenerationalNodeId],
         now_s: float,
     ) -> dict[GenerationalNodeId, list[PartitionId]]:
-        """The logs of each worker, in the given order."""
+        """The logs of each worker node, in the given order."""
         self._pauses = {node: pause for node, pause in self._pauses.items() if node in alive}
         able = set(alive) - {node for node, pause in self._pauses.items() if now_s < pause.until_s}
         shares: dict[GenerationalNodeId, list[PartitionId]] = {}

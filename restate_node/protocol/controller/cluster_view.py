@@ -1,9 +1,9 @@
 """The cluster controller's knowledge at the time of a decision, as one immutable value.
 
 Nodes, partitions and epoch metadata come from the metadata store, the living nodes from the failure
-detector, and the processors' states from the workers. The parts may be from slightly different
+detector, and the processors' states from the worker nodes. The parts may be from slightly different
 moments. That is safe, because each decision is carried out by compare-and-swap, or is an order that
-a worker may refuse.
+a worker node may refuse.
 
 Driven by the controller of the admin role; read by `replica_sets`, `leaders` and `placement`.
 """
@@ -32,7 +32,7 @@ class ProcessorMode(Enum):
 
 
 class ProcessorReport(msgspec.Struct, frozen=True):
-    """What a worker reports of one processor. `replay_active`: it has caught up with the log;
+    """What a worker node reports of one processor. `replay_active`: it has caught up with the log;
     `is_wanted`: the controller ordered it to lead.
     """
 
@@ -81,7 +81,7 @@ class ClusterView:
         return by_node
 
     def workers(self) -> tuple[Node, ...]:
-        """Workers that take partitions, alive or not, by id."""
+        """Worker nodes that take partitions, alive or not, by id."""
         return tuple(
             node
             for node in self.nodes.with_role(Role.WORKER)
@@ -89,7 +89,7 @@ class ClusterView:
         )
 
     def eligible(self) -> tuple[Node, ...]:
-        """Workers that take partitions and are alive, by id."""
+        """Worker nodes that take partitions and are alive, by id."""
         living = self.living()
         return tuple(node for node in self.workers() if node.id in living)
 

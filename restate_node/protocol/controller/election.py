@@ -19,13 +19,13 @@ from restate_node.types.nodes import NodesConfiguration, Role
 from restate_node.types.partitions import PartitionTable
 
 REST_PER_PARTITION_S: Final = 0.0002
-"""Several times the processor time that a partition adds to one poll."""
+"""Several times the CPU time that a partition adds to one poll."""
 REST_MAX_S: Final = 1.0
 
 
 def rest_s(table: PartitionTable) -> float:
-    """The pause after a look at all partitions. Without it, each report of each worker would cause
-    a poll, and the node of a large cluster's controller would do nothing else.
+    """The pause after a look at all partitions. Without it, each report of each worker node would
+    cause a poll, and the node of a large cluster's controller would do nothing else.
     """
     return min(len(table.partitions) * REST_PER_PARTITION_S, REST_MAX_S)
 

@@ -7,7 +7,7 @@ placement waits, for a limited time, while nodes are known to be missing:
 
     fewer nodes alive than there are addresses of metadata servers      the others will still join
     a living log server that is still provisioning                      no nodeset may have it yet
-    a living worker that is still provisioning                          it may have no replica yet
+    a living worker node that is still provisioning                     it may have no replica yet
 
 Only the first placement waits. A cluster that has ever placed a partition is not new.
 

@@ -20,7 +20,7 @@ A move that has started is completed even if the placement is frozen. So an oper
 replica set and pin it. Every decision has a reason for operators.
 
 Driven by the controller of the admin role. It writes the epoch metadata by compare-and-swap and
-tells workers to lead.
+tells worker nodes to lead.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def plan(view: ClusterView) -> list[Decision]:
 
 
 def unplaceable(view: ClusterView) -> list[PartitionId]:
-    """Partitions without a replica set for which there are not enough workers now."""
+    """Partitions without a replica set for which there are not enough worker nodes now."""
     unplaced = [one for one in view.partitions() if not latest_set(view.epochs.get(one))]
     wanted = wanted_replica_sets(view) if unplaced else {}
     return [partition for partition in unplaced if partition not in wanted]

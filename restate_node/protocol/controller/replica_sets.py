@@ -1,18 +1,19 @@
-"""Decides which workers run which partition.
+"""Decides which worker nodes run which partition.
 
-Every partition gets as many living, active workers as its replication has copies, each on another
-host, spread over the named zones and regions. To balance the load, all partitions are assigned
-together, in two passes:
+Every partition gets as many living, active worker nodes as its replication has copies, each on
+another host, spread over the named zones and regions. To balance the load, all partitions are
+assigned together, in two passes:
 
     keep   eligible nodes stay, and so do nodes that are expected back: no needless moves
-    fill   missing nodes come from the least loaded workers, ties by a hash of partition and node
+    fill   missing nodes come from the least loaded worker nodes, ties by a hash of partition and
+           node
 
-After that, while one worker runs at least two partitions more than another, a partition moves from
-the first to the second. Each such move lowers the sum of the squared loads. So the moves end, and a
-balanced cluster stays as it is.
+After that, while one worker node runs at least two partitions more than another, a partition moves
+from the first to the second. Each such move lowers the sum of the squared loads. So the moves end,
+and a balanced cluster stays as it is.
 
-A partition that cannot be placed (too few workers or zones) keeps its replicas: some copies are
-better than no copy. A frozen partition counts as load and never moves.
+A partition that cannot be placed (too few worker nodes or zones) keeps its replicas: some copies
+are better than no copy. A frozen partition counts as load and never moves.
 
 Invariants: a chosen set satisfies the replication. Once the result is in place, choosing again
 changes nothing.
@@ -121,7 +122,7 @@ class _Assignment:
         self.load.update(kept)
 
     def fill(self, partition: PartitionId) -> None:
-        """Add the least loaded workers. If there are too few, leave the partition out."""
+        """Add the least loaded worker nodes. If there are too few, leave the partition out."""
         nodes = self.sets[partition]
         for _ in range(self.replication.copies - len(nodes)):
             emptiest_first = sorted(
@@ -138,8 +139,8 @@ class _Assignment:
             del self.sets[partition]
 
     def balance(self) -> None:
-        """Move partitions from the fullest to the emptiest workers while their loads differ by two
-        or more.
+        """Move partitions from the fullest to the emptiest worker nodes while their loads differ by
+        two or more.
         """
         moves_max = len(self.free) * self.replication.copies
         for _ in range(moves_max):

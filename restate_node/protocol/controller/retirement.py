@@ -5,7 +5,7 @@
 Nothing records a retirement. The remaining steps follow from the metadata, so it can be interrupted
 and continued on any admin node. Only the first remaining step may be taken, because of their order:
 
-- *Drain* sets the worker to draining and the log server to read-only. The controller and the
+- *Drain* sets the worker node to draining and the log server to read-only. The controller and the
   writers of the logs then move what they can, and the node keeps serving until they have.
 - *Release* sets the log server to gone, which moves the ended segments (`log.segment_moves`). It
   follows the open segments, because their tails may need the node's answers and its copies.
@@ -188,7 +188,7 @@ class Retirement:
                 yield f"no other living node has the role {role.value}; add or start one"
 
     def _partition_replication(self) -> ReplicationProperty:
-        """Partitions that run on every worker must keep as many copies as their logs."""
+        """Partitions that run on every worker node must keep as many copies as their logs."""
         return self.table.replication or self.logs.configuration.replication
 
     def _lacking_voters(self, of_logs: ReplicationProperty) -> str | None:

@@ -174,7 +174,9 @@ class FailureDetector:
         return [self._states_changed(), *asked]
 
     def received(self, gossip: Gossip, now: float) -> list[Effect]:
-        """Merge the gossip of a peer. Gossip of strangers and of former processes is dropped."""
+        """Merge the gossip of a peer. Gossip of unknown nodes and of former processes is
+        dropped.
+        """
         sender = self._peers.get(gossip.sender.node.id)
         if sender is None or _is_older_life(gossip.sender, sender):
             return []

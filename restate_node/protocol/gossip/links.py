@@ -12,7 +12,7 @@ tick is a turn of the event loop on both nodes. So the limit grows with the slow
 a busy peer nor a dead one has a broken link. The link counts as broken until it has worked for the
 time of probation, because each change of the route ends the connections and their pending calls.
 
-Times are *patient* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
+Times are *pause-aware* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ Probation keeps an unstable node from taking work each time it returns. It appli
 that this observer has long considered dead. A restarted node is a new generation, and a new
 observer has no history of any node. In both cases, a ready node counts as alive at once.
 
-Times here are *patient* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
+Times here are *pause-aware* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ from restate_node.types.messages.gossip import (
 )
 
 BUSY_FACTOR: Final = 3
-"""A node whose connection is open may be silent for so many times the usual limit."""
+"""A node whose connection is open may be silent for this many times the usual limit."""
 
 
 class DetectorTimeouts(msgspec.Struct, frozen=True):
-    """The time limits for changes of state, in seconds."""
+    """The timeouts for changes of state, in seconds."""
 
     dead_after_s: float
     probation_s: float

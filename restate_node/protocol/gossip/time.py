@@ -5,7 +5,7 @@ of all peers. But their messages of that time are still unread in its sockets. S
 for a few ticks at most, and a step that was cut is reported. The detector then also ignores a part
 of the silence before the gap.
 
-Invariants: patient time never goes back, and never runs faster than the monotonic clock.
+Invariants: pause-aware time never goes back, and never runs faster than the monotonic clock.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class PauseAwareClock:
         self._elapsed = 0.0
 
     def at(self, now: float) -> float:
-        """The patient time of a moment after the last step."""
+        """The pause-aware time of a moment after the last step."""
         step = max(0.0, now - self._stepped_at)
         return self._elapsed + min(step, STEP_TICKS_MAX * self._tick_s)
 

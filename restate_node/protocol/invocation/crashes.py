@@ -56,7 +56,7 @@ def needs_isolation(last: AttemptFailure, deployment: str) -> bool:
 
 
 def isolation_wait_s(suspicion: int, waiting: int) -> float:
-    """How long a suspect waits for a worker without suspects, behind so many others."""
+    """How long a suspect waits for a worker without suspects, behind this many others."""
     if suspicion == 1 and waiting >= FIRST_SUSPECTS_MAX:
         return 0.0
     return ISOLATION_WAITS_S[min(suspicion, len(ISOLATION_WAITS_S)) - 1]

@@ -1,9 +1,9 @@
-"""Decides what follows an attempt that the server or an orderly stop has ended.
+"""Decides what follows an attempt that the server or a graceful stop has ended.
 
     interrupted ─▶ again at once ─▶ interrupted ─▶ again, at most once a second ─▶ … ─▶ shown
 
 An invocation that is only ever interrupted never ends, so it is then shown like one that fails.
-An orderly stop never uses up a retry. A handler that keeps reaching the inactivity timeout would
+A graceful stop never uses up a retry. A handler that keeps reaching the inactivity timeout would
 repeat its work forever, so its further timeouts are ordinary failures: its retry policy ends it.
 
 Driven by `roles.worker.invoker.run`.

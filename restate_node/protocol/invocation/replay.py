@@ -51,8 +51,9 @@ from restate_node.types.execution.replays import (
 
 DETAIL_CHARACTERS_MAX: Final = 500
 GUARDS_MAX: Final = 32
-"""A journal without a fence has failures for so many further commands. While one task of a handler
-waits, another may issue a step before the SDK suspends, and a step with a result does not run.
+"""A journal without a fence has failures for this many further commands. While one task of a
+handler waits, another may issue a step before the SDK suspends, and a step with a result does not
+run.
 """
 _EAGER_READS: Final = (
     MessageType.GET_EAGER_STATE_COMMAND,
@@ -170,7 +171,9 @@ class Replay:
         return {number: step for number, step in steps if step.completion not in ended}
 
     def _fenced(self, commands: int) -> list[Entry]:
-        """The entries to replay: so many commands, all notifications in order, and the fence."""
+        """The entries to replay: the first N commands, all notifications in order, and the
+        fence.
+        """
         omitted = set(self._commands[commands:])
         kept = (entry for at, entry in enumerate(self._entries) if at not in omitted)
         return [*kept, self._codec.fence()]

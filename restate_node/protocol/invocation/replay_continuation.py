@@ -5,9 +5,9 @@ The partition knows it while the invocation waits. Otherwise a replay against th
 deployment tells. If that code is gone, the journal is checked as it was at its last wait.
 
     the invocation    the code: waits     goes on      ends         raises
-    waits             for the same: fits  not proven   misfit       misfit
-    goes on           not proven          fits         not proven   misfit
-    ends              not proven          fits         fits         misfit
+    waits             for the same: fits  not proven   mismatch       mismatch
+    goes on           not proven          fits         not proven   mismatch
+    ends              not proven          fits         fits         mismatch
     raises            not proven          fits         fits         fits
 
 Driven by `roles.admin.replay.replayer`, with the results of `replay`.

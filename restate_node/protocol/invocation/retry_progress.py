@@ -11,8 +11,8 @@ manifest nor a message announces this, but the completion ids show it:
 Only a call takes two ids. So in a journal that has nothing but calls, both continue with the same
 id. There only a session object counts as starting over: any other handler may be polling.
 
-Reading and writing state is no headway: it has no id, so it does not tell the two apart. Nor is the
-failure of a step that was open: a start over begins by failing those.
+Reading and writing state is no progress: it has no id, so it does not tell the two apart. Nor is
+the failure of a step that was open: a start over begins by failing those.
 
 Driven by `roles.worker.invoker.failures`.
 """

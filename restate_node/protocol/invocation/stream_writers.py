@@ -27,7 +27,7 @@ class StreamWriters:
         self._cancelled_writers: frozenset[str] = frozenset()
 
     def cancel(self, steps: int) -> None:
-        """The invocation was cancelled when so many steps had begun. Later ones clean up."""
+        """The invocation was cancelled when this many steps had begun. Later ones clean up."""
         self._cancelled_steps = steps
         self._cancelled_writers = frozenset(self._counts)
 

@@ -44,7 +44,7 @@ SINGLE_DELETIONS_MAX: Final = 256
 
 class JournalCodec(Protocol):
     """Decodes entries; implemented by `wire.journal_codec`. All methods may raise MalformedMessage.
-    A leader proposes no malformed entry, so that means damage.
+    A leader proposes no malformed entry, so that means corruption.
     """
 
     def meaning(self, entry: Entry) -> Meaning: ...

@@ -1,6 +1,6 @@
 """Checks the schedules that users write, and shows stored ones in the same terms.
 
-Driven by `roles.admin.schedules`, and by the page for its preview.
+Driven by `roles.admin.schedules`, and by the web UI for its preview.
 """
 
 from __future__ import annotations

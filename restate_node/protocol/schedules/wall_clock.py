@@ -21,7 +21,7 @@ import msgspec
 from restate_node.types.execution.schedules import unix_ms_of, utc_of
 
 SKIPPED_MAX: Final = 50
-"""If the clock skips so many matches in a row, the expression has no moments."""
+"""If the clock skips this many matches in a row, the expression has no moments."""
 _SECOND: Final = timedelta(seconds=1)
 
 

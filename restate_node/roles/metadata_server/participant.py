@@ -341,7 +341,7 @@ class Participant:
 
     def is_current(self, generation: int) -> bool:
         """Whether this storage has seen that generation of its node, and all that were named
-        before. If not, the keeper stops the replica.
+        before. If not, the reconciler stops the replica.
         """
         self._generations.learn(generation)
         if is_behind := self._generations.is_behind(DIRECTORY):

@@ -164,7 +164,7 @@ class Replica:
 
     @property
     def status(self) -> RaftStatus:
-        """The state of this replica, for operators and for the keeper."""
+        """The state of this replica, for operators and for the reconciler."""
         return self._core.status()
 
     @property

@@ -78,7 +78,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class CorruptMetadata(Exception):
-    """The database is damaged. The server must not vote from it."""
+    """The database is corrupted. The server must not vote from it."""
 
 
 class StorageIdentity(msgspec.Struct, frozen=True, array_like=True, tag=_FORMAT):
@@ -99,7 +99,9 @@ class PersistedState(msgspec.Struct, frozen=True):
 
 
 def _format_of(mark: bytes) -> str:
-    """The format in the mark of a later release. For a damaged mark, the format of this release."""
+    """The format in the mark of a later release. For a corrupted mark, the format of this
+    release.
+    """
     try:
         tag = msgspec.msgpack.decode(mark, type=list[Any])[0]
     except (msgspec.MsgspecError, IndexError):

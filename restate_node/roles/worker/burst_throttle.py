@@ -7,10 +7,10 @@
 
 A new call waits until the records before it are applied, and all partitions share one loop. So the
 due timers of all partitions share one `BurstThrottle`, and each large fan-out has its own. While a
-slow log leaves the loop idle, further portions delay no call. The time limit keeps a partition
+slow log leaves the loop idle, further portions delay no call. The timeout keeps a partition
 without a working log from stopping the others.
 
-Small portions take up to twice the processor time for each item. So they grow, unless clients send
+Small portions take up to twice the CPU time for each item. So they grow, unless clients send
 requests beside a surge. And each timer that is set makes room for one that is due. Otherwise a
 steady stream of timers could never catch up after a pause.
 
@@ -39,7 +39,7 @@ OVER_AFTER_S: Final = 0.5
 """Without a portion for this long, a surge is over. The next one begins with a small portion."""
 POLL_S: Final = 0.001
 BUSY_S_MIN: Final = POLL_S / 4
-"""A loop that uses less processor time between two polls is idle."""
+"""A loop that uses less CPU time between two polls is idle."""
 
 
 class _State(Enum):
@@ -56,7 +56,7 @@ class _State(Enum):
 
 
 class BurstBudget:
-    """What the paces of a node share. One per worker."""
+    """What the paces of a node share. One per worker node."""
 
     def __init__(self, loop_cpu_s: Callable[[], float] = lambda: 0.0) -> None:
         self.loop_cpu_s = loop_cpu_s

@@ -1,4 +1,4 @@
-"""What all processors of a worker share: node id, stores, metadata, services and listeners."""
+"""What all processors of a worker node share: node id, stores, metadata, services and listeners."""
 
 from __future__ import annotations
 
@@ -55,12 +55,12 @@ class LeadershipListeners(msgspec.Struct, frozen=True):
 
 
 class PeerClient(msgspec.Struct, frozen=True):
-    """What a leader asks of other workers."""
+    """What a leader asks of other worker nodes."""
 
     ask: Callable[[PlainNodeId], Awaitable[NodeState]]
     """The state of a node's processors; raises RpcFailure."""
     workers: Callable[[], int]
-    """The number of workers, including this one."""
+    """The number of worker nodes, including this one."""
     log_replication: Callable[[], ReplicationProperty] = lambda: ReplicationProperty.of_nodes(1)
 
 
@@ -97,7 +97,7 @@ class WorkerContext:
     snapshots: SnapshotRepository | None = None
     """None: no repository is configured."""
     neighbours: PeerClient | None = None
-    """None: this worker trims no logs."""
+    """None: this worker node trims no logs."""
     cluster_format: ClusterFormat = ALL_FEATURES
     """The highest format that all nodes understand, as `protocol.cluster_format` decides."""
     record_limit: RecordLimit = field(default_factory=RecordLimit)
@@ -108,7 +108,7 @@ class WorkerContext:
     before_opening: Callable[[PartitionId], Awaitable[None]] | None = None
     """Waits until the disk is fit for opening the store of a partition."""
     log_damage: Callable[[], str | None] = lambda: None
-    """For the state of the node, which its worker reports."""
+    """For the state of the node, which its worker node reports."""
     fabric: Fabric | None = None
     """None: replicas get no stores from their peers."""
     start_job_process: Callable[[], Coprocess] | None = None

@@ -4,7 +4,7 @@
     many that catch up    │ A A A │ other work │ B B B │ other work │ C D D │ …
 
 Records that are applied in one turn stay together afterwards: their calls share writes to sockets,
-appends and syncs. So long turns save processor time. But all partitions have one budget, so that
+appends and syncs. So long turns save CPU time. But all partitions have one budget, so that
 many of them do not keep the loop from its heartbeats.
 
 Driven by `replay` for records, and by `manager` for the pages of queries.
@@ -19,7 +19,7 @@ PARTITIONS_TURN_S_MAX: Final = 0.010
 
 
 class LoopBudget:
-    """One per worker."""
+    """One per worker node."""
 
     def __init__(self) -> None:
         self._spent_s = 0.0

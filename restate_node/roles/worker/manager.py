@@ -123,7 +123,7 @@ class PartitionManager:
         self.facts = WorkerFacts(context, self._processors, self._why_untrimmed)
 
     def start(self, backup: BackupGuard | None = None) -> None:
-        """Serve requests from now on, and tell the cluster that this worker is active."""
+        """Serve requests from now on, and tell the cluster that this worker node is active."""
         self._backup = backup
         self._router.on(ControlProcessors, self._on_control)
         self._router.on(GetNodeState, self._on_get_node_state)
@@ -345,8 +345,8 @@ class PartitionManager:
     # ------------------------------------------------------------ worker state
 
     async def _activate(self) -> None:
-        """Tell the cluster that this worker takes partitions, once, unless an operator has said
-        otherwise. Cancellation-safe: the edit may be done twice.
+        """Tell the cluster that this worker node takes partitions, once, unless an operator has
+        said otherwise. Cancellation-safe: the edit may be done twice.
         """
         pause_s = ACTIVATION_PAUSE_S
         while True:
@@ -370,5 +370,5 @@ class PartitionManager:
 
 
 def _lost_to(damage: StoreCorrupted) -> RpcFailure:
-    """Damage ends the term, and the caller repeats its request at the next leader."""
+    """Corruption ends the term, and the caller repeats its request at the next leader."""
     return RpcFailure(RpcCode.CONNECTION_LOST, str(damage))

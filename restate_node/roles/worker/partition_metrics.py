@@ -1,4 +1,4 @@
-"""Reads the metrics of a worker from its processors: positions, lags, snapshots and queues.
+"""Reads the metrics of a worker node from its processors: positions, lags, snapshots and queues.
 
 A scrape reads no invocation. The index has the sizes of the queues, and one of its rows for each
 service and partition gives their age. Drives `protocol.lag`.

@@ -42,7 +42,7 @@ class JobFailureCause(Enum):
     """Why a job has failed."""
 
     DAMAGE = "damage"
-    """Of the store. A copy shares its files with its original, and so their damage."""
+    """Of the store. A copy shares its files with its original, and so their corruption."""
     RECORD = "record"
     """This release cannot read or apply what the store or the log has."""
     MACHINE = "machine"
@@ -95,7 +95,7 @@ class StoreJobPool:
         *,
         is_urgent: bool = True,
     ) -> None:
-        """Unless the jobs are urgent, their processes yield the processor to all others."""
+        """Unless the jobs are urgent, their processes yield the CPU to all others."""
         self._is_urgent = is_urgent
         self.processes_max = processes_max
         self._disk = disk

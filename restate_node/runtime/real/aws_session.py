@@ -151,7 +151,7 @@ def open_session(profile: str | None) -> Session:
 
 
 def client_config(**options: Any) -> Any:
-    """An `AioConfig` whose clients trust the authorities of `AWS_CA_BUNDLE` as all others do."""
+    """An `AioConfig` whose clients trust the CAs of `AWS_CA_BUNDLE` as all others do."""
     from aiobotocore.config import AioConfig  # pyright: ignore[reportMissingTypeStubs]
     from aiobotocore.httpsession import AIOHTTPSession  # pyright: ignore[reportMissingTypeStubs]
 

@@ -1,6 +1,6 @@
 """Slows down transfers of large files while the node is busy.
 
-A snapshot can wait, an append cannot. Both need processors, disk and the interpreter's lock, and an
+A snapshot can wait, an append cannot. Both need CPUs, disk and the interpreter's lock, and an
 unlimited copy would take all of them. So the threads of a transfer call `wait` after each piece.
 The node counts as busy while its loop computes for more than `BUSY_SHARE` of the time, or while its
 logs make more than `BUSY_SYNCS_PER_S` syncs. (If the disk is the bottleneck, syncs are slow, so
@@ -15,7 +15,7 @@ The slow pace reveals that, because the loop is idle then. After this only syncs
 `OWN_WORK_S`; otherwise such a transfer would rest for half of its time.
 
 Rejected: a lower priority of these threads. If such a thread holds the interpreter's lock and gets
-no processor, the loop has to wait for it, whatever the priority of the loop.
+no CPU, the loop has to wait for it, whatever the priority of the loop.
 
 `observe` is called on the loop, `wait` and `synced` on threads.
 """
@@ -29,7 +29,7 @@ from collections.abc import Callable
 from typing import Final
 
 BUSY_SHARE: Final = 0.25
-"""An idle loop is at 0.02; one that competes for a processor gets less of it than it wants."""
+"""An idle loop is at 0.02; one that competes for a CPU gets less of it than it wants."""
 BUSY_SYNCS_PER_S: Final = 20.0
 BUSY_BYTES_PER_S_MAX: Final = 64 * 1024 * 1024
 POLL_SECONDS_MIN: Final = 0.1

@@ -1,4 +1,4 @@
-"""Downloads the key set of an identity provider with aiohttp. Only `node.reloading.jwks_refresher`
+"""Downloads the key set of an OIDC provider with aiohttp. Only `node.reloading.jwks_refresher`
 imports it, and limits the time.
 
 The provider decides nothing but the content: the size is bounded also after gzip, and a redirect

@@ -1,4 +1,4 @@
-"""Parts of a node that no call needs: gRPC, the metrics, and the admin API with the page.
+"""Parts of a node that no call needs: gRPC, the metrics, and the admin API with the web UI.
 
 Their modules take a fifth of the start. So each is imported when its first request arrives, or
 else when the node serves. A thread imports them, and the loop keeps running.

@@ -9,7 +9,7 @@ because an operator cannot find the cause without it.
     loop      tick ──50 ms── tick ──50 ms──────── blocked ────────── tick: late by 130 ms → report
     thread      look ───100 ms─── look ───100 ms─── look: no tick for 150 ms → keep the stack
 
-The processor time of the loop's thread tells causes apart: work that should have been divided, or a
+The CPU time of the loop's thread tells causes apart: work that should have been divided, or a
 machine (or another thread with the interpreter's lock) that did not let the loop run.
 
 Idle cost: 20 timers and 10 wake-ups a second, below 0.3 % of a core. Exact timing is not needed: a
@@ -87,7 +87,7 @@ class StallCause(Enum):
     WORK = "work"
     """The loop computed for too long at a time."""
     WAITING = "waiting"
-    """The loop did not get a processor, or the lock of the interpreter."""
+    """The loop did not get a CPU, or the lock of the interpreter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +128,7 @@ class LoopWatchdog:
         self._options.validate()
         self._due = 0.0
         self._used_s = 0.0
-        """Processor time of the loop's thread at the last tick."""
+        """CPU time of the loop's thread at the last tick."""
         self.stalls = dict.fromkeys(StallCause, 0)
         """The number of stalls."""
         self.lag = Summary()

@@ -1,4 +1,4 @@
-"""The Disk port of a simulated process, on the medium of its host (`volume`)."""
+"""The Disk port of a simulated process, on the volume of its host (`volume`)."""
 
 from __future__ import annotations
 

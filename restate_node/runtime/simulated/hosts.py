@@ -12,7 +12,7 @@ a node starts carries the node's incarnation. The loop checks `life` before it r
 
     RUNNING  run it    PAUSED, BUSY  keep it in `held`, in order, until later    DEAD  never run it
 
-Work takes no time, unless `step_seconds` says how long a callback keeps the processor busy. Then a
+Work takes no time, unless `step_seconds` says how long a callback keeps the CPU busy. Then a
 process that has run all that was ready is busy for a while, as a real loop is within a turn.
 
 Invariants: an incarnation dies once, and a restart creates a new one; no code of a dead one runs,
@@ -93,7 +93,7 @@ class Incarnation:
             self.life = ProcessState.PAUSED
 
     def work(self) -> None:
-        """The callbacks that it has just run keep its processor busy until `resume`."""
+        """The callbacks that it has just run keep its CPU busy until `resume`."""
         if self.life is ProcessState.RUNNING:
             self.life = ProcessState.BUSY
 

@@ -15,7 +15,7 @@ It carries the same frames as a real network, over connections with the guarante
                        the restarted host answers with a reset
     refused, silent    process down on a living machine: refused at once; machine down: a timeout
 
-Not legal, hence impossible here: damaged frames (checksums), frames of a former incarnation
+Not legal, hence impossible here: corrupted frames (checksums), frames of a former incarnation
 reaching a restarted host (a new process has new sockets), one frame twice on one connection.
 
 The network needs only time and callbacks of the loop, so the port contracts also run on an ordinary

@@ -69,7 +69,7 @@ class ObjectFaults:
 
 @dataclass(frozen=True, slots=True)
 class ObjectStoreQuirks:
-    """What a service does with every request, for as long as it has the habit."""
+    """What a service does with every request, for as long as it has the quirk."""
 
     lists_unordered: bool = False
     """Storj, and the directory buckets of S3."""

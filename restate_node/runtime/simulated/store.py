@@ -5,17 +5,17 @@
     crash -> the log keeps a prefix of `pending`, whole batches only; the rest is undone
 
 A prefix may survive, because the kernel may have written a part of the log already. Only whole
-batches survive, because the log's records have checksums: the replay ends at the first damaged
+batches survive, because the log's records have checksums: the replay ends at the first corrupted
 record. A store without a log loses everything since its last flush.
 
-    damage -> also synced batches are undone, the newest first; the next handle reports it
+    corruption -> also synced batches are undone, the newest first; the next handle reports it
 
 After a failed sync the handle accepts no more writes. The kernel drops dirty pages when fsync
 fails, and a second fsync succeeds without them. So a retry would acknowledge lost data. Only a
 restart shows what the disk has. After a write without space, only `reopen` makes the handle usable
 again.
 
-`StoreImage` is the content on the medium, and `SimStore` is the handle of one process.
+`StoreImage` is the content on the volume, and `SimStore` is the handle of one process.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class GroupCommit:
     def __init__(
         self, volume: SimVolume, syncs: int, begin: Callable[[], int], end: Finish
     ) -> None:
-        """A round takes as long as `syncs` syncs of the medium."""
+        """A round takes as long as `syncs` syncs of the volume."""
         self._volume = volume
         self._syncs = syncs
         self._begin = begin

@@ -1,12 +1,12 @@
 """The content of a simulated store, as its disk keeps it.
 
-    apply   a batch is visible, and can be undone: one entry in `pending`, with what it replaced
-    harden  the oldest pending batches are durable
-    crash   a prefix of `pending` survives, whole batches only; the rest is undone
-    damage  also durable batches are undone, the newest first; the next handle reports it
+    apply       a batch is visible, and can be undone: one entry in `pending`, with what it replaced
+    harden      the oldest pending batches are durable
+    crash       a prefix of `pending` survives, whole batches only; the rest is undone
+    corruption  also durable batches are undone, the newest first; the next handle reports it
 
 A prefix may survive, because the kernel may have written a part of the log already. Only whole
-batches survive, because the log's records have checksums: the replay ends at the first damaged
+batches survive, because the log's records have checksums: the replay ends at the first corrupted
 record. A store without a log loses everything since its last flush.
 """
 
@@ -44,7 +44,7 @@ class DeleteRange:
 Change = Put | Delete | DeleteRange
 
 DAMAGED_BATCHES_MAX: Final = 32
-"""How far back damage of a log can reach."""
+"""How far back corruption of a log can reach."""
 
 
 class SimBatch:
@@ -91,8 +91,8 @@ Former = tuple[str, bytes, bytes | None]
 
 @dataclass(slots=True)
 class StoreImage:
-    """A store on the medium. A crash may undo the batches in `pending`, oldest first in the list.
-    Only damage can undo those in `synced`, the newest batches before them.
+    """A store on the volume. A crash may undo the batches in `pending`, oldest first in the list.
+    Only corruption can undo those in `synced`, the newest batches before them.
     """
 
     write_ahead_log: bool

@@ -5,21 +5,22 @@ of its own (`disk`).
 
 Legal faults, and why:
 
-    unsynced lost   any crash; a prefix of what was unsynced may survive, since the kernel writes on
-                    its own. Power loss and kill are alike: the log is buffered in the process, so
-                    even kill -9 loses
-    no log          a store without one keeps only what was flushed
-    slow, stalled   other tenants, a full queue, a cloud volume out of credits
-    EIO             of a write or sync: whether the data is there is unknown, and the handle is
-                    unusable afterwards
-    full            a write that would not fit changes nothing
-    busy            compaction is behind; nothing was written
-    damaged log     the end of what was synced is unreadable, too: the store is at an earlier state
-                    and says so. Only by `damage_log`, for a copy that the replication can spare
-    damaged store   the store's own checksums fail, and it says so at each read
-    older copy      an operator restores a backup of the disk, or of one store
-    bit flip        silent corruption below the store's own checksums, or a bug above them; layers
-                    that keep copies must notice and repair
+    unsynced lost    any crash; a prefix of what was unsynced may survive, since the kernel writes
+                     on
+                     its own. Power loss and kill are alike: the log is buffered in the process, so
+                     even kill -9 loses
+    no log           a store without one keeps only what was flushed
+    slow, stalled    other tenants, a full queue, a cloud volume out of credits
+    EIO              of a write or sync: whether the data is there is unknown, and the handle is
+                     unusable afterwards
+    full             a write that would not fit changes nothing
+    busy             compaction is behind; nothing was written
+    corrupted log    the end of what was synced is unreadable, too: the store is at an earlier state
+                     and says so. Only by `damage_log`, for a copy that the replication can spare
+    corrupted store  the store's own checksums fail, and it says so at each read
+    older copy       an operator restores a backup of the disk, or of one store
+    bit flip         silent corruption below the store's own checksums, or a bug above them; layers
+                     that keep copies must notice and repair
 
 Not legal, hence impossible here: half a batch (the log has checksums per batch), a later batch
 without an earlier one of the same store, a synced batch lost without an error, a `write_file` half

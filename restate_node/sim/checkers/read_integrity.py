@@ -1,5 +1,5 @@
-"""L7: readers never receive damaged records. Each record that is read was written exactly so. With
-an intact copy left, it also stays readable (L1).
+"""L7: readers never receive corrupted records. Each record that is read was written exactly so.
+With an intact copy left, it also stays readable (L1).
 """
 
 from __future__ import annotations

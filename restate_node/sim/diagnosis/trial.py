@@ -77,7 +77,7 @@ class _Trial:
         self._rng = rng = loop.streams.stream("trial")
         self._stage = WorkloadContext(load=LOAD)
         self._tasks: list[asyncio.Task[Any]] = []
-        # Without a repository, damage to all replicas lasts.
+        # Without a repository, corruption of all replicas lasts.
         has_repository = cause.code is Code.REPOSITORY_FAILS or (
             cause.code is not Code.REPLICA_DAMAGED and rng.random() < 0.3
         )

@@ -1,7 +1,7 @@
 """Injects the faults of a schedule. One task of the world per fault starts it, waits, and ends it.
 
 The owner of each part implements its faults: the loop kills and freezes processes, the network cuts
-connections, the medium fails writes. `World` starts hosts again.
+connections, the volume fails writes. `World` starts hosts again.
 """
 
 from __future__ import annotations

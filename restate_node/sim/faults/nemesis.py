@@ -18,7 +18,7 @@ And a changed product meets the same faults.
     full disk  writes do not fit; the host is restarted when they do
 
 `storage` plans faults of stored copies and of the object store, `timing` wrong
-clocks and slow processors, `links` a long cut of one link,
+clocks and slow CPUs, `links` a long cut of one link,
 `disks` a disk that hangs or is slow for long.
 
 Invariants: equal arguments give equal schedules; the budget holds at every instant.

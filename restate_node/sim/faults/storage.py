@@ -1,17 +1,19 @@
 """Faults of stored data: in the object store that all nodes share, and in copies on disks.
 
-    object trouble  the repository refuses, answers late or never, or ends reads early
-    full disk       writes do not fit any more, until there is space again
-    rot             bits of stored records flip, on one host of the run
-    replica damage  the checksums of a partition store fail, on one host of the run
-    store loss      a log server's database is gone, or the newest of what was synced in it, on one
-                    host of the run
-    host loss       the same, and the host does not return
-    rollback        in place of such a loss: the host returns with an older copy of its data, beside
-                    a host that was away meanwhile
+    object trouble      the repository refuses, answers late or never, or ends reads early
+    full disk           writes do not fit any more, until there is space again
+    rot                 bits of stored records flip, on one host of the run
+    replica corruption  the checksums of a partition store fail, on one host of the run
+    store loss          a log server's database is gone, or the newest of what was synced in it, on
+                        one
+                        host of the run
+    host loss           the same, and the host does not return
+    rollback            in place of such a loss: the host returns with an older copy of its data,
+                        beside
+                        a host that was away meanwhile
 
-Damage and loss stay within the replication: they affect one host of a run, damage only hits what
-others have, too, and the others keep their synced data. Two stores are lost only in a scenario
+Corruption and loss stay within the replication: they affect one host of a run, corruption only hits
+what others have, too, and the others keep their synced data. Two stores are lost only in a scenario
 beyond the tolerated losses. The scenario of a run selects the faults.
 """
 

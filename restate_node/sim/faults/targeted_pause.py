@@ -10,7 +10,7 @@ or before it publishes a snapshot. After the first, the node also reads slowly f
 A schedule made in advance hits these milliseconds only once in hundreds of runs. The faults are
 legal: a process may stop anywhere, and any of its tasks may be slow. So ordinary runs have outdated
 announcements in their logs, and test the fencing by epochs. Downloads of snapshots are rare, too,
-so an ambush also ends some of them early.
+so a targeted pause also ends some of them early.
 
 Driven by the run, during the faults. Its random numbers are a stream of their own.
 """
@@ -45,7 +45,7 @@ SLOW_READS_SECONDS: Final = 2.0
 
 
 class HostControl(Protocol):
-    """The operations on hosts that an ambush uses."""
+    """The operations on hosts that a targeted pause uses."""
 
     def pause(self, host: str) -> None: ...
 
@@ -62,7 +62,7 @@ class TargetedPause:
         rng: Random,
         later: Callable[[float, Callable[[], None]], object],
     ) -> None:
-        """`later` calls back after so many seconds, outside of all hosts."""
+        """`later` calls back after this many seconds, outside of all hosts."""
         self.armed = False
         self._hosts = hosts
         self._recorder = recorder

@@ -1,7 +1,7 @@
 """Faults that leave all nodes alive and connected, but slow them down; see `nemesis`.
 
     wrong clock     the wall clock of a host jumps, by seconds or hours, and back
-    slow processor  each callback of a host takes time, so that its loop is late for everything
+    slow CPU        each callback of a host takes time, so that its loop is late for everything
     slow disks      all of them at once, so that none is better than another
 
 No leader may move because of them (C6). So they come twice: in a schedule with all other faults,
@@ -28,7 +28,7 @@ CLOCKS_APART_SECONDS: Final = 0.2 + GossipOptions().time_skew_threshold_ms / 100
 more than the threshold.
 """
 STEP_SECONDS: Final = (0.000_3, 0.001, 0.003, 0.01)
-"""A node runs about 1,000 callbacks a second: the slowest processors are overloaded."""
+"""A node runs about 1,000 callbacks a second: the slowest CPUs are overloaded."""
 PROBABILITY: Final = 0.3
 
 
@@ -61,7 +61,7 @@ TimingFault: TypeAlias = ClockSkew | SlowCpu | SlowDisk
 def plan_timing_faults(
     rng: Random, hosts: Sequence[str], budget: FaultBudget
 ) -> tuple[TimingFault, ...]:
-    """In some runs, a wrong clock, a slow processor, or both."""
+    """In some runs, a wrong clock, a slow CPU, or both."""
     clock = _wrong_clock(rng, hosts, budget.seconds)
     processor = _slow_processor(rng, rng.choice(list(hosts)), budget.seconds)
     chosen = tuple(strain for strain in (clock, processor) if rng.random() < PROBABILITY)
@@ -71,7 +71,7 @@ def plan_timing_faults(
 def plan_only_timing_faults(
     rng: Random, hosts: Sequence[str], seconds: float
 ) -> tuple[TimingFault, ...]:
-    """All processors are slow, as in a flood of requests, and a clock is wrong. Only in some runs
+    """All CPUs are slow, as in a flood of requests, and a clock is wrong. Only in some runs
     are all disks slow, too: they delay a wrong move of leaders until the run is over.
     """
     clock = _wrong_clock(rng, hosts, seconds)

@@ -19,7 +19,7 @@ class CommandResult(Event, frozen=True):
 
 
 class ReplicationRequested(Event, frozen=True):
-    """An operator orders so many replicas of each partition."""
+    """An operator orders this many replicas of each partition."""
 
     copies: int
 

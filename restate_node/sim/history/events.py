@@ -412,7 +412,7 @@ class NodeEnded(Event, frozen=True):
 
 
 class CopyCorrupted(Event, frozen=True):
-    """A fault has damaged stored data: a copy of a record, or a whole store."""
+    """A fault has corrupted stored data: a copy of a record, or a whole store."""
 
     host: str
     what: str

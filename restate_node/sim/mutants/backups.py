@@ -67,7 +67,7 @@ async def first_listed_is_newest(_: object, history: ClusterArchive, *__: object
 
 @mutant(VerificationStore, "_change")
 async def damage_is_forgotten(*_: object) -> None:
-    """Known damage starts no full backup, and is no finding."""
+    """Known corruption starts no full backup, and is no finding."""
 
 
 MUTANTS: Final = {

@@ -92,7 +92,7 @@ def rot_unnoticed(*_: object) -> int:
 
 @mutant(Bootstrap, "condemn")
 def damaged_store_stays(*_: object) -> None:
-    """A replica opens its damaged store again and again (C7)."""
+    """A replica opens its corrupted store again and again (C7)."""
 
 
 @mutant(LogServer, "delete")

@@ -1,4 +1,4 @@
-"""Deliberate bugs that need wrong clocks, slow processors or many partitions."""
+"""Deliberate bugs that need wrong clocks, slow CPUs or many partitions."""
 
 from __future__ import annotations
 

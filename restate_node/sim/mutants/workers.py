@@ -43,7 +43,7 @@ def node_ignores_ticket(
 def leaving_is_failing(
     _: Original, address: EndpointAddress, cause: FailureCause, detail: str
 ) -> ExchangeBroken:
-    """An attempt that an orderly stop breaks off has failed; see K3."""
+    """An attempt that a graceful stop breaks off has failed; see K3."""
     blamed = FailureCause.CLOSED if cause is FailureCause.LEFT else cause
     return ExchangeBroken(address, blamed, detail)
 

@@ -1,4 +1,4 @@
-"""Records what the disks of the living nodes hold. It reads the media, and asks no node."""
+"""Records what the disks of the living nodes hold. It reads the volumes, and asks no node."""
 
 from __future__ import annotations
 

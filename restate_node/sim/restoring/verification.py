@@ -4,8 +4,8 @@
                       ─▶ no faults: the backup becomes healthy ─▶ restores to random times
 
 B6  whenever the diagnosis calls the backup healthy, a restore has each transfer that was confirmed
-    an upload interval and five seconds earlier. Damage may be unseen until the next check, or the
-    next verification if the file is still listed
+    an upload interval and five seconds earlier. Corruption may be unseen until the next check, or
+    the next verification if the file is still listed
 B7  a restore to a time has each transfer that was confirmed before it and no later one, or it is
     refused.
 """

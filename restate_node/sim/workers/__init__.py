@@ -4,7 +4,7 @@
     processes    a worker or a caller
     shop         the handlers, their calls, and what both observe
     rollouts     rolling updates under load, and how long calls wait
-    application  the tiny SDK behind ASGI
+    application  the fake SDK behind ASGI
 
 The link, the port, the pool, the relays and the release reconciler are those of the product.
 """

@@ -1,4 +1,4 @@
-"""Services of the tiny SDK as an ASGI application, which is what a worker serves."""
+"""Services of the fake SDK as an ASGI application, which is what a worker serves."""
 
 from __future__ import annotations
 

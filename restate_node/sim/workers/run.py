@@ -1,11 +1,11 @@
 """One seed: three nodes, four workers and two callers, which all meet faults.
 
-    orderly stops ─▶ short faults ─▶ long faults, and often a release ─▶ healing ─▶ idle: check
+    graceful stops ─▶ short faults ─▶ long faults, and often a release ─▶ healing ─▶ idle: check
 
 K1  a worker never gets or runs more attempts than it has slots, across all leaders
 K2  a call is one invocation, also if a new link repeats it; an accepted one is booked once
-K3  the orderly stop of a worker or a node uses no retry, and fails no call
-K4  a release with the same steps runs no step in a check, and finds no misfit
+K3  the graceful stop of a worker or a node uses no retry, and fails no call
+K4  a release with the same steps runs no step in a check, and finds no mismatch
 K5  after healing, all calls end, and only the newest version stays
 K6  a step is not started again while its process is alive and keeps its lease
 """
@@ -143,7 +143,7 @@ class _WorkersRun(HarnessRun):
         finally:
             calling.cancel()
 
-    # ------------------------------------------------------------ orderly stops
+    # ------------------------------------------------------------ graceful stops
 
     async def _stop_in_order(self) -> None:
         async def later(stop: Callable[[], Awaitable[None]]) -> None:

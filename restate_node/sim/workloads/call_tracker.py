@@ -62,7 +62,7 @@ class PendingCall:
 
 @dataclass(slots=True)
 class CallTracker:
-    """The book of one run."""
+    """The tracker of one run."""
 
     open: dict[int, PendingCall] = field(default_factory=dict[int, PendingCall])
     """By number of the call."""

@@ -58,8 +58,8 @@ class Handlers:
     """All handlers of a run. They run outside of the nodes.
 
     `now_ms` returns the time of the simulated world, and `skew_seconds` is the maximum difference
-    of the nodes' clocks. The book lists running invocations for operators. `may_pause` tells that
-    an operator will resume paused ones.
+    of the nodes' clocks. The tracker lists running invocations for operators. `may_pause` tells
+    that an operator will resume paused ones.
     """
 
     def __init__(

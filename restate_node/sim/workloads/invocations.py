@@ -37,7 +37,7 @@ asks for the outcome.
 
 
 IN_PIECES_EVERY: Final = 4
-"""One call of so many sends its argument in pieces, as if it was large."""
+"""One call of this many sends its argument in pieces, as if it was large."""
 
 
 @dataclass
@@ -76,8 +76,8 @@ class Caller:
                 self._follow(call)
 
     def begin(self, *, may_invent: bool) -> None:
-        """Make a new call: one from the book's list, or, if allowed, a random one. Calls from the
-        list ignore the limit of open calls, because the open calls may be waiting for them.
+        """Make a new call: one from the tracker's list, or, if allowed, a random one. Calls from
+        the list ignore the limit of open calls, because the open calls may be waiting for them.
         """
         if not self._life.node.cache.schema.value.deployments:
             return

@@ -81,7 +81,7 @@ class Grant(NamedTuple):
 
 
 class InvalidToken(Exception):
-    """A signed token is not accepted. The text says why, and contains nothing of the token."""
+    """A JWT is not accepted. The text says why, and contains nothing of the token."""
 
 
 class UnknownSigningKey(InvalidToken):

@@ -16,7 +16,7 @@ from restate_node.types.partitions import PartitionTable
 
 @dataclass(frozen=True, slots=True)
 class ClusterConfiguration:
-    """If `partition_replication` is None, every worker has every partition."""
+    """If `partition_replication` is None, every worker node has every partition."""
 
     partition_count: int
     partition_replication: ReplicationProperty | None

@@ -1,4 +1,4 @@
-"""The documents of a batch: one action on many invocations, as the page and `restatectl` send it.
+"""The documents of a batch: one action on many invocations, as the web UI and `restatectl` send it.
 
     BatchRequest ─▶ BatchPlan ─▶ the operator confirms ─▶ BatchPart ─▶ PartResults
                                                              ▲──────────────┘ until all are sent

@@ -1,6 +1,6 @@
 """Failures as text for users: `[409 Aborted] someone else has it`.
 
-Restate's web interface and command line show these texts unchanged. A code has a name if the
+Restate's web UI and command line show these texts unchanged. A code has a name if the
 protocol defines one. `sys_invocation.completion_failure` has only codes, as in Restate.
 """
 
@@ -43,7 +43,7 @@ def headline(text: str) -> str:
 
 def differences(mismatch: str) -> str:
     """SDKs begin each mismatch with the same sentences, and then list what differs. Returns that
-    list as one line, or the message if it has none. The page does the same in `format.js`.
+    list as one line, or the message if it has none. The web UI does the same in `format.js`.
     """
     found = _LIST.search(mismatch)
     if found is None:

@@ -45,7 +45,7 @@ class CheckDeployment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class MoveInvocations(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A request to move invocations: without `to`, each to the latest deployment of its service.
-    `accept_unproven` also moves those whose misfit has a `doubt`.
+    `accept_unproven` also moves those whose mismatch has a `doubt`.
     """
 
     to: str | None = None

@@ -98,7 +98,7 @@ class Mismatch(msgspec.Struct, frozen=True):
     detail: str = ""
     """The words of the SDK or of the connection."""
     step: int | None = None
-    """The number of the recorded command, as in the errors of SDKs and on the page."""
+    """The number of the recorded command, as in the errors of SDKs and on the web UI."""
     doubt: str | None = None
     """An `InconclusiveReason`, with the cause UNANSWERED."""
 

@@ -30,7 +30,7 @@ Period: TypeAlias = Literal["second", "minute", "hour", "day"]
 
 
 class Rate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """So many starts in a period, evenly spread. After an idle time, `burst` start at once."""
+    """This many starts in a period, evenly spread. After an idle time, `burst` start at once."""
 
     count: Count
     per: Period

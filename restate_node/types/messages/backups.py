@@ -1,4 +1,4 @@
-"""Messages about backups: between workers, and from a node to `restatectl`. Since format 3."""
+"""Messages about backups: between worker nodes, and from a node to `restatectl`. Since format 3."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class VerificationResult(msgspec.Struct, frozen=True):
 
 
 class BackupCorruption(msgspec.Struct, frozen=True):
-    """A restore of the newest time from this full backup meets a damaged file."""
+    """A restore of the newest time from this full backup meets a corrupted file."""
 
     full_backup: str
     reason: str
@@ -39,12 +39,12 @@ class VerificationRecord(msgspec.Struct, frozen=True):
     damage: BackupCorruption | None = None
 
 
-# ---------------------------------------------------------------- between workers
+# ---------------------------------------------------------------- between worker nodes
 
 
 class GetBackupStatus(msgspec.Struct, frozen=True, array_like=True):
-    """Asks for the state of the backup. Only workers with a `backup.destination` serve it. With
-    `after_upload`, the uploader first uploads the records that are committed now.
+    """Asks for the state of the backup. Only worker nodes with a `backup.destination` serve it.
+    With `after_upload`, the uploader first uploads the records that are committed now.
     """
 
     after_upload: bool = False
@@ -62,7 +62,7 @@ class RestoreEstimate(msgspec.Struct, frozen=True):
 
 
 class BackupStatus(msgspec.Struct, frozen=True, array_like=True):
-    """What a worker knows from the uploader."""
+    """What a worker node knows from the uploader."""
 
     uploader: PlainNodeId | None = None
     uploaded: dict[PartitionId, Lsn] = {}

@@ -1,7 +1,7 @@
 """The messages between controllers, ingresses and partition processors.
 
-The controller asks every node for its processors (`GetNodeState`) and tells workers what to run
-(`ControlProcessors`). An ingress sends a user's request to the leader of the partition
+The controller asks every node for its processors (`GetNodeState`) and tells worker nodes what to
+run (`ControlProcessors`). An ingress sends a user's request to the leader of the partition
 (`PatchState`). An admin node does the same with an operator's request for a snapshot
 (`CreateSnapshot`).
 """
@@ -79,7 +79,7 @@ class GetNodeState(Message, frozen=True):
 
 
 class NodeState(Message, frozen=True):
-    """The answer of any node. `processors` is empty if the node is not a worker."""
+    """The answer of any node. `processors` is empty if the node is not a worker node."""
 
     node: GenerationalNodeId
     uptime_s: int
@@ -89,11 +89,13 @@ class NodeState(Message, frozen=True):
     do not send this field, and ignore it.
     """
     log_damage: str | None = None
-    """What is damaged in its log store, and what to do. Earlier releases ignore it."""
+    """What is corrupted in its log store, and what to do. Earlier releases ignore it."""
 
 
 class Assignment(Message, frozen=True):
-    """What a worker needs to know of one partition: its epoch metadata and its target leader."""
+    """What a worker node needs to know of one partition: its epoch metadata and its target
+    leader.
+    """
 
     partition: PartitionId
     epoch_metadata: bytes
@@ -102,15 +104,15 @@ class Assignment(Message, frozen=True):
 
 
 class ControlProcessors(Message, frozen=True):
-    """Run these partitions, and stop those that no longer include this worker. Idempotent. The
-    worker ignores older versions of the metadata.
+    """Run these partitions, and stop those that no longer include this worker node. Idempotent. The
+    worker node ignores older versions of the metadata.
     """
 
     assignments: list[Assignment]
 
 
 class ControlAccepted(Message, frozen=True):
-    """The worker has received the assignments."""
+    """The worker node has received the assignments."""
 
 
 class PatchState(Message, frozen=True):

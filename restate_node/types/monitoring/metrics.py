@@ -267,7 +267,7 @@ BACKUP_AGE: Final = _PARTITIONS.gauge(
 )
 BACKUP_FAILING: Final = _PARTITIONS.gauge(
     "restate_backup_failing",
-    "1 if the last upload, full backup, check or expiry has failed, or if the backup is damaged.",
+    "1 if the last upload, full backup, check or expiry has failed, or if the backup is corrupted.",
 )
 BACKUP_VERIFICATION_AGE: Final = _PARTITIONS.gauge(
     "restate_backup_verification_age_seconds",
@@ -287,10 +287,10 @@ LOG_SERVER_READY: Final = _LOG.gauge(
     "restate_log_server_ready", "Whether the log server accepts records."
 )
 LOG_STORE_DAMAGE: Final = _LOG.counter(
-    "restate_log_server_damage_total", "Damaged rows and files that were found in the log store."
+    "restate_log_server_damage_total", "Corrupted rows and files that were found in the log store."
 )
 LOG_STORE_DAMAGED: Final = _LOG.gauge(
-    "restate_log_server_damaged", "Whether the log store has damage that is not repaired yet."
+    "restate_log_server_damaged", "Whether the log store has corruption that is not repaired yet."
 )
 RECORDS_ENQUEUED: Final = _LOG.counter(
     "restate_bifrost_replicatedloglet_enqueued_records_total",

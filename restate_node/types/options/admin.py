@@ -56,7 +56,7 @@ class AdminOptions:
     disable_cluster_controller: Annotated[
         bool, flag("Serve the API, but never steer the cluster from this node.")
     ] = False
-    disable_web_ui: Annotated[bool, flag("Serve no web page at /ui.")] = False
-    web_ui_read_only: Annotated[
-        bool, flag("The web page shows everything, and changes nothing.")
-    ] = False
+    disable_web_ui: Annotated[bool, flag("Serve no web UI at /ui.")] = False
+    web_ui_read_only: Annotated[bool, flag("The web UI shows everything, and changes nothing.")] = (
+        False
+    )

@@ -27,7 +27,7 @@ ALGORITHMS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JwtOptions:
-    """Signed tokens of an identity provider."""
+    """JWTs of an OIDC provider."""
 
     jwks_url: Annotated[str | None, text("Address of the provider's public keys.")] = None
     jwks_file: Annotated[str | None, text("File with those keys, instead of the address.")] = None
@@ -87,7 +87,7 @@ class AuthOptions:
         ),
     ] = AuthMode.OFF
     tokens_file: Annotated[str | None, text("The file of `restatectl tokens`.")] = None
-    jwt: Annotated[JwtOptions, table("Signed tokens of an identity provider.")] = field(
+    jwt: Annotated[JwtOptions, table("JWTs of an OIDC provider.")] = field(
         default_factory=JwtOptions
     )
     networks: Annotated[NetworkOptions, table("Roles for clients without a token.")] = field(

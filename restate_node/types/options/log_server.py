@@ -22,8 +22,8 @@ class LogServerOptions:
     scrub_interval_ms: Annotated[
         int,
         duration(
-            "The pause between two slow reads of all records, which find damage. 0: only after "
-            "another read has met damage.",
+            "The pause between two slow reads of all records, which find corruption. 0: only after "
+            "another read has found corruption.",
             minimum=0,
         ),
     ] = HOUR_MS

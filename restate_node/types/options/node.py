@@ -64,7 +64,7 @@ class NodeOptions:
         count("Has no effect. To use further cores, set members.", None, 1, 64, "auto"),
     ] = None
     huge_pages: Annotated[
-        bool, flag("Move used memory into huge pages, from Linux 6.1. Saves processor time.")
+        bool, flag("Move used memory into huge pages, from Linux 6.1. Saves CPU time.")
     ] = True
     cluster_name: Annotated[
         str, text("Name of the cluster; nodes of another cluster are refused.")
@@ -128,7 +128,7 @@ class NodeOptions:
         ),
     ] = _ONE_COPY
     shutdown_timeout_ms: Annotated[
-        int, duration("Time limit for an orderly stop. Open requests get three quarters of it.")
+        int, duration("Grace period of a shutdown. Open requests get three quarters of it.")
     ] = 5 * SECOND_MS
     initialization_timeout_ms: Annotated[
         int | None,

@@ -24,7 +24,7 @@ SECRET_REQUIRED = "Reject nodes without the cluster-secret. false: while you dis
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsOptions:
-    """Certificates, and who must show one."""
+    """Certificates, CAs and mTLS."""
 
     mode: Annotated[
         TlsMode,
@@ -46,13 +46,14 @@ class TlsOptions:
         reloaded(
             of_kind(
                 ValueKind.TEXTS,
-                "PEM files with the authorities that sign certificates of nodes. Empty: those that "
+                "PEM files with the CAs that sign certificates of nodes. Empty: those that "
                 "the system trusts.",
             )
         ),
     ] = ()
     require_client_auth: Annotated[
-        bool, flag("On the port for nodes and operators, clients must show a certificate, too.")
+        bool,
+        flag("On the port for nodes and operators, clients must present a certificate (mTLS)."),
     ] = False
     allowed_subject_names: Annotated[
         tuple[str, ...],

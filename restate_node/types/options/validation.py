@@ -104,7 +104,7 @@ def _tls(options: NodeOptions) -> list[str]:
         (tls.cert_file and tls.key_file, "[tls]: set cert-file and key-file"),
         (
             tls.ca_files or not tls.require_client_auth,
-            "tls.require-client-auth = true: set tls.ca-files to the authorities that sign the "
+            "tls.require-client-auth = true: set tls.ca-files to the CAs that sign the "
             "certificates of nodes",
         ),
         (
@@ -116,7 +116,9 @@ def _tls(options: NodeOptions) -> list[str]:
 
 
 def _workers(options: NodeOptions) -> list[str]:
-    """Without tokens, the port must neither be reachable from outside, nor lead around a gate."""
+    """Without tokens, the port must neither be reachable from outside, nor lead around an
+    authenticator.
+    """
     workers = options.workers
     if workers.bind_port is None or options.auth.has_tokens:
         return []

@@ -52,7 +52,7 @@ class WorkerOptions:
     scrub_interval_ms: Annotated[
         int,
         duration(
-            "The pause between two slow reads of a partition store, which find damage. 0: never.",
+            "The pause between slow reads of a partition store, which find corruption. 0: never.",
             minimum=0,
         ),
     ] = DAY_MS

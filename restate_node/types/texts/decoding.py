@@ -68,6 +68,6 @@ def _choices(kind: inspect.Type, wanted: str, field: str = "") -> Iterator[str]:
 
 def is_newer(error: Exception) -> bool:
     """Whether msgspec met a value or a field that this release does not know. Otherwise the bytes
-    are damaged.
+    are corrupted.
     """
     return any(text in str(error) for text in ("of at most length", "Invalid enum value"))

@@ -217,7 +217,8 @@ async def set_worker_state(
     worker_state: Annotated[WorkerState, typer.Option(help="The state to set.")],
     force: SkipChecks = False,
 ) -> Report:
-    """Set the state of workers. The controller moves partitions off a draining worker.
+    """Set the state of nodes with the worker role. The controller moves partitions off a draining
+    worker.
 
     Example:
       restatectl nodes set-worker-state --node N3 --worker-state draining

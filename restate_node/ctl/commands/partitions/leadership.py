@@ -50,7 +50,9 @@ LEADERSHIP = Columns[LeaderRow](
 async def pin(
     session: Session,
     ranges: Ranges,
-    node: Annotated[str, typer.Option(metavar="NODE", help="A worker, such as N2.")],
+    node: Annotated[
+        str, typer.Option(metavar="NODE", help="A node with the worker role, such as N2.")
+    ],
 ) -> Report:
     """Prefer a node as the leader of partitions. It must be one of their replicas.
 

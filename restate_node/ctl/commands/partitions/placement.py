@@ -64,7 +64,10 @@ async def set_replicas(
     replicas: Annotated[
         list[str] | None,
         typer.Option(
-            "--replicas", "-r", metavar="NODES", help="Workers, such as N1,N3. Default: none."
+            "--replicas",
+            "-r",
+            metavar="NODES",
+            help="Nodes with the worker role, such as N1,N3. Default: none.",
         ),
     ] = None,
     freeze: Annotated[

@@ -210,7 +210,7 @@ def _commands(rows: TableReader, invocation: RawInvocationId) -> Iterator[Journa
 
 
 def _index_of_step(codec: JournalCodec, commands: Iterator[JournalRow], step: str) -> int | None:
-    """Commands are numbered from 0, as on the page."""
+    """Commands are numbered from 0, as on the web UI."""
     found = [
         row.index
         for number, row in enumerate(commands)

@@ -108,7 +108,7 @@ def mark_incomplete(context: ApplyContext, invocation: RawInvocationId) -> None:
 
 
 def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) -> int:
-    """How many steps begin within so many entries of the journal."""
+    """How many steps begin within this many entries of the journal."""
     head = table.read_head(rows, invocation)
     later = sum(1 for _ in _steps(rows, invocation, range(head.entries, entries)))
     excess = sum(1 for _ in _steps(rows, invocation, range(entries, head.entries)))
@@ -118,7 +118,7 @@ def count_steps(rows: TableReader, invocation: RawInvocationId, entries: int) ->
 def _number_of_step(
     context: ApplyContext, invocation: RawInvocationId, result: Entry, entries: int
 ) -> int | None:
-    """How many steps precede that of the result, in a journal with so many entries."""
+    """How many steps precede that of the result, in a journal with this many entries."""
     head, codec = table.read_head(context.rows, invocation), context.codec
     steps = count_steps(context.rows, invocation, entries)
     context.put(table.write_head(invocation, replace(head, entries=entries, steps=steps)))

@@ -5,7 +5,7 @@
 
 Lists read many records without results, so they must not read megabytes with each record. The state
 machine sees complete rows: only the store of a replica knows where a result is. No msgpack begins
-with the byte 0xc1, so a release of format 1 (`types.data_format`) reports damage instead of
+with the byte 0xc1, so a release of format 1 (`types.data_format`) reports corruption instead of
 returning an empty result.
 
 Driven by the partition's store.

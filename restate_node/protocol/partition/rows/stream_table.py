@@ -46,7 +46,7 @@ class StreamHead(msgspec.Struct, frozen=True, array_like=True):
     kept_bytes: int = 0
     entries: int = 0
     steps: int = 0
-    """The first `entries` of the journal begin so many steps. So no entry is counted twice."""
+    """The first `entries` of the journal begin this many steps. So no entry is counted twice."""
 
 
 class Passage(msgspec.Struct, frozen=True, array_like=True):

@@ -102,7 +102,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class CorruptTable(Exception):
-    """A row is damaged. Remove the partition's database to rebuild it."""
+    """A row is corrupted. Remove the partition's database to rebuild it."""
 
 
 class TableReader(Protocol):

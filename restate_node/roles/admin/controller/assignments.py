@@ -1,14 +1,14 @@
-"""Sends assignments to workers, and repeats them if a worker does not follow them.
+"""Sends assignments to worker nodes, and repeats them if a worker node does not follow them.
 
-    wanted assignments ─┐                    ┌─▶ ControlProcessors, one message at a time per worker
+    wanted assignments ─┐                    ┌─▶ ControlProcessors, one message at a time per node
     sent so far ────────┴─▶ the difference ──┘        │ accepted: sent     failed: again, soon
 
-A worker that hangs must not delay another one. So nothing here waits: the answers to messages come
-as callbacks. Assignments are idempotent, so they are repeated if a worker reports a different
-state.
+A worker node that hangs must not delay another one. So nothing here waits: the answers to messages
+come as callbacks. Assignments are idempotent, so they are repeated if a worker node reports a
+different state.
 
-Invariants: at most one message to each process of a worker is under way; a new process gets all its
-assignments; when all workers have accepted and follow theirs, nothing is sent.
+Invariants: at most one message to each process of a worker node is under way; a new process gets
+all its assignments; when all worker nodes have accepted and follow theirs, nothing is sent.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ logger = structlog.get_logger(__name__)
 INSTRUCT_TIMEOUT_S: Final = 2.0
 RETRY_S: Final = 0.2
 REMIND_S: Final = 1.5
-"""How long a worker may take until its report agrees with an assignment."""
+"""How long a worker node may take until its report agrees with an assignment."""
 ASSIGNMENTS_MAX: Final = 512
 """The limit for one message. Later messages carry the rest."""
 
 
 @dataclass(slots=True)
 class _Worker:
-    """The assignments that one generation of a worker has accepted."""
+    """The assignments that one generation of a worker node has accepted."""
 
     instructed: dict[PartitionId, Assignment] = field(default_factory=dict[PartitionId, Assignment])
     instructed_at: dict[PartitionId, float] = field(default_factory=dict[PartitionId, float])
@@ -47,7 +47,7 @@ class _Worker:
 
 
 class AssignmentSender:
-    """The assignments of all workers. `on_answer` is called after every answer."""
+    """The assignments of all worker nodes. `on_answer` is called after every answer."""
 
     def __init__(self, fabric: Fabric, clock: Clock, on_answer: Callable[[], None]) -> None:
         self._fabric = fabric
@@ -66,7 +66,7 @@ class AssignmentSender:
         wanted: Mapping[PartitionId, Assignment],
         doubted: Collection[PartitionId],
     ) -> bool:
-        """Send the assignments that the worker lacks. False while it has not accepted all."""
+        """Send the assignments that the worker node lacks. False while it has not accepted all."""
         worker = self._workers.setdefault(node, _Worker())
         now = self._clock.monotonic()
         due = [

@@ -4,8 +4,9 @@
                                   └──▶ logs            (compare-and-swap)
 
 If the living nodes cannot satisfy a configuration, it is refused unless forced. Otherwise
-it would stop the logs or leave partitions without workers, without an error for the operator. Only
-changed values are checked, so that an operator can still improve a cluster that has lost nodes.
+it would stop the logs or leave partitions without worker nodes, without an error for the operator.
+Only changed values are checked, so that an operator can still improve a cluster that has lost
+nodes.
 
 The two objects are written one after the other. If the second write fails, the first has taken
 effect; the same request again completes it.
@@ -143,7 +144,7 @@ def infeasible_log_replication(
 def infeasible_partition_replication(
     wanted: ClusterConfiguration, nodes: NodesConfiguration
 ) -> str | None:
-    """Why the workers cannot satisfy the wanted replication even if all are alive, or None."""
+    """Why the worker nodes cannot satisfy the wanted replication even if all are alive, or None."""
     alive = frozenset(node.current_generation for node in nodes.all_nodes())
     table = PartitionTable.equal_ranges(1, wanted.partition_replication)
     view = ClusterView(nodes=nodes, table=table, epochs={}, alive=alive)

@@ -22,7 +22,7 @@ REPLICATION_EVERYWHERE = "every worker"
 
 
 def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str]:
-    """The state of the partition and of the workers at the time of a decision."""
+    """The state of the partition and of the worker nodes at the time of a decision."""
     epoch = view.epochs.get(partition)
     replication = view.table.replication
     inputs = {
@@ -42,7 +42,7 @@ def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str
 def partition_alternatives(
     view: ClusterView, partition: PartitionId, chosen: Iterable[PlainNodeId]
 ) -> tuple[str, ...]:
-    """Each worker that was not chosen, with its state."""
+    """Each worker node that was not chosen, with its state."""
     taken = frozenset(chosen)
     others = [node for node in view.nodes.with_role(Role.WORKER) if node.id not in taken]
     return tuple(f"{plain_text(node.id)}: {_state(view, partition, node)}" for node in others)

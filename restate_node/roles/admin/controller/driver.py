@@ -3,12 +3,12 @@
 
     partition table, nodes ─┐                          ┌─▶ epoch metadata (compare-and-swap)
     living nodes ───────────┤─▶ view ─▶ plan ─▶ decide ┤
-    processors' states ─────┤                          └─▶ ControlProcessors to workers
+    processors' states ─────┤                          └─▶ ControlProcessors to worker nodes
     epoch metadata, targets ┘
 
 Every admin node runs one. `protocol.controller.election` decides which is *the* controller, and the
 others do nothing. For a moment, two nodes may act as controller. Versions guard what they write,
-and if both order workers to lead a partition, the worst effect is another epoch. A controller
+and if both order worker nodes to lead a partition, the worst effect is another epoch. A controller
 remembers the leaders that it appointed; a new controller learns them from the processors that lead.
 
 Appointing a leader needs no metadata store, so leaders move even while writes must wait. The
@@ -88,7 +88,7 @@ REREAD_S: Final = 10.0
 POLL_S: Final = 1.0
 POLL_UNSETTLED_S: Final = 0.2
 HURRY_S: Final = 10.0
-"""How long after a change the workers are asked more often than every heartbeat."""
+"""How long after a change the worker nodes are asked more often than every heartbeat."""
 RETRY_S: Final = 0.2
 APPOINTMENT_GRACE_S: Final = 1.0
 """How long a partition without a leader waits for the appointed one."""
@@ -101,7 +101,7 @@ EXPECTED_BACK_AT_START_S: Final = 10.0
 """When a whole cluster starts, its nodes come one after the other."""
 OUTDATED_READ_S: Final = 0.5
 HEAR_ALL_S: Final = 3.0
-"""How long a new controller waits for the first report of every living worker."""
+"""How long a new controller waits for the first report of every living worker node."""
 FOUND_WITHIN_S: Final = 5.0
 """How long the first placement waits for configured nodes that have not joined yet."""
 REPORT_AGE_MAX_S: Final = 5.0
@@ -207,7 +207,7 @@ class Controller:
 
     @property
     def instructions_sent(self) -> int:
-        """The number of messages sent to workers so far."""
+        """The number of messages sent to worker nodes so far."""
         return self._instructions.sent_count
 
     # ------------------------------------------------------------ turn
@@ -290,7 +290,9 @@ class Controller:
             self._again.touch()
 
     def _decide(self) -> list[Placement]:
-        """Appoint leaders and instruct workers. Returns the placements that must be written."""
+        """Appoint leaders and instruct worker nodes. Returns the placements that must be
+        written.
+        """
         self._adopt_leaders()
         view = self._view()
         if view != self._decided_on:
@@ -385,8 +387,9 @@ class Controller:
         }
 
     def _is_unheard(self) -> bool:
-        """True while a living worker has not reported yet. It may lead partitions, and a decision
-        now would depose it."""
+        """True while a living worker node has not reported yet. It may lead partitions, and a
+        decision now would depose it.
+        """
         if self._clock.monotonic() >= self._hear_until:
             return False
         workers = self._metadata.nodes.value.with_role(Role.WORKER)
@@ -453,11 +456,12 @@ class Controller:
     def _life_of(self, node: PlainNodeId) -> GenerationalNodeId | None:
         return next((life for life in self._liveness.alive.value if life.id == node), None)
 
-    # ------------------------------------------------------------ workers
+    # ------------------------------------------------------------ worker nodes
 
     def _instruct(self, view: ClusterView) -> bool:
-        """Send every living worker its new assignments. False if a worker has not confirmed or does
-        not follow them yet."""
+        """Send every living worker node its new assignments. False if a worker node has not
+        confirmed or does not follow them yet.
+        """
         assignments = self._assignments(view)
         concerned = view.partitions_by_node()
         settled = True
@@ -482,7 +486,7 @@ class Controller:
         return made
 
     def _hurry_collector(self) -> None:
-        """While changes are under way, ask the workers often, for at most `HURRY_S`."""
+        """While changes are under way, ask the worker nodes often, for at most `HURRY_S`."""
         now = self._clock.monotonic()
         if self._settled or now >= self._hurry_until:
             return
@@ -540,8 +544,8 @@ def _leads(view: ClusterView, node: PlainNodeId, partition: PartitionId) -> bool
 
 
 def _is_doubtful(view: ClusterView, life: GenerationalNodeId, assignment: Assignment) -> bool:
-    """The worker's report differs from its assignment. Another node may have sent it other orders,
-    while it knew no other admin node and acted as controller.
+    """The worker node's report differs from its assignment. Another node may have sent it other
+    orders, while it knew no other admin node and acted as controller.
     """
     partition = assignment.partition
     status = view.status(life.id, partition)

@@ -1,8 +1,8 @@
-"""Is it safe to set workers to another state, and what becomes of the partitions?
+"""Is it safe to set worker nodes to another state, and what becomes of the partitions?
 
-If a worker drains or is disabled, its partitions move to other workers. So enough active workers
-must remain to satisfy the replication. Dead workers count, too, because they usually come back. A
-change is refused only if it causes the problem.
+If a worker node drains or is disabled, its partitions move to other worker nodes. So enough active
+worker nodes must remain to satisfy the replication. Dead worker nodes count, too, because they
+usually come back. A change is refused only if it causes the problem.
 """
 
 from __future__ import annotations

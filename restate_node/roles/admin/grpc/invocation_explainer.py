@@ -1,4 +1,4 @@
-"""Explains an invocation to `restatectl why invocation` and to the page. It follows what the
+"""Explains an invocation to `restatectl why invocation` and to the web UI. It follows what the
 invocation waits for, to the cause: the holder of its key, or a callee, and what that waits for.
 
 It reads rows at the leaders, and needs no SQL engine.

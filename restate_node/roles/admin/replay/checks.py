@@ -87,7 +87,7 @@ from restate_node.wire.journal_files import encode_journal
 PAGE_S: Final = 1.0
 PAGE_INVOCATIONS_MAX: Final = 2000
 BATCH_INVOCATIONS: Final = 128
-"""A page of a move stops listing when it has so many."""
+"""A page of a move stops listing when it has this many."""
 REPLAYS_MAX: Final = 8
 """At once. The service may also be serving calls."""
 REASON_CHARACTERS_MAX: Final = 1000

@@ -44,7 +44,7 @@ async def pause_misfits(
     program: str = "restatectl",
     skip: Sequence[str] = (),
 ) -> list[str]:
-    """Returns one line for each kind of misfit, with the command that helps, which begins with
+    """Returns one line for each kind of mismatch, with the command that helps, which begins with
     `program`. Raises as `ReplayChecker`.
     """
     address = address_of_deployment(checks.deployment(deployment))

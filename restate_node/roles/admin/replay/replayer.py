@@ -65,7 +65,7 @@ from restate_node.wire.journal_files import has_hidden_header
 
 TIMEOUT_S: Final = 10.0
 SILENCES_MAX: Final = 2
-"""After so many replays in a row without an answer, a handler gets no more."""
+"""After this many replays in a row without an answer, a handler gets no more."""
 _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
 """These SDKs execute no step while a command is left to replay."""
 

@@ -25,7 +25,7 @@ from restate_node.roles.admin.rest.routes import AdminRoute
 from restate_node.runtime.asgi import Scope
 from restate_node.types.cluster.access import AccessRole
 
-_AUTH_CONTEXT: Final = "restate.visit"
+_AUTH_CONTEXT: Final = "restate.auth"
 _CHANGE: Final = "restate.change"
 RELAYED: Final = "restate.relayed"
 

@@ -1,4 +1,4 @@
-"""Batches: one action on many invocations, for the page and for `restatectl`.
+"""Batches: one action on many invocations, for the web UI and for `restatectl`.
 
     plan     select ─▶ follow the chains ─▶ check each invocation
     apply    act on a part of the plan

@@ -45,7 +45,7 @@ from restate_node.types.execution.schema import CONNECTED
 
 
 class PausedMismatches(msgspec.Struct):
-    """One line for each kind of misfit, with the command that helps."""
+    """One line for each kind of mismatch, with the command that helps."""
 
     lines: list[str]
 

@@ -1,4 +1,4 @@
-"""`POST /query`: SQL over HTTP, as Restate's command line and web interface ask.
+"""`POST /query`: SQL over HTTP, as Restate's command line and web UI ask.
 
     {"query": "select …"} ─▶ 200 and an Arrow IPC stream, or {"rows":[…]} if JSON is accepted
                              400 {"message": …}  the query is wrong
@@ -65,7 +65,7 @@ def query_endpoint(engine: QueryEngine) -> Callable[[Request], Awaitable[Respons
             origin = "" if isinstance(first, NoSqlEngine) else "Datafusion error: "
             refusal = _refusal(_status(first), f"{origin}{first}")
             if isinstance(first, QueryTooLarge):
-                refusal.headers["x-restate-too-large"] = "true"  # the page then names filters
+                refusal.headers["x-restate-too-large"] = "true"  # the web UI then names filters
             return refusal
         return _StreamingResponse(_all(first, chunks), media_type=form.value)
 

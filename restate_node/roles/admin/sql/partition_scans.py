@@ -98,7 +98,7 @@ class PartitionScan:
     def __init__(
         self, read_page: ReadPage, reads: list[ReadRows], memory: Reservation, *, is_exact: bool
     ) -> None:
-        """`is_exact`: reject rows that were not read in the requested way."""
+        """Scan these reads. With `is_exact`, reject rows that were not read as requested."""
         self._read_page = read_page
         self._reads = [replace(read, row_bytes_max=ROW_BYTES_MAX) for read in reads]
         self._memory = memory

@@ -17,7 +17,7 @@ from restate_node.runtime.processes import Coprocess
 
 QUERY_PROGRAM: Final = "restate_node.roles.admin.sql.query_child"
 QUERY_VARIABLES: Final = {"ARROW_DEFAULT_MEMORY_POOL": "system", "TOKIO_WORKER_THREADS": "2"}
-"""Without them, the libraries reserve 128 MiB, and a stack for each processor, and all of that
+"""Without them, the libraries reserve 128 MiB, and a stack for each CPU, and all of that
 counts against the memory limit of the process.
 """
 SPARE_S: Final = 10.0

@@ -1,12 +1,12 @@
-"""The backup at a worker that has a destination.
+"""The backup at a worker node that has a destination.
 
-    every few seconds:  a living worker with a lower id answers ─yes─▶ take over its status
+    every few seconds:  a living worker node with a lower id answers ─yes─▶ take over its status
                                            │no
                                            ▼
                                      be the uploader
 
-Only workers with a destination answer, so the option can be rolled out node by node. For a moment
-two workers may upload. That is safe, because each increment is written only once.
+Only worker nodes with a destination answer, so the option can be rolled out node by node. For a
+moment two worker nodes may upload. That is safe, because each increment is written only once.
 
 The status says how far each log is uploaded. Leaders trim only up to there, for a limited time.
 """

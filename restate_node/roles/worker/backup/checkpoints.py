@@ -1,6 +1,6 @@
 """A leader's part in a full backup and in a drill: it uploads or hashes a copy of its store.
 
-It reads all rows of each copy, so that no damage of its disk enters the backup. That may take
+It reads all rows of each copy, so that no corruption of its disk enters the backup. That may take
 hours. So the work is a task of its own, and the caller asks again and again.
 """
 
@@ -79,7 +79,7 @@ class _InFlightRequests(Generic[Request, Result]):
 
 
 class CheckpointService:
-    """The copies of one worker. Its methods raise RpcFailure."""
+    """The copies of one worker node. Its methods raise RpcFailure."""
 
     def __init__(
         self, context: BackupContext, processor: Callable[[PartitionId], PartitionProcessor]
@@ -107,7 +107,8 @@ class CheckpointService:
         async with exported(context.worker.disk, store, f"backup-{attempt}") as export:
             written, directory = store.format, f"{request.full_backup}/{attempt}"
             files = await context.history.write_store(directory, export)
-            # Not before the upload: damage may come in between, and opening changes the directory.
+            # Not before the upload: corruption may come in between, and opening changes the
+            # directory.
             read = await self._read(store, ScanJob(export.path, number))
         key_range = context.cache.partition_table.value.partitions[number].key_range
         return StoreCheckpoint(number, key_range, directory, written, files, read.rows)
@@ -124,7 +125,9 @@ class CheckpointService:
         return f"{partition}-{self._context.worker.rng.getrandbits(32):08x}"
 
     async def _read(self, store: PartitionStore, job: ScanJob) -> ScanResult:
-        """Run the job. After damage the processor replaces its store, and the caller asks again."""
+        """Run the job. After corruption the processor replaces its store, and the caller asks
+        again.
+        """
         read = await self.jobs.run(job, ScanResult)
         if not isinstance(read, JobFailure):
             return read

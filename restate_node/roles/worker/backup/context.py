@@ -1,4 +1,4 @@
-"""What the parts of a worker's backup share."""
+"""What the parts of a worker node's backup share."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from restate_node.types.options.backup import BackupOptions
 
 @dataclass(frozen=True, slots=True)
 class BackupContext:
-    """Exists only on a worker with a `backup.destination`."""
+    """Exists only on a worker node with a `backup.destination`."""
 
     live_options: Watch[BackupOptions]
     archive: Archive

@@ -3,8 +3,8 @@
 Each call sends its progress every second, and then its result. It ends when the operator cancels
 it.
 
-Statuses: ABORTED if another worker may succeed, as when this one is not the uploader. Otherwise
-FAILED_PRECONDITION.
+Statuses: ABORTED if another worker node may succeed, as when this one is not the uploader.
+Otherwise FAILED_PRECONDITION.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 directory; `node.restore` founds the cluster.
 
     catalog ─▶ full backup ─▶ cut ─▶ stores at the cut ─▶ [split] ─▶ schema and rules of that time
-                    ▲           │ a store is damaged
+                    ▲           │ a store is corrupted
                     └─ earlier ─┘
 """
 
@@ -80,7 +80,7 @@ async def restore(
     now_ms: int,
     marks: Mapping[PartitionId, Lsn] | None = None,
 ) -> RestoreResult:
-    """Rebuild the stores of all partitions in the workshop. `marks` are those of `Reconstruction`.
+    """Rebuild the stores of all partitions in the workspace. `marks` are those of `Reconstruction`.
     Raises `workspace.FAILURES`.
     """
     passed_over: list[str] = []

@@ -43,7 +43,7 @@ async def drill(
     now_ms: Callable[[], int],
     cluster: BackupContext | None = None,
 ) -> DrillResult:
-    """Damage is in the result. Raises `workspace.FAILURES` if it cannot tell."""
+    """Corruption is in the result. Raises `workspace.FAILURES` if it cannot tell."""
     catalog = await find_catalog(archive)
     if not catalog.bases:
         catalog.bases_for(None)

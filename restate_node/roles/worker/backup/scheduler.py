@@ -25,7 +25,7 @@ logger = structlog.get_logger(__name__)
 
 FULL_BACKOFF: Final = Backoff(first_s=2.0, longest_s=300.0)
 REPAIR_BACKOFF: Final = Backoff(first_s=2.0, longest_s=3600.0)
-"""Between full backups for damage, in case the destination damages each one."""
+"""Between full backups for corruption, in case the destination corrupts each one."""
 
 
 class BackupScheduler:

@@ -3,7 +3,7 @@
 An increment has records of all logs, but partitions are replayed one after the other. So each file
 is downloaded once, into a store that needs no memory for its size.
 
-A damaged file is only noted. A restore fails when it needs one of its records.
+A corrupted file is only noted. A restore fails when it needs one of its records.
 
 Drives `protocol.backup.cut_bounds`.
 """

@@ -1,4 +1,4 @@
-"""The one worker that writes the backup, for as long as it has that task.
+"""The one worker node that writes the backup, for as long as it has that task.
 
     claim ─▶ catalog ─▶ an increment every few seconds
 

@@ -3,7 +3,8 @@
     keep_checking    are all files there?              as often as their number allows
     keep_verifying   can their rows be read and replayed?   every `backup.verify-interval`
 
-Both store the damage that they find (`verifications`), and the keeper then takes a full backup.
+Both store the corruption that they find (`verifications`), and the scheduler then takes a full
+backup.
 
 Drives `protocol.backup.scheduling`.
 """

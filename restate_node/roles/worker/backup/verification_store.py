@@ -29,7 +29,7 @@ ANSWER_S_MAX: Final = 3.0
 
 
 class VerificationStore:
-    """A worker's view. What it cannot store, it keeps in memory until its next read."""
+    """A worker node's view. What it cannot store, it keeps in memory until its next read."""
 
     def __init__(self, client: MetadataClient, destination: str) -> None:
         self._client = client
@@ -37,7 +37,7 @@ class VerificationStore:
         self.known = Watch(self._empty)
 
     async def read(self) -> None:
-        """Learn what other workers have stored. Raises MetadataError."""
+        """Learn what other worker nodes have stored. Raises MetadataError."""
         version = await self._client.get_version(BACKUP_PROOF_KEY, timeout_s=ANSWER_S_MAX) or 0
         if version != self.known.value.version:
             found = await self._client.get(BACKUP_PROOF_KEY, timeout_s=ANSWER_S_MAX)

@@ -1,7 +1,7 @@
 """Remembers the versions of the schema or of the rule book, each with the time when it came.
 
 A restore to the second before a deployment was deleted needs the version from before. Every worker
-with a destination remembers them, because it may become the uploader.
+node with a destination remembers them, because it may become the uploader.
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ class _VersionEntry(NamedTuple):
 
 
 class MetadataHistory:
-    """Keeps the versions of one metadata object for the backup. `run` is a task of the worker."""
+    """Keeps the versions of one metadata object for the backup. `run` is a task of the
+    worker node.
+    """
 
     def __init__(
         self,
@@ -57,7 +59,7 @@ class MetadataHistory:
     ) -> tuple[MetadataVersion, ...]:
         """Upload what is newer than the versions of the former increment. Returns those of the one
         with this number. A new series has no former one. `again` also uploads its last version, in
-        case that file was damaged.
+        case that file was corrupted.
         """
         self._note()
         noted = list(self._noted)[-1:] if former is None else list(self._noted)

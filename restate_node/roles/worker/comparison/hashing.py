@@ -45,7 +45,7 @@ class ScanResult(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
 
 
 class ScanJob(msgspec.Struct, frozen=True, array_like=True, tag="read"):
-    """Reads each row, also those of the index and in blob files, so that any damage shows."""
+    """Reads each row, also those of the index and in blob files, so that any corruption shows."""
 
     path: str
     partition: PartitionId

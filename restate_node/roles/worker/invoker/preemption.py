@@ -28,7 +28,7 @@ class Preemption:
         *,
         may_finish: bool,
     ) -> None:
-        """`has_waited` says whether the handler has only waited for so many seconds. With
+        """`has_waited` says whether the handler has only waited for this many seconds. With
         `may_finish`, the step runner decides how far the handler gets on a worker that stops.
         """
         self._may_finish = may_finish

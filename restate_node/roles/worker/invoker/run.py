@@ -412,7 +412,7 @@ class InvocationRun:
         try:
             result = await attempt.drive(head)
         except (StaleRunError, StoreCorrupted):
-            raise  # Damage ends the term, and the next leader continues the run.
+            raise  # Corruption ends the term, and the next leader continues the run.
         except Exception as error:
             result = self._unexpected(error)
         finally:

@@ -2,12 +2,12 @@
 
 In the Python SDK, each waiting task takes the next piece of the request. With `asyncio.gather`, one
 task may take the answers of all, and the others sleep until more bytes come. So after its answers
-to lazy reads, an attempt sends *nudges*: empty answers to the completion id 0, which no command
+to lazy reads, an attempt sends *wakeups*: empty answers to the completion id 0, which no command
 has. Each wakes one task. They are not stored, and the SDK ignores them.
 
-    answers to 3 reads ─▶ nudge ─▶ nudge ──▶ nudge ───▶ nudge ─────▶ …
+    answers to 3 reads ─▶ wakeup ─▶ wakeup ──▶ wakeup ───▶ wakeup ─────▶ …
 
-Nudges that arrive together wake only one task, and no message says that all tasks are awake. So
+Wakeups that arrive together wake only one task, and no message says that all tasks are awake. So
 they continue for some seconds, with growing pauses. Most attempts end before the first one.
 """
 
@@ -25,7 +25,7 @@ _ANSWERS: Final = (
     MessageType.GET_LAZY_STATE_KEYS_COMPLETION,
 )
 FIRST_ROUND_S: Final = 0.008
-"""A round has about one nudge for each read, and takes twice as long as the round before it."""
+"""A round has about one wakeup for each read, and takes twice as long as the round before it."""
 ROUND_S_MAX: Final = 8.0
 PAUSE_S_MIN: Final = 0.001
 
@@ -54,7 +54,7 @@ class WakeupSender:
             self._wakeup_after(max(PAUSE_S_MIN, FIRST_ROUND_S / self._tasks))
 
     def close(self) -> None:
-        """Send no further nudge."""
+        """Send no further wakeup."""
         if self._timer is not None:
             self._timer.cancel()
 

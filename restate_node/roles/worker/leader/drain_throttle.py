@@ -2,7 +2,7 @@
 
 One partition drains at a time, and its turn lasts until the log has returned its record. A busy
 node therefore drains more slowly, whatever the number of its partitions. While bursts arrive there
-is a pause before each turn, which leaves most of the processor to accepting them.
+is a pause before each turn, which leaves most of the CPU to accepting them.
 """
 
 from __future__ import annotations

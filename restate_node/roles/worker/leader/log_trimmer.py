@@ -13,8 +13,8 @@ needs snapshots and there is no repository, nothing is trimmed; a warning says w
 
 With a backup, a point also waits for the upload of its records, for a limited time.
 
-Drives `protocol.log.durability`; `run` is one task per worker. It writes nothing while nothing is
-new.
+Drives `protocol.log.durability`; `run` is one task per worker node. It writes nothing while nothing
+is new.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ Statuses = Mapping[PartitionId, ProcessorStatus]
 
 
 class LogTrimmer:
-    """Trims the logs for one worker."""
+    """Trims the logs for one worker node."""
 
     def __init__(
         self,

@@ -44,7 +44,7 @@ MESSAGES_MAX: Final = 128
 MESSAGES_PER_TURN_MAX: Final = 32
 TRUNCATE_AFTER_S: Final = 0.25
 TRUNCATED_MAX: Final = 256
-"""So many messages are removed without waiting. A replica applies that record in one go."""
+"""This many messages are removed without waiting. A replica applies that record in one go."""
 RETRY_PAUSE_S: Final = 0.2
 """Between two checks whether the other log has room."""
 

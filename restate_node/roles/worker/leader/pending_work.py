@@ -97,8 +97,8 @@ class PendingWorkCollector:
             self._keys += filter(None, keys)
 
     def _read_paused(self, store: PartitionStore) -> Iterator[RawInvocationId]:
-        """The oldest of each handler stands for the others, apart for those that the keeper or a
-        check has paused. Beyond the first few, all count like the last one that was read.
+        """The oldest of each handler stands for the others, apart for those that the reconciler or
+        a check has paused. Beyond the first few, all count like the last one that was read.
         """
         for handler, groups in _groups(store, Stage.PAUSED)[:EXAMPLES_MAX]:
             firsts: dict[str, tuple[RawInvocationId, InvocationRecord]] = {}

@@ -124,7 +124,7 @@ def _waits_for(
 def _awaited_worker(
     view: PartitionView, record: InvocationRecord, run: InvocationRun
 ) -> str | None:
-    """Without a worker, that is also the cause for a run that waits for its turn."""
+    """Without a worker node, that is also the cause for a run that waits for its turn."""
     pool, schema, service = view.services.pool, view.services.schema.value, record.target.service
     pinned, handler = record.pinned, record.target.handler
     home = schema.deployment(pinned.deployment) if pinned else schema.home_of(service, handler)

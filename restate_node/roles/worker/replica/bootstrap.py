@@ -3,10 +3,10 @@
     store here, nothing wrong     open it; the log has the rest
     no store                      a snapshot, else a peer's store, else begin empty
     trim gap up to LSN x          a snapshot that reaches x, else a peer's store
-    damaged store                 a snapshot that reaches the log, else a peer's store, else begin
+    corrupted store               a snapshot that reaches the log, else a peer's store, else begin
                                   empty if the log was never trimmed
     store ahead of its log        a peer's store
-    order of an operator          the chosen peer's store, or else as for a damaged store. Without
+    order of an operator          the chosen peer's store, or else as for a corrupted store. Without
                                   a source, the old store is opened again
 
     source ─▶ pp-snapshots/<p>, verified ─▶ db/<p> moved aside ─▶ renamed to db/<p> ─▶ opened
@@ -16,7 +16,7 @@ tries again. The old store is moved only when the new one is complete. A crash i
 store, which is the second case. To begin empty is always correct: the log then has all records, or
 reports a trim gap.
 
-A damaged store stays in db-damaged/<p> until the new one has caught up. One that was ahead of its
+A corrupted store stays in db-damaged/<p> until the new one has caught up. One that was ahead of its
 log stays in db-ahead for an operator, because it may have records that the log has lost. So does
 one that differed from other replicas, in db-replaced.
 
@@ -135,7 +135,7 @@ class Bootstrap:
             self._target = None
 
     async def caught_up(self) -> None:
-        """The store works, so the damaged one is not needed any more. Raises StoreError."""
+        """The store works, so the corrupted one is not needed any more. Raises StoreError."""
         if self._peers is not None:
             self._peers.transfer = None
         if self._context.disk.exists(path := f"{DAMAGED}/{self._partition.id}"):
@@ -169,7 +169,8 @@ class Bootstrap:
         """Replace the store. Raises ProcessorBlocked if there is no source."""
         sources: list[Source] = [lambda: self._from_peer(INVALID_LSN)]
         if isinstance(defect, CorruptPartitionStore):
-            # A snapshot may have been taken of damaged files, so peers come first every other time.
+            # A snapshot may have been taken of corrupted files, so peers come first every other
+            # time.
             sources.insert(self.rebuilds % 2, self._from_snapshot)
             sources.append(self._from_log)
         if await _from_first(sources):
@@ -285,7 +286,7 @@ class Bootstrap:
         await self._context.disk.discard(needless)
 
     def _move_aside(self) -> str:
-        """Returns a path to remove. Of several damaged stores in a row, the first one is kept."""
+        """Returns a path to remove. Of several corrupted stores in a row, the first one is kept."""
         disk, number = self._context.disk, self._partition.id
         aside = needless = f"{self._directory.path}-replaced"
         disk.remove_tree(needless)

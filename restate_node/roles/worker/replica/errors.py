@@ -73,7 +73,7 @@ class StoreAheadOfLog(ProcessorBlocked):
 
 
 class CorruptPartitionStore(ProcessorBlocked):
-    """The files of the store are damaged. They stay until there is a source for a new store."""
+    """The files of the store are corrupted. They stay until there is a source for a new store."""
 
     def __init__(self, damage: Exception) -> None:
         super().__init__(

@@ -105,7 +105,7 @@ class PartitionStore:
         self._inboxes = PrefixCache(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
         """One range with all inboxes, so that it also knows of objects that were never used."""
         self.damage = self._rows.damage
-        """Set when a read meets damage. The processor then replaces the store."""
+        """Set when a read finds corruption. The processor then replaces the store."""
         self.summaries = SummaryReader(self._rows)
         """For lists."""
         self.commit_listeners: list[Callable[[Transaction], None]] = []

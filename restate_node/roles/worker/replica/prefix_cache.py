@@ -20,7 +20,7 @@ ROW_BYTES: Final = 160
 RANGE_BYTES: Final = 500
 """What a row and a range take in memory, besides their keys and values."""
 REFUSALS: Final = 256
-"""After so many requests, a range that was too large is read again."""
+"""After this many requests, a range that was too large is read again."""
 
 
 class CachedPrefix:

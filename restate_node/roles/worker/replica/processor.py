@@ -6,8 +6,8 @@
 A life is a group of tasks over one opened store; the first that fails ends it. After any failure, a
 new life begins: the store says up to where the log was applied, and the log has the rest. The pause
 before it grows until the replica catches up again. If an operator or another node must act first (a
-trim gap, a lost log), the pauses are longer, and the processor reports STARTING. A damaged store is
-replaced (`bootstrap`). A newer format stops the node: no partition of this release could go on.
+trim gap, a lost log), the pauses are longer, and the processor reports STARTING. A corrupted store
+is replaced (`bootstrap`). A newer format stops the node: no partition of this release could go on.
 
 Cancelling `run` steps down, flushes within `CLOSE_TIMEOUT_S`, and closes.
 """
@@ -145,7 +145,7 @@ class ProcessorIncarnation:
             self.elector.stop()
 
     async def _watch_store(self, caught_up: Callable[[], Awaitable[None]]) -> None:
-        """Raise StoreCorrupted as soon as any reader of the store has met damage."""
+        """Raise StoreCorrupted as soon as any reader of the store has found corruption."""
         await self.replay.has_caught_up.wait()
         await caught_up()
         damage = await self.store.damage.until(lambda found: found is not None)
@@ -419,7 +419,7 @@ class PartitionProcessor:
     def _pause_before_rebuild(
         self, defect: CorruptPartitionStore | StoreAheadOfLog, reason: str
     ) -> float:
-        """The pauses grow with each rebuild, because all sources may have the same damage."""
+        """The pauses grow with each rebuild, because all sources may have the same corruption."""
         self._bootstrap.condemn(defect)
         self._problem, self.obstacle = f"its store is being rebuilt: {reason}", Obstacle.DAMAGE
         logger.warning(

@@ -6,7 +6,7 @@
 A store is first renamed into a directory that each start empties, so a crash leaves no half of it.
 One that cannot be read stays, because nothing shows that the replicas have all its rows.
 
-Drives `protocol.store_cleanup`; `run` is one task per worker.
+Drives `protocol.store_cleanup`; `run` is one task per worker node.
 """
 
 from __future__ import annotations
@@ -40,7 +40,9 @@ INTERVAL_S: Final = 5.0
 
 
 class StoreCleanup:
-    """The unused stores of one worker. `running` are the partitions that have a processor now."""
+    """The unused stores of one worker node. `running` are the partitions that have a
+    processor now.
+    """
 
     def __init__(self, context: WorkerContext, running: Container[PartitionId]) -> None:
         self._context = context

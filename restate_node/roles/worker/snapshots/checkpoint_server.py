@@ -86,7 +86,7 @@ def _next_piece(pieces: Pieces, digest: ContentDigest) -> CheckpointPiece:
 
 
 class CheckpointServer:
-    """The open checkpoints of one worker."""
+    """The open checkpoints of one worker node."""
 
     def __init__(
         self, context: WorkerContext, sound_store: Callable[[OpenCheckpoint], PartitionStore]

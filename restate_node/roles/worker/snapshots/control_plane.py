@@ -1,8 +1,8 @@
 """Answers operators' requests about the snapshot repository: a part of
 `restate_node.operator.OperatorSvc`.
 
-Any worker can answer for any partition: the repository is the same for all, and the bytes that are
-verified here are those that a new replica would get.
+Any worker node can answer for any partition: the repository is the same for all, and the bytes that
+are verified here are those that a new replica would get.
 
 A verification takes as long as a download. A task of the node reads the files, and the call reports
 every second how many bytes it has read. So the operator sees progress, and notices if the node

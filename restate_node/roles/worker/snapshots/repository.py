@@ -18,14 +18,15 @@ Invariants
     put got no answer, it may have happened: then the files stay, and the next `publish` first
     announces that snapshot again. So failures leave at most one snapshot of a partition behind.
  5. A downloaded snapshot is returned only after the length and SHA-256 of each file were checked.
-    If the newest snapshot is damaged, the one before it is used; the log and the result name both.
+    If the newest snapshot is corrupted, the one before it is used; the log and the result name
+    both.
 
 Memory: pieces of at most a mebibyte, for up to `TRANSFERS_MAX` files at a time, besides what the
 store itself needs for parts. Digests are computed here, next to the source and the destination of
 the files, so that they reveal errors of every proxy, disk and library in between.
 
-Drives `runtime.ports.ObjectStore`; driven by the worker's snapshot tasks and by processors that
-start. All methods raise ObjectStoreUnavailable (retry) and ObjectStoreDenied (configuration).
+Drives `runtime.ports.ObjectStore`; driven by the worker node's snapshot tasks and by processors
+that start. All methods raise ObjectStoreUnavailable (retry) and ObjectStoreDenied (configuration).
 """
 
 from __future__ import annotations

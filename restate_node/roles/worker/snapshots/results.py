@@ -28,7 +28,7 @@ class BadSnapshot(msgspec.Struct, frozen=True):
 
 
 class DownloadedSnapshot(msgspec.Struct, frozen=True):
-    """A complete, verified snapshot in the target; `passed_over` are newer ones with damage."""
+    """A complete, verified snapshot in the target; `passed_over` are newer ones with corruption."""
 
     metadata: SnapshotMetadata
     passed_over: tuple[BadSnapshot, ...]

@@ -6,7 +6,7 @@
 Digests are computed from the pieces while they are transferred: nothing is read twice, and only
 these pieces are in memory. The thread of the store that moves a piece also hashes it: on the loop,
 hashing would take as much time as all the rest. A file that arrives short or changed is requested
-again, because a proxy may have damaged it. If it stays so, the repository is damaged.
+again, because a proxy may have corrupted it. If it stays so, the repository is corrupted.
 
 Up to `TRANSFERS_MAX` files are under way at a time: small ones cost a round trip each.
 

@@ -1,7 +1,7 @@
 """Moves the memory of a process into huge pages.
 
 One call runs through hundreds of functions, whose code and objects lie on more pages than the
-processor can keep translations for. In a virtual machine each miss walks two page tables. With
+CPU can keep translations for. In a virtual machine each miss walks two page tables. With
 pages of 2 MiB, a few dozen translations cover the interpreter's heap.
 
 Databases usually avoid transparent huge pages: the kernel takes one for the first byte that is

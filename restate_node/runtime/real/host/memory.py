@@ -5,7 +5,7 @@ smaller grow beyond it. Linux then has to clear it page by page, again and again
 quarters of the time that a value of 30 MB takes, and the event loop waits. Blocks of the heap are
 used again.
 
-It also makes a heap for each thread, up to eight for each processor. Each heap reserves 64 MiB of
+It also makes a heap for each thread, up to eight for each CPU. Each heap reserves 64 MiB of
 addresses, which count against `ulimit -v`, and keeps what its thread has freed. Threads of queries
 and databases come and go, and usually wait for each other, so two heaps do.
 

@@ -67,7 +67,9 @@ class ConnectionManager(Generic[Connection]):
         self.stopping = True
 
     async def stop(self, grace_s: float) -> None:
-        """Give requests in progress time to end, cancel the others, and close all connections."""
+        """Give requests in progress a grace period, cancel the others, and close all
+        connections.
+        """
         self.stopping = True
         self._hang_up([connection for connection in self.connections if not connection.is_busy])
         if self.tasks:

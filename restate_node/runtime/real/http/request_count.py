@@ -16,7 +16,7 @@ _SLOT_BYTES: Final = 8
 
 
 def create_slots(count: int) -> int:
-    """Create the memory for so many processes, and return its file descriptor. Linux only."""
+    """Create the memory for this many processes, and return its file descriptor. Linux only."""
     descriptor = _unnamed_file()
     os.write(descriptor, bytes(count * _SLOT_BYTES))
     return descriptor

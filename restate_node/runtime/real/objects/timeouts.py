@@ -17,5 +17,5 @@ BYTES_PER_SECOND_MIN: Final = 8 * 1024
 
 
 def request_seconds_max(size_bytes: int) -> float:
-    """The time for one attempt of a request that moves so many bytes."""
+    """The time for one attempt of a request that moves this many bytes."""
     return SILENCE_SECONDS_MAX + size_bytes / BYTES_PER_SECOND_MIN

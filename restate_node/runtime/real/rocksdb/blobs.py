@@ -103,7 +103,7 @@ class BlobCollector:
                 self._collect(rows)
             finally:
                 rows.set_options({_IS_ENABLED: "false"})
-        except Exception as error:  # The next write reports damage, and a full disk.
+        except Exception as error:  # The next write reports corruption, and a full disk.
             logger.debug("blob files not collected", store=self._store, reason=str(error))
 
     def _collect(self, rows: Rdict) -> None:

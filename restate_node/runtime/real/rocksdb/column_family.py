@@ -145,6 +145,6 @@ def _rows(
         if len(found) >= rows_max or size_bytes >= bytes_max:  # the next may be a large one
             break
         advance()
-    # An iterator that hits damage just becomes invalid. Only its status has the error.
+    # An iterator that hits corruption just becomes invalid. Only its status has the error.
     rows.status()
     return found

@@ -92,7 +92,7 @@ def _manifest(directory: Path) -> Path | None:
 
 
 def _synced_bytes(manifest: Path) -> int:
-    """0 if the record is missing, unreadable, or about another manifest."""
+    """The synced size of the manifest; 0 if its record is missing, unreadable or outdated."""
     try:
         name, size_bytes = manifest.with_name(SYNCED_MANIFEST).read_text().split()
         return int(size_bytes) if name == manifest.name else 0

@@ -57,9 +57,9 @@ class WalRecoveryMode(Enum):
     """How a write-ahead log is replayed."""
 
     WHOLE = "whole"
-    """All of it, but for a last record that is cut off. Damage is an error."""
+    """All of it, but for a last record that is cut off. Corruption is an error."""
     UP_TO_DAMAGE = "up-to-damage"
-    """What follows the first damage is dropped."""
+    """What follows the first corruption is dropped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class StoreMemory:
         default_factory=dict[tuple[StoreOptions, WalRecoveryMode], Options],
     )
     """Equal stores share their options, and thus their statistics: each set of statistics needs
-    memory for every processor of the machine, and time in every scrape.
+    memory for every CPU of the machine, and time in every scrape.
     """
 
     def __post_init__(self) -> None:

@@ -44,9 +44,9 @@ depends on which of its files was cut. So after a failed write the store takes n
 `reopen` has closed the database and read what the files hold.
 
 **Opening after a power failure.** The end of the write-ahead log that was never synced may hold
-anything, also zeros or holes, which RocksDB's strict recovery takes for damage. Such a log is
+anything, also zeros or holes, which RocksDB's strict recovery takes for corruption. Such a log is
 replayed up to there. `SyncWatermark` then tells whether writes that were synced are missing, too.
-If so, the damaged log stays beside the store, under another name.
+If so, the corrupted log stays beside the store, under another name.
 
 Opening and the links of a checkpoint hold the interpreter lock for a few fsyncs: the binding has no
 other way.
@@ -186,7 +186,7 @@ class RocksBatch:
                 for key, has_row in changes:
                     home.empty.note(key, has_row=has_row)
             if home.deletions >= DELETIONS_PER_SWEEP:
-                with suppress(Exception):  # the write has succeeded, and readers report damage
+                with suppress(Exception):  # the write has succeeded, and readers report corruption
                     home.sweep()
 
 

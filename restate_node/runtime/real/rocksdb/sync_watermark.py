@@ -1,8 +1,9 @@
 """Whether a store still holds every write that was synced.
 
-RocksDB replays its write-ahead log up to the first damage and drops the rest. After a power failure
-that is right for the end that was never synced, which may hold zeros or holes. But RocksDB cannot
-tell this end from damage to synced writes, which callers were promised. So a number is kept twice:
+RocksDB replays its write-ahead log up to the first corruption and drops the rest. After a power
+failure that is right for the end that was never synced, which may hold zeros or holes. But RocksDB
+cannot tell this end from corruption of synced writes, which callers were promised. So a number is
+kept twice:
 
     row in the store     written and synced like any other write
     file SYNCED          written after the row was synced
@@ -14,8 +15,8 @@ A file system writes the last block of a file again when more is appended, and a
 that moment may destroy the block, with synced writes in it. So a row of padding follows the number,
 as SQLite pads its log: what comes later shares no block with what was promised.
 
-The number advances at most once a second, and only after a sync. Damage to writes that were synced
-less than that before a power failure looks like an unsynced end.
+The number advances at most once a second, and only after a sync. Corruption of writes that were
+synced less than that before a power failure looks like an unsynced end.
 
 Driven by `runtime.real.rocksdb.store`.
 """

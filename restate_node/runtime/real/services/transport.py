@@ -272,7 +272,7 @@ class RealServiceTransport:
         return pool
 
     async def _context(self, version: HttpVersion) -> ssl.SSLContext:
-        """The TLS context of a version. It is cached, because loading the authorities is slow."""
+        """The TLS context of a version. It is cached, because loading the CAs is slow."""
         async with self._loading_security:
             if version not in self._security:
                 context = await in_own_thread(self._make_security, "authorities")

@@ -1,4 +1,4 @@
-"""Reads when the certificates of a node expire: its own chain, and the authority that signed it."""
+"""Reads when the certificates of a node expire: its own chain, and the CA that signed it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class ValidityPeriod(NamedTuple):
 
 def validities(file: str, chain: bytes, authorities: Mapping[str, bytes]) -> list[ValidityPeriod]:
     """The first to expire in the node's file, and then the last of its issuers in the others: a
-    file of authorities may also have former ones.
+    file of CAs may also have former ones.
     """
     own = _certificates(chain)
     if not own:

@@ -1,4 +1,4 @@
-"""The node's own certificate and the authorities that it trusts, from files that may change.
+"""The node's own certificate and the CAs that it trusts, from files that may change.
 
     cert-file, key-file, ca-files ─┬─▶ for_clients   on ports for all clients
       read again by `refresh`      ├─▶ for_workers   on the workers' port

@@ -3,7 +3,7 @@
     connecting side    "RSTN" version:u8 │ length:u32le frame │ length:u32le frame │ ...
     accepting side                         length:u32le frame │ ...
 
-The port is shared with the control plane: the front listener reads the first bytes, and when they
+The port is shared with the control plane: the multiplexer reads the first bytes, and when they
 are the magic it hands the open connection over with what it has read
 (`DataPlane.accept_connection`).
 
@@ -346,7 +346,7 @@ class _InboundConnection(_Connection):
 
 class DataPlane:
     """The connections of one node. It opens the outgoing ones, and gets the incoming ones from the
-    front.
+    multiplexer.
     """
 
     def __init__(

@@ -190,7 +190,7 @@ class Listener:
 
     def _wait_a_little(self, error: OSError) -> None:
         """The process has no descriptors or memory left. Wait, because an immediate retry would
-        only use processor time.
+        only use CPU time.
         """
         logger.warning(
             "cannot accept connections; raise the limit of open files (ulimit -n)",

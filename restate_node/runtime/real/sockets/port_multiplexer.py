@@ -46,7 +46,7 @@ FRAME_MAGIC = b"RSTN"
 
 @dataclass(frozen=True, slots=True)
 class MultiplexerOptions:
-    """Limits of the front."""
+    """Limits of the multiplexer."""
 
     unidentified_max: int = 256
     identify_timeout_ms: int = 3_000

@@ -110,7 +110,7 @@ def _session() -> Any:
     from requests import Session
     from requests.adapters import HTTPAdapter
 
-    # The context begins without authorities: the exporter names a file for each request.
+    # The context begins without CAs: the exporter names a file for each request.
     context = with_usual_trust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     session, adapter = Session(), HTTPAdapter()
     cast("Any", adapter).poolmanager.connection_pool_kw["ssl_context"] = context
@@ -119,7 +119,7 @@ def _session() -> Any:
 
 
 class _JsonExporter(SpanExporter):
-    """OpenTelemetry has no stable exporter for JSON."""
+    """Exports spans as OTLP/JSON, for which OpenTelemetry has no stable exporter."""
 
     def __init__(self, url: str, headers: dict[str, str]) -> None:
         self._url = url

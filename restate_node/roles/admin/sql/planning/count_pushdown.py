@@ -94,7 +94,7 @@ def _need(plan: Any) -> _RequiredColumns | None:
 
 
 def _need_of_join(join: Any, text: str, tables: list[str]) -> _RequiredColumns | None:
-    """Recognise the join of invocations and attempts that the web interface counts. Only
+    """Recognise the join of invocations and attempts that the web UI counts. Only
     invocations in the stage invoked have attempts, and the id serves to find them.
     """
     node, (left, right) = join.to_variant(), join.inputs()
