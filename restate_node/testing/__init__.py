@@ -31,6 +31,7 @@ if TYPE_CHECKING:
         NotRegistered,
         StartFailed,
         Stuck,
+        StuckError,
         TestingError,
     )
     from restate_node.testing.virtual_time import VirtualTime
@@ -48,6 +49,7 @@ __all__ = [
     "NotRegistered",
     "StartFailed",
     "Stuck",
+    "StuckError",
     "TestingError",
     "VirtualTime",
     "cluster",

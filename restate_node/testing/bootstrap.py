@@ -81,7 +81,7 @@ async def cluster(
         options: Those of each node.
         seed: For the random numbers of the nodes in real time. Within `run`, its seed applies.
         payloads: The form of arguments and results, `json` or `typed`. By default both work.
-        failures_max: This many failures of a handler in a row raise `Stuck`.
+        failures_max: This many failures of a handler in a row raise `StuckError`.
         all_tracebacks: Whether the SDK logs each failed attempt.
 
     Yields:

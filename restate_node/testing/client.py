@@ -142,7 +142,7 @@ class Client:
         Raises:
             HandlerFailed: The invocation has ended with a terminal error.
             NotRegistered: There is no such handler.
-            Stuck: It is paused, or waits for something that cannot happen.
+            StuckError: It is paused, or waits for something that cannot happen.
         """
         made, payloads = await self._make(
             target, argument, None, idempotency_key, headers, scope=scope, limit_key=limit_key

@@ -39,7 +39,7 @@ from restate_node.testing.errors import (
     NotPossible,
     NotRegistered,
     StartFailed,
-    Stuck,
+    StuckError,
     TestingError,
 )
 from restate_node.testing.machines import Machines
@@ -66,7 +66,7 @@ KNOWN_POLLS_MAX: Final = 100
 FAILURE_CHARACTERS_MAX: Final = 300
 FAILING_S_MAX: Final = 30
 SHOWN_MAX: Final = 10
-"""Maximum number of invocations in the message of `Stuck`."""
+"""Maximum number of invocations in the message of `StuckError`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +129,7 @@ class Cluster(Client):
         self._parts = parts
         self._time: VirtualTime | None = None
         self._waiting: asyncio.Task[object] | None = None
-        self._stuck: Stuck | None = None
+        self._stuck: StuckError | None = None
         self._requests = 0
         self._in_doubt: str | None = None
         """The latest handler whose argument or result had two forms."""
@@ -316,7 +316,9 @@ class Cluster(Client):
 
     @contextmanager
     def waited_for(self) -> Generator[None]:
-        """If the task in this block waits for something that will never happen, it gets Stuck."""
+        """If the task in this block waits for something that will never happen, it gets
+        StuckError.
+        """
         former, self._waiting = self._waiting, asyncio.current_task()
         try:
             with self._stuck_raised():
@@ -336,7 +338,7 @@ class Cluster(Client):
             return
         shown = open_ones[:SHOWN_MAX]
         waiting = "; ".join(map(_describe, shown)) or "none"
-        self._stuck = Stuck(f"{why}; invocations that have not ended: {waiting}")
+        self._stuck = StuckError(f"{why}; invocations that have not ended: {waiting}")
         details = ((each.last_failure or "").partition("\n")[2] for each in shown)
         for detail in filter(None, dict.fromkeys(details)):
             self._stuck.add_note(detail.rstrip())

@@ -22,10 +22,14 @@ class NotRegistered(TestingError):
     """The application was rejected, or the service or handler does not exist."""
 
 
-class Stuck(TestingError):
+class StuckError(TestingError):
     """Nothing is running or due, but the test still waits. Its notes have the tracebacks of the
     handlers that have failed.
     """
+
+
+Stuck = StuckError
+"""Another name of `StuckError`."""
 
 
 class HandlerFailed(TestingError):

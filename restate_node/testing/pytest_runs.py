@@ -33,7 +33,7 @@ class TestRun:
     on_loop: OnLoop
 
     def run(self, body: Body) -> None:
-        """Run the test. Raises its exceptions, and Stuck."""
+        """Run the test. Raises its exceptions, and StuckError."""
 
         async def guarded() -> None:
             with self.cluster.waited_for():

@@ -117,7 +117,7 @@ def is_modest(attempts_max: int | None) -> bool:
 
 
 def failed_too_often(count: int) -> str:
-    """The reason for `Stuck`."""
+    """The reason for `StuckError`."""
     return f"a handler has failed {count} times in a row (failures_max= sets the limit)"
 
 

@@ -4,7 +4,7 @@ milliseconds.
     idle? ──no──▶ continue, and check every 50 ms of virtual time
       └──yes──▶ find what is due first ─▶ jump to that time ─▶ wake it, and then everything that
                      │                          is due soon after, at its own time
-                     └ nothing, and the test waits: Stuck
+                     └ nothing, and the test waits: StuckError
 
 A jump has the effect of a suspended laptop: the wall clocks of all machines have moved, the
 monotonic clocks have not. So periodic work of the nodes is not repeated 26 million times, and no

@@ -11,7 +11,7 @@ from restate_node.testing import (
     NotFound,
     NotPossible,
     NotRegistered,
-    Stuck,
+    StuckError,
 )
 from tests.testing.applications import Seen, app, counter, greeter, signup
 
@@ -100,7 +100,7 @@ async def test_a_handler_with_a_bug(restate: Cluster) -> None:
     tried until the policy pauses it.
     """
     with (
-        pytest.raises(Stuck, match=r"Greeter/stumble paused .*no such thing"),
+        pytest.raises(StuckError, match=r"Greeter/stumble paused .*no such thing"),
         restate.waited_for(),
     ):
         await restate.call("Greeter/stumble", "Ada")
@@ -113,5 +113,5 @@ async def test_waiting_for_ever_is_an_error(restate: Cluster) -> None:
         raise AssertionError("it does not get so far")
 
     await restate.register(app(signup(unused)))
-    with pytest.raises(Stuck, match="Signup/ann/run running"), restate.waited_for():
+    with pytest.raises(StuckError, match="Signup/ann/run running"), restate.waited_for():
         await restate.call("Signup/ann/run", "ann@example.com")

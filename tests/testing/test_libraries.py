@@ -19,7 +19,7 @@ from pydantic import BaseModel, Field
 from restate.serde import Serde
 
 from restate_node.runtime.simulated.loop import SimLoop
-from restate_node.testing import Cluster, Stuck
+from restate_node.testing import Cluster, StuckError
 
 
 class Order(BaseModel):
@@ -124,7 +124,7 @@ async def test_a_model_that_rejects_its_own_json(restate: Cluster) -> None:
 @pytest.mark.restate(app=sdk.app([service]), failures_max=5)
 async def test_a_bug_has_one_traceback(restate: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     """Goal: the call fails, whatever the policy allows. How: a policy like that of agents."""
-    with pytest.raises(Stuck, match=r"5 times .*failures_max=.*KeyError") as raised:
+    with pytest.raises(StuckError, match=r"5 times .*failures_max=.*KeyError") as raised:
         await restate.call("Shop/bug")
     [note] = raised.value.__notes__
     assert 'raise KeyError("amount")' in note and "Traceback" not in caplog.text

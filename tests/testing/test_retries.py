@@ -9,7 +9,7 @@ import pytest
 import restate as sdk
 
 from restate_node import testing
-from restate_node.testing import Cluster, NotPossible, Stuck, cluster_handle, timer_tracker
+from restate_node.testing import Cluster, NotPossible, StuckError, cluster_handle, timer_tracker
 
 PAUSE = timedelta(milliseconds=200)
 FAILURES = 8
@@ -39,7 +39,7 @@ async def outcome(app: Any, **options: Any) -> str:
     async with testing.cluster(app, **options) as restate:
         try:
             return await restate.call("Jobs/wait")
-        except Stuck as stuck:
+        except StuckError as stuck:
             return str(stuck)
 
 
