@@ -138,13 +138,13 @@ def test_a_link_that_works_in_one_direction(monkeypatch: pytest.MonkeyPatch) -> 
     """Goal: only that direction takes a detour, and both ends warn. How: n2 cannot connect."""
 
     async def story(cluster: Cluster) -> None:
-        network, sound = cluster.network, cluster.network.knock
+        network, sound = cluster.network, cluster.network.try_connect
 
-        def knock(source: str, address: str, lane):
+        def try_connect(source: str, address: str, lane):
             is_blocked = source == "n2" and "n3" in address
             return sound(source, "nowhere" if is_blocked else address, lane)
 
-        monkeypatch.setattr(network, "knock", knock)
+        monkeypatch.setattr(network, "try_connect", try_connect)
         network.reset("n2", "n3")
         await asyncio.sleep(5)
         await cluster.write("n2")
