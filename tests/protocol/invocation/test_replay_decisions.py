@@ -83,13 +83,13 @@ def test_inputs(schema: Any, value: bytes, expected: Compatibility) -> None:
 def test_input_on_one_side_only(rule: Body | NoBody, value: bytes, expected: Compatibility) -> None:
     """Goal: a handler may drop its argument, but not begin to require one. How: both changes."""
     optional = InputRules((NoBody(), Body(ContentPattern(), TITLED)))
-    assert Compatibility.of(input_misfit(value, InputRules((rule,)), optional)) is expected
+    assert Compatibility.of(input_mismatch(value, InputRules((rule,)), optional)) is expected
 
 
 def test_the_missing_field_is_named() -> None:
     """Goal: and none that is there. How: the input has the first of two."""
     rules = InputRules((Body(ContentPattern(), {"required": ["id", "name"]}),))
-    assert "lacks the field 'name'" in str(input_misfit(b'{"id": 1}', rules, None))
+    assert "lacks the field 'name'" in str(input_mismatch(b'{"id": 1}', rules, None))
 
 
 @pytest.mark.parametrize(
