@@ -38,6 +38,7 @@ from restate_node.protocol.log.read_cursor import (
     RecordRun,
     TrimGap,
 )
+from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.backoff import jittered
 from restate_node.types.ids import LogId, SegmentIndex
@@ -201,12 +202,14 @@ class LogReader:
             await self._close(self._log, segment.index)
 
     async def _pause(self, reason: str) -> None:
+        """A new chain ends the pause: it may say where a sealed loglet ends."""
         self._failures += 1
         if self._failures % COMPLAIN_AFTER_FAILURES == 0:
             logger.warning(
                 "log unavailable for reads", log=self._log, lsn=self.position, reason=reason
             )
-        await asyncio.sleep(jittered(RETRY_PAUSE_S, self._rng))
+        pause_s = jittered(RETRY_PAUSE_S, self._rng)
+        await wait_at_most(pause_s, self._latest.until(lambda chain: chain is not self._chain))
 
 
 async def _unless_changed(waiting: Coroutine[Any, Any, None], *watches: Watch[Any]) -> None:

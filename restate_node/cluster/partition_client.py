@@ -16,6 +16,7 @@ answering leader.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import cycle
@@ -107,6 +108,8 @@ class PartitionClient:
         self._last_route: _Route = (None, None)
         self.pausing_count = 0
         """Calls that wait before their next attempt, because no leader has accepted them."""
+        self.awaited = Watch(Counter[PartitionId]())
+        """Their number for each partition that has any."""
 
     def start(self, tasks: TaskCenter) -> None:
         """Start the task that ends a round when its leader is gone."""
@@ -198,11 +201,21 @@ class PartitionClient:
                 await self._view_changed()
             tries.failures = 0
 
-        self.pausing_count += 1
+        partition, _ = self._route(key)
+        self._count_pausing(partition, 1)
         try:
             await wait_at_most(tries.pause_s(), new_leader())
         finally:
-            self.pausing_count -= 1
+            self._count_pausing(partition, -1)
+
+    def _count_pausing(self, partition: Partition | None, change: int) -> None:
+        self.pausing_count += change
+        if partition is not None:
+            counts = self.awaited.value
+            counts[partition.id] += change
+            if not counts[partition.id]:
+                del counts[partition.id]
+            self.awaited.touch()
 
     async def _view_changed(self) -> None:
         await first_change(*revisions(self._leaders.leaders, self._leaders.alive))

@@ -176,6 +176,7 @@ def start_worker(
         record_limit=node.record_limit,
         state_cache_bytes=node.shares.state_cache,
         disk_is_full=lambda: not node.disk_watch.has_room,
+        awaited=calls.awaited,
         before_opening=disk.before_opening,
         log_damage=partial(_log_damage, opened),
         exporting=asyncio.Semaphore(node.options.worker.snapshots.export_concurrency_limit),

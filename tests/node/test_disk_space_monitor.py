@@ -71,8 +71,8 @@ def test_a_node_survives_a_full_disk() -> None:
         await asyncio.sleep(30)
         assert not node.disk_watch.has_room and world.leads("node-1") < 2
         volume.capacity_bytes = None
-        await until(lambda: world.leads("node-1") == 2)
-        assert node.disk_watch.has_room and not world.causes and not world.errors
+        await until(lambda: world.leads("node-1") == 2 and node.disk_watch.has_room)
+        assert not world.causes and not world.errors
 
     run(scenario)
 

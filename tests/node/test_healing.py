@@ -259,6 +259,7 @@ def test_a_query_that_meets_damage_is_sent_to_the_next_leader() -> None:
         world.volume(leader).stores["db/0"].is_damaged = True
         page = await world.run(leader, rows.page(ReadRows(P0, "state")))
         assert len(page.rows) == len(KEYS)
+        await until(lambda: has_all_keys(world, leader))
 
     with structlog.testing.capture_logs() as lines:
         run(scenario)

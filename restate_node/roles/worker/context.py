@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol
@@ -127,6 +128,10 @@ class WorkerContext:
     """Held while a processor exports and uploads a snapshot."""
     downloading: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(DOWNLOADS_MAX))
     """Held while a processor downloads a snapshot."""
+    awaited: Watch[Counter[PartitionId]] = field(
+        default_factory=lambda: Watch(Counter[PartitionId]())
+    )
+    """The partitions for whose leaders calls of this node wait."""
     rules: RuleStore = field(init=False)
     jobs: StoreJobPool = field(init=False)
 

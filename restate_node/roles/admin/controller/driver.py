@@ -227,8 +227,14 @@ class Controller:
             await self._take_turn()
             if self.is_controller:
                 await self._step_safely()
-                await asyncio.sleep(rest_s(self._metadata.partition_table.value))
+                await asyncio.sleep(self._rest_s())
             await wait_at_most(POLL_S if self._settled else POLL_UNSETTLED_S, first_change(*seen))
+
+    def _rest_s(self) -> float:
+        """A single node appoints its first leaders without a pause: no other reports can come."""
+        if not self._targets and len(self._metadata.nodes.value.all_nodes()) == 1:
+            return 0
+        return rest_s(self._metadata.partition_table.value)
 
     async def _take_turn(self) -> None:
         """A new controller decides nothing before all nodes were asked for their state."""

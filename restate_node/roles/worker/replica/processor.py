@@ -45,6 +45,7 @@ from restate_node.roles.worker.replica.errors import (
     obstacle_of,
 )
 from restate_node.roles.worker.replica.index_backfill import complete_index
+from restate_node.roles.worker.replica.opening_order import turn_to_open
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.replay import LogApplier
 from restate_node.roles.worker.snapshots.checkpoint_client import CheckpointClient
@@ -72,7 +73,6 @@ from restate_node.types.partitions import Partition
 
 logger = structlog.get_logger(__name__)
 
-OPENING_PAUSE_S: Final = 0.004
 CLOSE_TIMEOUT_S: Final = 5.0
 RESTART_PAUSE_S: Final = 0.25
 PARKED_PAUSE_S: Final = 2.0
@@ -338,16 +338,11 @@ class PartitionProcessor:
             await self._close(store)
 
     async def _open(self) -> PartitionStore:
-        """Open one store of the node at a time, with a pause after it. Opening a store blocks the
-        whole process for tens of milliseconds: a node that opens many in a row would look dead to
-        others.
-        """
         context = self._context
         if context.before_opening is not None:
             await context.before_opening(self._partition.id)
         await self._prepare()
-        async with context.opening:
-            await asyncio.sleep(OPENING_PAUSE_S)
+        async with turn_to_open(context, self._partition.id):
             partitions = len(context.services.partition_table.value.partitions)
             cache_bytes = context.state_cache_bytes // max(1, partitions)
             store = await PartitionStore.open(context.disk, self._partition.id, None, cache_bytes)
