@@ -30,6 +30,7 @@ The handlers:
     web_servers      keeps them out of a server's master, with `temporary_worker`
     program_end      stops them at SIGTERM, and before Python closes its thread pools
     sources          digests of their code, which tell versions apart; `loaded_code` checks them
+    code_version     reads those digests while the node starts
     tracing          passes the caller's OpenTelemetry context on
     quiet_checks     drops the SDK's tracebacks for the replays of a check
 

@@ -9,7 +9,6 @@ import os
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack, ExitStack
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
@@ -18,6 +17,7 @@ from restate_node.application.attempts import Handlers
 from restate_node.application.blocking_node import BlockingNode, StartedNode
 from restate_node.application.cluster_access import ClusterAccess, FileName
 from restate_node.application.cluster_dialer import ClusterDialer
+from restate_node.application.code_version import CodeVersion, read_versions
 from restate_node.application.errors import ConfigurationError
 from restate_node.application.kept_link import KeptLink
 from restate_node.application.liveness import with_lock, with_watchdog
@@ -27,7 +27,6 @@ from restate_node.application.node_log import logger
 from restate_node.application.node_thread import hand_over_threads
 from restate_node.application.opening import Opening
 from restate_node.application.program_end import OrderlyEnd, before_pools_close
-from restate_node.application.sources import source_version
 from restate_node.application.web_servers import (
     check_server,
     master_node,
@@ -94,7 +93,6 @@ def embedded(
                 "a process that only calls has no options: leave out page=, ingress= and config="
             )
         return Embedding(Opening(partial(LocalDialer, path, None), None, None, path))
-    offer = _with_version(offer, app, lists_sources=True)
     handlers = Handlers(app, offer)
     return Embedding(
         Opening(
@@ -103,6 +101,7 @@ def embedded(
             handlers,
             path,
             liveness=partial(with_lock, path),
+            version=_code_version(offer, app, lists_sources=True),
         )
     )
 
@@ -158,7 +157,7 @@ def connect(
         raise ConfigurationError(reason)
     access = ClusterAccess.of(address, token, token_file, ca_file)
     handlers = None
-    if app is not None and (offer := _with_version(offer, app)).is_outdated:
+    if app is not None and (offer := _code_version(offer, app).added_to(offer)).is_outdated:
         logger.error(OUTDATED_WORKER)
     elif app is not None:
         handlers = Handlers(app, offer)
@@ -186,20 +185,10 @@ def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) 
     return Offer(None if version is None else str(version), concurrency, stop_timeout_s)
 
 
-def _with_version(offer: Offer, app: object, *, lists_sources: bool = False) -> Offer:
-    """Add what the source tree says. Only `embedded` and `connect` may call this."""
+def _code_version(offer: Offer, app: object, *, lists_sources: bool = False) -> CodeVersion:
+    """Only `embedded` and `connect` may call this."""
     caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
-    module = caller.f_globals.get("__name__", "")
-    found = source_version(app, module, lists_files=lists_sources and offer.version is None)
-    offer = replace(
-        offer, digest="" if found.problem else found.digest, sources=found.reachable or {}
-    )
-    if offer.version is not None:
-        return offer
-    if found.problem:
-        logger.warning("cannot tell the version of the code: %s. Give version=", found.problem)
-    program = f"{caller.f_globals.get('__package__')}:{Path(caller.f_code.co_filename).name}"
-    return replace(offer, version=found.digest, program=program, is_outdated=found.is_outdated)
+    return CodeVersion(app, offer.version, caller, lists_sources=lists_sources)
 
 
 def _directory(directory: Any) -> Path:
@@ -294,6 +283,7 @@ class Embedding:
             open_until_exit()
         else:
             master.link_workers(open_until_exit)
+            read_versions()
             atexit.register(node.close)  # Other children link at their first call.
         before_pools_close(node.wind_down)
         return node

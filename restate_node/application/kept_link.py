@@ -20,6 +20,7 @@ from math import inf
 from typing import Any, Final
 
 from restate_node.application.attempts import Attempts, Handlers
+from restate_node.application.code_version import CodeVersion
 from restate_node.application.dialer import Dialer, accepted, encoded
 from restate_node.application.errors import (
     ConfigurationError,
@@ -90,12 +91,17 @@ class KeptLink:
     """The link of one process. It belongs to the loop on which it is created."""
 
     def __init__(
-        self, dialer: Dialer, handlers: Handlers | None, request_timeout_s: float | None = None
+        self,
+        dialer: Dialer,
+        handlers: Handlers | None,
+        request_timeout_s: float | None = None,
+        version: CodeVersion | None = None,
     ) -> None:
         """Without handlers, the process only calls."""
         self._request_timeout_s = request_timeout_s
         self._dialer = dialer
         self._handlers = handlers
+        self._version = version
         self.loop = asyncio.get_running_loop()
         self._context = copy_context()
         self._context.run(CARRIER.set, self)
@@ -118,6 +124,8 @@ class KeptLink:
 
     async def open(self) -> None:
         """Join a node. Raises EmbeddingError. Call `close` in any case."""
+        if self._version is not None:
+            self.spawn(_read_during_join(self._version))
         self._state.set(await self._join(self._dialer.first_patience_s))
         self.spawn(self._keep())
 
@@ -390,6 +398,8 @@ class KeptLink:
             is_leaving=not self._is_serving,
             has_failed=self._has_failed and not self._is_serving,
         )
+        if self._version is not None:
+            offer = self._version.added_to(offer)
         answer = accepted(await ask(link, "POST", SERVE, (), encoded(offer)))
         self._since = answer.get("since")
         if answer.get("notice") and self._offer_count == 1:
@@ -420,3 +430,8 @@ class KeptLink:
         if path == MOVE:
             self._unlink(link)
         respond(stream, 200 if path == MOVE else 404)
+
+
+async def _read_during_join(version: CodeVersion) -> None:
+    await asyncio.sleep(0)  # The request leaves first: the node needs its options to start.
+    version.read()

@@ -10,6 +10,7 @@ from typing import Final
 
 from restate_node.application.attempts import Handlers
 from restate_node.application.client import LinkedIngress, sdk_client
+from restate_node.application.code_version import CodeVersion
 from restate_node.application.dialer import Dialer
 from restate_node.application.kept_link import KeptLink
 from restate_node.application.loop_hooks import LoopHooks
@@ -34,6 +35,8 @@ class Opening:
         default=lambda _: nullcontext(), kw_only=True
     )
     """Shows nodes that the process with this id is alive. See `liveness`."""
+    version: CodeVersion | None = field(default=None, kw_only=True)
+    """None if the offer of the handlers has it already."""
     is_lazy: bool = False
     request_timeout_s: float | None = None
 
@@ -43,7 +46,7 @@ class Opening:
         if handlers is not None and not handlers.offer.process:
             process = os.urandom(PROCESS_ID_BYTES).hex()
             handlers = replace(handlers, offer=replace(handlers.offer, process=process))
-        return KeptLink(self.new_dialer(), handlers, self.request_timeout_s)
+        return KeptLink(self.new_dialer(), handlers, self.request_timeout_s, self.version)
 
     @asynccontextmanager
     async def opened(
