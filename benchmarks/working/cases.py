@@ -82,7 +82,7 @@ def measure(case: Case, directory: Path) -> Work:
 
         await asyncio.gather(*map(work, range(in_flight)))
 
-    no_imports = replaced(process, "import_late_parts", lambda _: asyncio.sleep(0))
+    no_imports = replaced(process, "import_late_parts", lambda *_, **__: asyncio.sleep(0))
     gc.disable()  # It only takes time.
     with patched([*machine.patches(), no_imports]):
         start = _start_embedded if case.workload == EMBEDDED else _start_served

@@ -9,7 +9,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from restate_node.installation import Extra
-from restate_node.node.imports import prepare_imports
+from restate_node.node.imports import prepare_imports, speed_up_imports
 from restate_node.node.reloading.sighup import hold_hangups
 from restate_node.version import RESTATE_VERSION, __version__
 
@@ -29,6 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if reason := why_no_node():
         return _fail(reason)
     ends_with_terminal = hold_hangups()
+    speed_up_imports()
     from restate_node.node.config.errors import CommandLineError
     from restate_node.node.config.loading import ConfigError, load_config
     from restate_node.node.config.sources import read_text

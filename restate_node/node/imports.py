@@ -4,8 +4,21 @@ from __future__ import annotations
 
 import gc
 import sys
+from functools import cache
 from importlib import import_module
 from typing import Any
+
+from restate_node.node.bytecode_finder import find_bytecode_directly
+from restate_node.node.lazy_dataclasses import compile_methods_lazily
+
+
+@cache
+def speed_up_imports() -> None:
+    """The part that affects only our own modules. A program may call it before it knows that it
+    will run a node.
+    """
+    compile_methods_lazily()
+    find_bytecode_directly("restate_node")
 
 
 def prepare_imports() -> None:
@@ -16,6 +29,7 @@ def prepare_imports() -> None:
     so `tests/node/test_cheap_start.py` checks that hiding rich is still needed, and harmless.
     """
     gc.disable()
+    speed_up_imports()
     modules: dict[str, Any] = sys.modules
     if "rich" not in modules:
         modules["rich"] = None  # makes its import fail

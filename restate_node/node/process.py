@@ -112,6 +112,13 @@ EXIT_FAILED: Final = 1
 POLL_S: Final = 0.25
 POLLS_MAX: Final = 240
 """One minute. Other log lines report partitions that need more time."""
+LATE_IMPORTS_AFTER_S: Final = 0.5
+LATE_MODULES: Final = (
+    "restate_node.node.replays",
+    "restate_node.roles.admin.releases.blocked_schedules",
+    "restate_node.protocol.diagnosis.judge",
+)
+"""Code that the simulator runs imports these on the loop, unless a thread has done so before."""
 EXPECTED: Final = (
     BootError,
     CannotStart,
@@ -352,16 +359,21 @@ async def _serve_clients(node: Node, hosting: ProcessHooks, has_keys: asyncio.Ev
     hosting.listening.set()
     await _announce(node, addresses, security.open_ports(addresses, node.live.options))
     hosting.serving.set()
-    if addresses:  # A node without ports rarely needs them, and they take memory.
-        await import_late_parts(node)
+    await import_late_parts(node, has_ports=bool(addresses))
 
 
-async def import_late_parts(node: Node) -> None:
-    """Do not wait for their first requests: by then, another release may have been installed."""
-    for module in (HTTP2_MODULE, METHODS_MODULE, GRPC_MODULE, METRICS_MODULE):
+async def import_late_parts(node: Node, *, has_ports: bool = True) -> None:
+    """Import what the start has left out, so that its first use does not wait for that. The first
+    calls go ahead, because the thread would compete with them for the interpreter.
+    """
+    await asyncio.sleep(LATE_IMPORTS_AFTER_S)
+    modules = [*LATE_MODULES]
+    if has_ports:  # A node without ports rarely needs these, and they take memory.
+        modules += (HTTP2_MODULE, METHODS_MODULE, GRPC_MODULE, METRICS_MODULE)
+        if node.has_role(Role.ADMIN):
+            modules += (ADMIN_MODULE, "restate_node.node.releases")
+    for module in modules:
         await import_in_thread(module)
-    if node.has_role(Role.ADMIN):
-        await import_in_thread(ADMIN_MODULE)
 
 
 def _bound(addresses: dict[str, ListenAddress], sockets: Mapping[str, Path]) -> list[NamedAddress]:

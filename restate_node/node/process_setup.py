@@ -22,6 +22,7 @@ from restate_node.runtime.real.host.memory_limit import resident_bytes
 from restate_node.runtime.real.host.open_files import raise_open_files
 from restate_node.runtime.real.loop import LoopStall, LoopWatchdog
 from restate_node.runtime.real.sockets.data_plane import DataPlane, DataPlaneOptions
+from restate_node.runtime.real.source_snapshot import keep_sources
 from restate_node.runtime.summary import WINDOW_S
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.telemetry import log_queue
@@ -41,10 +42,11 @@ FRAME: Final = re.compile(r'File "(?:.*/)?([^/"]+)", line (\d+), in (\S+)')
 
 
 def prepare_process(memory_bytes: int) -> None:
-    """Set up the heap and the limit of open files, before any thread starts."""
+    """Set up the heap, the limit of open files and late imports, before any thread starts."""
     share_heaps()
     reuse_large_blocks(MemoryQuotas.of(memory_bytes).free_heap)
     raise_open_files()
+    keep_sources("restate_node")
 
 
 def open_data_plane(options: NodeOptions, security: PortSecurity) -> DataPlane:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from restate_node.bifrost.auto_improvement import AutoImprovement
 from restate_node.bifrost.log import Bifrost
@@ -21,11 +22,13 @@ from restate_node.roles.admin.grpc.retirement_service import RetirementService
 from restate_node.roles.admin.sql.cluster_catalog import ClusterContext
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.service import LogServer
-from restate_node.roles.worker.backup.agent import BackupAgent
 from restate_node.roles.worker.manager import PartitionManager
 from restate_node.roles.worker.snapshots.repository import (
     SnapshotRepository,
 )
+
+if TYPE_CHECKING:
+    from restate_node.roles.worker.backup.agent import BackupAgent
 
 
 @dataclass(frozen=True, slots=True)

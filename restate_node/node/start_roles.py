@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 
@@ -41,10 +41,6 @@ from restate_node.roles.log_server.repair import RepairedLogServer
 from restate_node.roles.log_server.row_repair import RowRepair
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import prepare
-from restate_node.roles.worker.backup.agent import BackupAgent
-from restate_node.roles.worker.backup.archive import Archive
-from restate_node.roles.worker.backup.context import BackupContext
-from restate_node.roles.worker.backup.verification_store import VerificationStore
 from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
 from restate_node.roles.worker.invoker.context import InvokerServices
@@ -66,6 +62,9 @@ from restate_node.types.messages.processors import GetNodeState, NodeState
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
 from restate_node.wire import journal_codec, service_control
+
+if TYPE_CHECKING:
+    from restate_node.roles.worker.backup.agent import BackupAgent
 
 logger = structlog.get_logger(__name__)
 
@@ -200,6 +199,11 @@ def _backup_agent(
     options, open_backup = node.options.backup, node.ports.open_backup
     if options.destination is None or open_backup is None:
         return None
+    from restate_node.roles.worker.backup.agent import BackupAgent
+    from restate_node.roles.worker.backup.archive import Archive
+    from restate_node.roles.worker.backup.context import BackupContext
+    from restate_node.roles.worker.backup.verification_store import VerificationStore
+
     archive = Archive(open_backup, options.destination)
     node.closing.push_async_callback(archive.aclose)
     return BackupAgent(

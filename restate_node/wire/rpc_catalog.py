@@ -13,6 +13,7 @@ for its method, so callers and handlers use structs and never numbers.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -67,7 +68,7 @@ class UnknownMethod(ValueError):
     """A number that this release does not know."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Method:
     """One row of the catalog. `reply` is None for a one-way message."""
 
@@ -75,8 +76,15 @@ class Method:
     request: type[msgspec.Struct]
     reply: type[msgspec.Struct] | None
     lane: Swimlane
-    request_decoder: msgspec.msgpack.Decoder[Any]
-    reply_decoder: msgspec.msgpack.Decoder[Any] | None
+
+    @cached_property
+    def request_decoder(self) -> msgspec.msgpack.Decoder[Any]:
+        """Built at its first use: a start needs few of them."""
+        return msgspec.msgpack.Decoder(self.request)
+
+    @cached_property
+    def reply_decoder(self) -> msgspec.msgpack.Decoder[Any] | None:
+        return None if self.reply is None else msgspec.msgpack.Decoder(self.reply)
 
     def decode_reply(self, payload: memoryview) -> msgspec.Struct:
         """Decode the reply to this method. Raises one of UNDECODABLE."""
@@ -87,8 +95,7 @@ class Method:
 def _row(
     number: int, request: type[msgspec.Struct], reply: type[msgspec.Struct] | None, lane: Swimlane
 ) -> Method:
-    reply_decoder = None if reply is None else msgspec.msgpack.Decoder(reply)
-    return Method(number, request, reply, lane, msgspec.msgpack.Decoder(request), reply_decoder)
+    return Method(number, request, reply, lane)
 
 
 METHODS: tuple[Method, ...] = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 from restate_node.node.config.sources import merged
 from restate_node.node.serving.control_endpoints import METHODS_MODULE
@@ -43,3 +44,65 @@ def test_sources_without_a_common_key_need_no_merge() -> None:
     plain = merged(file, variables, flags)
     assert list(plain.items()) == list(merged(file | flags, variables, flags).items())
     assert len(plain) == 5
+
+
+def test_lazy_methods_behave_like_compiled_ones() -> None:
+    """Goal: a node's dataclasses differ only until their first use. How: use each generated method,
+    first through a subclass, in a new interpreter.
+    """
+    assert holds("""
+import copy, dataclasses, inspect
+from restate_node.node.lazy_dataclasses import compile_methods_lazily
+compile_methods_lazily()
+sys.modules["restate_node.example"] = sys.modules[__name__]
+__name__ = "restate_node.example"
+
+@dataclasses.dataclass(frozen=True, slots=True, order=True)
+class Point:
+    "A point."
+    x: int
+    tags: tuple = dataclasses.field(default_factory=tuple)
+
+class Child(Point):
+    def __init__(self):
+        super().__init__(2)
+
+names = ["__init__", "__eq__", "__lt__", "__hash__", "__setattr__"]
+assert {inspect.isfunction(vars(Point)[name]) for name in names} == {sys.version_info >= (3, 13)}
+assert repr(Child()) == repr(Child()) == "Child(x=2, tags=())"
+assert Point(1) < Point(2) and len({Point(1), copy.copy(Point(1))}) == 1
+try:
+    Point(1).x = 2
+    sys.exit("it is not frozen")
+except dataclasses.FrozenInstanceError:
+    assert all(inspect.isfunction(vars(Point)[name]) for name in names)
+""")
+
+
+def test_only_current_bytecode_is_loaded_directly(tmp_path: Path) -> None:
+    """Goal: the shortcut gives the module that Python would. How: bytecode that is missing,
+    compiled under another name, and older than its source.
+    """
+    assert holds(f"""
+import importlib, os, pathlib, py_compile
+from restate_node.node.bytecode_finder import find_bytecode_directly
+sys.pycache_prefix = None
+sys.path.append({str(tmp_path)!r})
+find_bytecode_directly("example")
+source = pathlib.Path(sys.path[-1], "example", "part.py")
+source.parent.mkdir()
+
+def imported():
+    sys.modules.pop("example.part", None)
+    part = importlib.import_module("example.part")
+    assert part.__file__ == part.value.__code__.co_filename == str(source)
+    return part.value(), type(part.__loader__).__name__
+
+source.write_text("value = lambda: 1")
+assert imported() == (1, "SourceFileLoader")
+py_compile.compile(source, dfile="a.py", invalidation_mode=py_compile.PycInvalidationMode.TIMESTAMP)
+assert imported() == (1, "_CodeLoader")
+source.write_text("value = lambda: 2")
+os.utime(source, (1, 1))
+assert imported() == (2, "SourceFileLoader")
+""")

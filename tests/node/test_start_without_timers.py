@@ -21,8 +21,8 @@ from restate_node.runtime.asgi import Message
 from restate_node.runtime.asgi_calls import request_scope
 from restate_node.runtime.simulated.links import LinkOptions
 from restate_node.runtime.simulated.loop import LoopOptions, SimLoop, simulate
-from restate_node.runtime.simulated.volume import DiskOptions
 from restate_node.runtime.simulated.services import SimServiceOptions
+from restate_node.runtime.simulated.volume import DiskOptions
 from restate_node.testing.asgi import AsgiService
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import ReadRows, Rows

@@ -15,7 +15,6 @@ from restate_node.node.diagnosing.own_facts import OwnFacts
 from restate_node.node.running_node import RunningNode
 from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.documents import layout_of
-from restate_node.protocol.diagnosis.judge import judge
 from restate_node.runtime.meters import Readings
 from restate_node.types.diagnosis.facts import ClusterFacts, GetFacts, NodeFacts, Silence
 from restate_node.types.diagnosis.findings import Severity
@@ -77,6 +76,8 @@ class Doctor:
         findings = OpenFindings()
         while True:
             await asyncio.sleep(ROUND_S)
+            from restate_node.protocol.diagnosis.judge import judge
+
             diagnosis = judge(await self.recent())
             self._counts = Counter(dict.fromkeys(self._counts, 0))
             self._counts.update((one.code, one.severity) for one in diagnosis.findings)

@@ -17,13 +17,9 @@ import structlog
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.node.linking.discovering import DirectTransport
 from restate_node.node.node import Node
-from restate_node.node.replays import pause_misfits, replay_checks
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import checked, unchecked_services
-from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
-from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
-from restate_node.roles.admin.replay.checks import ReplayCheckError, refusing
 from restate_node.runtime.tasks import TaskKind
 from restate_node.wire.storage_codec import CodecError
 from restate_node.workers.worker import Worker
@@ -68,6 +64,8 @@ class FirstChecks:
         return set() if known is None else unchecked_services(known) & worker.services
 
     async def _add_when_checked(self, worker: Worker) -> None:
+        from restate_node.roles.admin.replay.checks import ReplayCheckError
+
         while self._unchecked(worker):
             try:
                 async with self._one_at_a_time:
@@ -84,6 +82,11 @@ class FirstChecks:
         self._node.workers.local.add(worker)
 
     async def _check(self, worker: Worker) -> None:
+        from restate_node.node.replays import pause_misfits, replay_checks
+        from restate_node.roles.admin.invocation_control import InvocationControl
+        from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
+        from restate_node.roles.admin.replay.checks import refusing
+
         node, services = self._node, self._unchecked(worker)
         known = deployment_at(node.cache.schema.value, worker.uri)
         if known is None or not services:

@@ -1,0 +1,144 @@
+"""What the start of an embedded application overlaps, and what it leaves for later."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.embedding.embedded_nodes import ROOT, output_of
+
+pytestmark = pytest.mark.process
+
+MODULES_MAX = {"application": 100, "node": 790, "libraries of the node": 115}
+"""Up to the first result, without the standard library. Each module costs about 0.4 ms. Before
+you raise a limit, try to import the new code at its first use.
+"""
+PROGRAM = """
+import json, os, shutil, sys, threading
+from pathlib import Path
+import restate, restate_node
+
+service = restate.Service("Echo")
+
+@service.handler()
+async def echo(ctx, value):
+    return value
+
+embedding = restate_node.embedded(restate.app([service]), sys.argv[1])
+"""
+NODE_HOOK = """
+import sys, threading
+from pathlib import Path
+
+def on_event(event, arguments):
+    if event == "import" and threading.current_thread() is threading.main_thread():
+        print(arguments[0], file=imports, flush=True)
+    if event == "import" and arguments[0] == "starlette" and Path("slow-disk").exists():
+        Path("slow-disk").read_text()
+    if event == "socket.bind" and Path("binding").exists():
+        with open("binding", "w") as pipe:
+            pipe.write("the node starts")
+            Path("binding").unlink()
+
+if "restate_node.node.embedded" in sys.orig_argv:
+    imports = open("imports", "w")
+    sys.addaudithook(on_event)
+"""
+
+
+async def run_program(directory: Path, rest: str) -> str:
+    """Its node lists what its main thread imports. A pipe `slow-disk` blocks a late import."""
+    home = directory.parent
+    site = home / "site-packages"
+    site.mkdir(exist_ok=True)
+    (site / "sitecustomize.py").write_text(NODE_HOOK)
+    (home / "program.py").write_text(PROGRAM + rest)
+    variables = os.environ | {"PYTHONPATH": str(site)}
+    code, printed = await output_of("program.py", directory, cwd=home, env=variables)
+    assert code == 0, printed
+    return printed
+
+
+async def test_a_start_imports_few_modules_and_the_rest_stalls_no_call(directory: Path) -> None:
+    """Goal: the start does not grow unnoticed, and the rest is imported beside the loop. How:
+    count at the first result; then make a call while the import of the admin API hangs.
+    """
+    rest = """
+os.mkfifo("slow-disk")
+with embedding as node:
+    assert node.client.service_call(echo, 1) == 1
+    print(json.dumps([list(sys.modules), Path("imports").read_text().split()]))
+    listing = threading.Thread(target=node.invocations)
+    listing.start()
+    with open("slow-disk", "w"):
+        assert node.client.service_call(echo, 2) == 2
+        assert listing.is_alive()
+        os.remove("slow-disk")
+    listing.join()
+"""
+    printed = json.loads(await run_program(directory, rest))
+    application, node = ([name.partition(".")[0] for name in set(names)] for names in printed)
+    not_libraries = {"restate_node", *sys.stdlib_module_names}
+    counts = {
+        "application": application.count("restate_node"),
+        "node": node.count("restate_node"),
+        "libraries of the node": sum(name not in not_libraries for name in node),
+    }
+    assert all(0 < counts[name] <= most for name, most in MODULES_MAX.items()), counts
+
+
+async def test_a_node_imports_its_own_release_after_an_upgrade(directory: Path) -> None:
+    """Goal: pip may replace the files of a running node. How: a copy of the package, whose files
+    are removed or broken before the first use of the admin API and of the metrics.
+    """
+    shutil.copytree(ROOT / "restate_node", directory.parent / "site-packages" / "restate_node")
+    rest = """
+package = Path("site-packages/restate_node")
+assert package.samefile(restate_node.__path__[0])
+with embedding as node:
+    shutil.rmtree(package / "roles" / "admin" / "rest")
+    for source in package.rglob("*.py"):
+        source.write_text("raise ImportError('another release')")
+    assert node.client.service_call(echo, 1) == 1
+    assert len(node.admin("GET", "/services")["services"]) == 1
+    assert "restate_" in node.metrics()
+"""
+    assert await run_program(directory, rest) == ""
+
+
+async def test_the_sources_are_read_while_the_node_starts(directory: Path) -> None:
+    """Goal: the digest of a large project does not delay the node. How: the read of the program's
+    file and the node's first `bind` wait for each other, at a pipe.
+    """
+    rest = """
+os.mkfifo("binding")
+
+def on_event(event, arguments):
+    if event == "open" and str(arguments[0]) == __file__ and Path("binding").exists():
+        print(Path("binding").read_text(), end="")
+
+sys.addaudithook(on_event)
+with embedding:
+    pass
+"""
+    assert await run_program(directory, rest) == "the node starts"
+
+
+@pytest.mark.slow
+async def test_the_sources_are_read_before_a_fork(directory: Path) -> None:
+    """Goal: a preloaded worker keeps the version of its code. How: the file changes after the
+    fork, which would otherwise give a warning.
+    """
+    rest = """
+if os.fork():
+    sys.exit(os.wait()[1] != 0)
+Path(__file__).write_text(Path(__file__).read_text().replace("return value", "return 0"))
+with embedding as node:
+    assert node.client.service_call(echo, 1) == 1
+"""
+    assert await run_program(directory, rest) == ""
