@@ -1,7 +1,7 @@
 """Kubernetes' rolling update of ten real workers behind nginx, with default options.
 
-With `-s`, it prints the slowest call of each phase, and apart from those the calls whose step a
-kill has interrupted.
+With `-s`, it prints the slowest call of each phase, and apart from those the calls that were
+in a killed process.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -74,7 +75,7 @@ def watchdog_of(pid: int) -> int:
 
 
 class Call(NamedTuple):
-    name: str
+    invocation: str
     seconds: float
     version: str
 
@@ -160,12 +161,13 @@ class Site:
         await self.progress(100)
 
     def print_times(self) -> None:
-        repeated = ledger_app.repeated_steps(self.home / "ledger") if self.killed else ()
-        interrupted = {step.partition("/")[0] for step in repeated}
+        interrupted = set(
+            re.findall(r"attempt failed .*(inv_\w+).*process has ended", self.node.log.read_text())
+        )
         groups = defaultdict[str, list[float]](list)
         for phase, calls in self.calls.items():
             for call in calls:
-                title = f"{phase}, interrupted" if call.name in interrupted else phase
+                title = f"{phase}, interrupted" if call.invocation in interrupted else phase
                 groups[title].append(call.seconds)
         for title, times in groups.items():
             print(
@@ -198,7 +200,9 @@ class Site:
         assert answer.status_code == 200, answer.text
         version = json.loads(answer.text)
         assert (phase, version, number % 4) != ("outage", "first", 0), "an object has fallen back"
-        self.calls[phase].append(Call(str(number), time.monotonic() - began_s, version))
+        self.calls[phase].append(
+            Call(answer.headers["x-restate-id"], time.monotonic() - began_s, version)
+        )
 
 
 async def test_callers_notice_no_deploy(tmp_path: Path) -> None:
