@@ -96,6 +96,7 @@ class Attempts:
         self._changes = Waiters()
         self._longest_steps_s: dict[str, float] = {}
         self.is_ending = handlers.offer.is_leaving
+        self._is_draining = False
         self._ending = asyncio.Lock()
         self._end_s = 0.0
 
@@ -186,12 +187,18 @@ class Attempts:
         finally:
             self._calls.pop(wait, None)
 
+    def drain(self) -> None:
+        """Take no further invocation, and begin no step. Running ones go on until `end`."""
+        if not self.is_ending:
+            self.is_ending = self._is_draining = True
+
     async def end(self) -> None:
         """Take no further invocation, and give the running ones the stop timeout. Afterwards only
         those `in_threads` are left.
         """
         async with self._ending:
-            if not self.is_ending:
+            if self._is_draining or not self.is_ending:
+                self._is_draining = False
                 self.is_ending = True
                 self._end_s = self._now_s() + self._handlers.offer.stop_timeout_s
                 await self._end_steps()

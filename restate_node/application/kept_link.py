@@ -118,6 +118,8 @@ class KeptLink:
         self._reported_limits: dict[str, int] = {}
         self._reported_slots: int | None = None
         self._is_serving = handlers is not None and not handlers.offer.is_leaving
+        self._leaves: list[LinkStream] = []
+        """A node answers each when it has stored the last result."""
         self.process = handlers.offer.process if handlers else ""
         self._has_failed = handlers is not None and handlers.offer.has_failed
         self.node_pid = 0
@@ -229,18 +231,33 @@ class KeptLink:
         else:
             self._has_failed = isinstance(error, Exception)
 
+    async def drain(self) -> None:
+        """Take no further attempts. Running steps have no time limit before `leave`."""
+        if self._attempts is not None:
+            self._announce_leave()
+            self._attempts.drain()
+
     async def leave(self) -> None:
         """Take no further attempts, and end the running ones, in bounded time. Calls still work."""
-        was_serving, self._is_serving = self._is_serving, False
         if self._attempts is None:
             return
-        headers = [(FAILED_HEADER, "1")] if self._has_failed else []
-        leaves = [link.open("POST", LEAVE, headers) for link in self._links if was_serving]
-        for stream in leaves:
-            stream.finish()
+        self._announce_leave()
         await self._attempts.end()
+        leaves, self._leaves = self._leaves, []
         for stream in () if self.in_threads else leaves:
             await wait_at_most(STORED_S_MAX, stream.ended())
+
+    def _announce_leave(self) -> None:
+        if self._is_serving:
+            self._is_serving = False
+            headers = [(FAILED_HEADER, "1")] if self._has_failed else []
+            self._leaves = [link.open("POST", LEAVE, headers) for link in self._links]
+            for stream in self._leaves:
+                stream.finish()
+
+    @property
+    def has_invocations(self) -> bool:
+        return self._attempts is not None and bool(self._attempts.runner.executions)
 
     @property
     def in_threads(self) -> list[Execution]:

@@ -5,38 +5,44 @@ not run steps: it reaps their subprocesses, and a job that crashes would end the
 
     master ─ fork ─▶ supervisor ─ fork, again after a crash ─▶ worker
 
-Both stop when the master closes its side of a socket pair, or ends.
+When the master closes its side of a socket pair, the worker drains: it may have begun long steps of
+the backlog. Their stop timeout begins only when the server ends.
 """
 
 from __future__ import annotations
 
+import inspect
 import os
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Generator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Final, TypeAlias
 
 from restate_node.application.node_log import logger
-from restate_node.application.node_thread import wait_for_last_steps
+from restate_node.application.node_thread import NodeThread, wait_for_last_steps
+from restate_node.application.program_end import OrderlyEnd
 
 RESTART_DELAY_S: Final = 1.0
+POLL_S: Final = 0.1
 
-Serve: TypeAlias = Callable[[], AbstractContextManager[object]]
-"""Runs the handlers within its block."""
+Serve: TypeAlias = Callable[[], NodeThread]
+"""Starts to run the handlers."""
 
 
 @contextmanager
-def temporary_worker(serve: Serve) -> Generator[None]:
+def temporary_worker(serve: Serve, close_listeners: Callable[[], None]) -> Generator[None]:
     """At the end of the block, wait until the worker takes no more attempts. Only for the main
     thread of a process that reaps its children.
     """
     ours, theirs = socket.socketpair()
     with ours:
         with theirs:
-            _fork(ours.close, partial(_supervise, serve, theirs))
+            supervise = partial(_supervise, serve, theirs, os.getpid())
+            _fork(ours.close, close_listeners, _abandon_imports, supervise)
         try:
             yield
         finally:
@@ -44,20 +50,38 @@ def temporary_worker(serve: Serve) -> Generator[None]:
             _wait_for_close(ours, None)
 
 
-def _supervise(serve: Serve, master: socket.socket) -> None:
+def _abandon_imports() -> None:
+    """The master's open imports never end in its child, so a step must not wait for their locks."""
+    for module in list(sys.modules.values()):
+        spec = inspect.getattr_static(module, "__spec__", None)  # Loads no lazy module.
+        if spec is not None and getattr(spec, "_initializing", False):
+            spec._initializing = False
+
+
+def _supervise(serve: Serve, master: socket.socket, master_pid: int) -> None:
     for number in signal.valid_signals():
         if callable(signal.getsignal(number)):
             signal.signal(number, signal.SIG_DFL)
+    for number in (signal.SIGINT, signal.SIGTERM):  # In a hook, the master goes on waiting.
+        signal.signal(number, signal.SIG_IGN)
     while True:
-        os.waitpid(_fork(partial(_work, serve, master)), 0)
+        worker = _fork(partial(_work, serve, master, os.getpid()))
+        while os.getppid() == master_pid and not os.waitpid(worker, os.WNOHANG)[0]:
+            time.sleep(POLL_S)
         with suppress(TimeoutError):
             return _wait_for_close(master, RESTART_DELAY_S)
 
 
-def _work(serve: Serve, master: socket.socket) -> None:
-    with serve():
+def _work(serve: Serve, master: socket.socket, supervisor_pid: int) -> None:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    with suppress(KeyboardInterrupt), OrderlyEnd().handling(), closing(serve()) as thread:
         _wait_for_close(master, None)
-    master.shutdown(socket.SHUT_WR)
+        thread.run(lambda _: thread.link.drain())
+        with suppress(OSError):  # The master has ended.
+            master.shutdown(socket.SHUT_WR)
+        while thread.link.has_invocations and os.getppid() == supervisor_pid:
+            time.sleep(POLL_S)
     wait_for_last_steps()
 
 

@@ -169,11 +169,11 @@ class GunicornNode(MasterNode):
 
     @contextmanager
     def _served(self, without_slots: Opening) -> Generator[Opening]:
-        def serve() -> closing[NodeThread]:
+        def serve() -> NodeThread:
             self._is_worker = True
-            return closing(self.thread())
+            return self.thread()
 
-        with temporary_worker(serve):
+        with temporary_worker(serve, _close_gunicorn_listeners):
             yield without_slots
 
     def _is_master(self) -> bool:
@@ -227,6 +227,15 @@ def _is_gunicorn_master() -> bool:
         if frame.f_globals.get("__name__") in ("gunicorn.arbiter", "gunicorn.app.base")
     ]
     return bool(frames) and all(frame.f_locals.get("pid") != 0 for frame in frames)
+
+
+def _close_gunicorn_listeners() -> None:
+    """A child whose step outlasts the server must not keep the next one from its ports."""
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        if frame.f_globals.get("__name__") == "gunicorn.arbiter":
+            for listener in getattr(frame.f_locals.get("self"), "LISTENERS", ()):
+                listener.close()
+            return
 
 
 def _is_preloading() -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shlex
 import signal
 import site
@@ -12,6 +13,7 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
+import psutil
 import pytest
 
 import restate_node
@@ -99,6 +101,37 @@ node = restate_node.embedded(restate.app([jobs]), "../restate-data").start()
 node.client.service_call(parent, "awaited")
 node.client.service_send(parent, "sent")
 node.invocations()
+application = print
+"""
+WITH_BACKLOG = """
+import asyncio, os, restate, restate_node
+jobs = restate.Service("Jobs")
+
+async def created(name):
+    while not os.path.exists(name):
+        await asyncio.sleep(0.02)
+
+async def work():
+    import plain
+    print("step began in", os.getpid(), flush=True)
+    open("began", "w").close()
+    await created("go")
+    print("step ended", flush=True)
+
+@jobs.handler()
+async def long(ctx):
+    await ctx.run_typed("work", work)
+
+@jobs.handler()
+async def short(ctx):
+    await ctx.run_typed("wait", created, name="began")
+
+def warm_up(server=None):
+    node.client.service_send(long, None)
+    for _ in range(2):
+        node.client.service_call(short, None)
+
+node = restate_node.embedded(restate.app([jobs]), "../restate-data").start()
 application = print
 """
 STARTED_TWICE = """
@@ -206,6 +239,33 @@ async def test_preloaded_workers_serve_without_a_request(club: Club) -> None:
         async with restate_node.embedded(None, club.data) as node, asyncio.timeout(WITHIN_S):
             await node.request("POST", "/Jobs/parent", "later")
         assert f"later under {server.pid}" in club.printed()
+
+
+@pytest.mark.parametrize("ending", ["step", "server", "SIGTERM", "SIGINT"])
+async def test_a_temporary_worker_drains(club: Club, ending: str) -> None:
+    """Goal: a step of the backlog runs once, and its process holds no port and ends. How: the step
+    imports the module that is loading, and outlasts two calls of the master.
+    """
+    (port,), release = free_ports(1), club.home / "release-0"
+    (release / "plain.py").write_text(WITH_BACKLOG + ("" if ending == "server" else "warm_up()"))
+    if ending == "server":
+        (release / "gunicorn.conf.py").write_text("from plain import warm_up as when_ready")
+    command = f"{GUNICORN} --preload plain".replace("PORT", str(port)).split()
+    async with club.served(release, *command) as server:
+        await until(lambda: "Booting worker" in club.printed(), WITHIN_S)
+        (pid,) = re.findall(r"step began in (\d+)", club.printed())
+        worker = psutil.Process(int(pid))
+        processes = [worker, psutil.Process(worker.ppid())]
+        assert not any(process.net_connections("tcp") for process in processes)
+        if ending == "server":
+            server.terminate()
+        else:
+            if ending != "step":
+                worker.send_signal(signal.Signals[ending])
+            (release / "go").touch()
+            await until(lambda: "step ended" in club.printed(), WITHIN_S)
+        await until(lambda: not any(process.is_running() for process in processes), WITHIN_S)
+        assert club.printed().count("step began") == 1
 
 
 async def test_a_closed_start_gives_the_handlers_back(club: Club) -> None:
