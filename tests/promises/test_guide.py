@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from datetime import timedelta
+from operator import attrgetter
 from typing import Any
 
 import pytest
+import restate as sdk
 
 from restate_node.testing import HandlerFailed
 from tests.promises.pages import application
+from tests.tidy.sources import ROOT
+
+
+def test_the_sdk_has_the_classes_that_the_manual_names() -> None:
+    """Goal: names in prose work as written. How: look up each one in the SDK."""
+    manual = "".join(page.read_text("utf-8") for page in (ROOT / "docs").glob("*.md"))
+    names = re.findall(r"`restate\.((?:exceptions\.)?[A-Z]\w+)", manual)
+    assert all(attrgetter(*names)(sdk))
 
 
 async def test_a_replay_keeps_the_code(restate, capsys) -> None:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from tests.embedding.embedded_nodes import end_node
 from tests.tidy.sources import ROOT
 
 PAGE = ROOT / "docs" / "testing.md"
@@ -32,9 +36,20 @@ def run(directory: Path, *arguments: str) -> str:
 def test_what_the_page_shows(tmp_path: Path) -> None:
     """Goal: the first thing that users try works. How: its files, in an empty directory."""
     files = dict(FILE.findall(PAGE.read_text(encoding="utf-8")))
-    assert list(files) == ["greeter.py", "test_greeter.py", "month.py"]
+    assert list(files) == ["greeter.py", "test_greeter.py", "test_web.py", "month.py"]
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
-    reported = run(tmp_path, "-m", "pytest", "-q", *ALONE)
+    reported = run(tmp_path, "-m", "pytest", "-q", "test_greeter.py", *ALONE)
     assert "8 passed" in reported
     assert run(tmp_path, "month.py") == "A month has passed, Ada\n"
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_test_of_a_route(tmp_path: Path) -> None:
+    """Goal: it passes. How: run it on the application of the page that it links."""
+    for page in (PAGE, PAGE.with_name("embedded.md")):
+        for name, text in FILE.findall(page.read_text(encoding="utf-8")):
+            (tmp_path / name).write_text(text, encoding="utf-8")
+    assert "1 passed" in run(tmp_path, "-m", "pytest", "--basetemp=runs", "test_web.py", *ALONE)
+    asyncio.run(end_node(tmp_path / "runs/test_sign_up0/restate-data"))
