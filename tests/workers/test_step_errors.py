@@ -4,29 +4,31 @@ from unittest.mock import patch
 
 import pytest
 import restate
+from restate.exceptions import RetryableError
 
 from restate_node.protocol.partition.invocations import incidents
 from tests.workers.step_lab import ONCE, in_lab
 
 
 @pytest.mark.parametrize(
-    ("attempts", "texts", "options"),
+    ("attempts", "texts", "options", "error"),
     [
-        (1, ["declined"], {}),
-        (1, ["x" * 100_000], {}),
-        (3, ["declined"] * 3, {}),
-        (3, ["first", "second", "third"], {}),
-        (None, ["declined"], {"invocation_retry_policy": ONCE}),
+        (1, ["declined"], {}, ConnectionError),
+        (1, ["x" * 100_000], {}, ConnectionError),
+        (3, ["declined"] * 3, {}, ConnectionError),
+        (3, ["first", "second", "third"], {}, ConnectionError),
+        (None, ["declined"], {"invocation_retry_policy": ONCE}, ConnectionError),
+        (3, ["busy"] * 3, {}, RetryableError),
     ],
-    ids=["once", "long", "alike", "different", "killed"],
+    ids=["once", "long", "alike", "different", "killed", "retryable"],
 )
 @in_lab
-async def test_the_last_attempt_has_a_traceback(lab, attempts, texts, options):
+async def test_the_last_attempt_has_a_traceback(lab, attempts, texts, options, error):
     """Goal: the list shows it, and the caller does not. How: a step uses up its attempts."""
     left = list(texts)
 
     async def charge_card() -> None:
-        raise ConnectionError(left.pop(0))
+        raise error(left.pop(0))
 
     async def handler(ctx):
         await lab.step(ctx, "before", 0, failures=0 if options else 2)

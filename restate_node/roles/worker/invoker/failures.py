@@ -122,7 +122,7 @@ def step_error_events(
     """The events for the last attempts of steps. No retry follows, so they keep the counts."""
     last = failures and failures.last
     counts = failures.counts if failures and last else NO_FAILURES
-    known = last and (last.related_command_name, last.message)
+    known = (last.related_command_name, last.message) if last and last.stacktrace else None
     new = [error for error in errors if (error.related_command_name, error.message) != known]
     return (*map(transient_error, new), new_counts(counts)) if new else ()
 
