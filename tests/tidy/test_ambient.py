@@ -58,6 +58,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
     "restate_node/application/cluster_dialer.py": "in an application: it shuffles addresses",
     "restate_node/application/opening.py": "in an application: it draws the id of its process",
+    "restate_node/application/temporary_worker.py": "it watches real processes, without a loop",
     "restate_node/application/node.py": "in an application: it draws the number of a batch",
     "restate_node/application/streams/destination.py": "in an application: it names a block",
 }
