@@ -47,6 +47,15 @@ def keep_former_paths(root: str) -> None:
     sys.modules[root].__class__ = _Package
 
 
+def omit_former_names() -> None:
+    """Add none to the modules that follow. For a process that runs no code of users: a module's
+    `__getattr__` slows each import from it.
+    """
+    for module in list(sys.modules.values()):
+        if type(module) is _Package:
+            cast(Any, module).__class__ = ModuleType
+
+
 def current_path(module: str) -> str:
     """The name that a module has today. Loggers have the names of their modules."""
     if not module.startswith(PACKAGE):
