@@ -37,6 +37,7 @@ class _LazyMethod:
 
     def __init__(self, name: str, compile_method: Callable[[], FunctionType]) -> None:
         self.__name__ = name
+        self.__qualname__ = f"__create_fn__.<locals>.{name}"  # `pprint` looks for this.
         self._compile = compile_method
 
     @cached_property

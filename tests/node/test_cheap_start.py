@@ -51,7 +51,7 @@ def test_lazy_methods_behave_like_compiled_ones() -> None:
     first through a subclass, in a new interpreter.
     """
     assert holds("""
-import copy, dataclasses, inspect
+import copy, dataclasses, inspect, pprint
 from restate_node.node.lazy_dataclasses import compile_methods_lazily
 compile_methods_lazily()
 sys.modules["restate_node.example"] = sys.modules[__name__]
@@ -70,6 +70,7 @@ class Child(Point):
 names = ["__init__", "__eq__", "__lt__", "__hash__", "__setattr__"]
 assert {inspect.isfunction(vars(Point)[name]) for name in names} == {sys.version_info >= (3, 13)}
 assert repr(Child()) == repr(Child()) == "Child(x=2, tags=())"
+assert pprint.pformat(Point(1), width=1).split() == ["Point(x=1,", "tags=())"]
 assert Point(1) < Point(2) and len({Point(1), copy.copy(Point(1))}) == 1
 try:
     Point(1).x = 2
