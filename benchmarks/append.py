@@ -122,6 +122,8 @@ def main() -> int:
     try:
         with workplace("append", arguments.directory, keep=arguments.keep) as directory:
             result = run(measure(arguments, directory, Console(stderr=True)))
+    except KeyboardInterrupt:
+        return 130
     except (WorldFailed, RpcFailure, OSError) as error:
         print(f"append benchmark: {str(error) or 'the cluster took too long'}", file=sys.stderr)
         return 1
