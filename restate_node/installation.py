@@ -51,6 +51,17 @@ class Extra(Enum):
 @cache
 def installed() -> dict[str, str]:
     """The version of each distribution that owns these files. In a clone there is none."""
+    return _installed_now()
+
+
+def why_outdated() -> str | None:
+    """One line with the remedy, if another release was installed since this process started."""
+    if _installed_now() == installed():
+        return None
+    return "another release was installed while the node was running: restart the node"
+
+
+def _installed_now() -> dict[str, str]:
     try:
         return distributions(os.listdir(os.path.dirname(os.path.dirname(__file__))))
     except OSError:  # The package lies in an archive.

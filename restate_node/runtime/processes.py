@@ -34,7 +34,7 @@ class ChildProcess(Protocol):
 
 
 class ProcessEnded(Exception):
-    """The coprocess has ended. Close it."""
+    """The coprocess has ended. Close it. The message is the likely cause, or empty."""
 
 
 class Coprocess(Protocol):

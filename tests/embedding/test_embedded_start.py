@@ -94,21 +94,27 @@ with embedding as node:
 
 async def test_a_node_imports_its_own_release_after_an_upgrade(directory: Path) -> None:
     """Goal: pip may replace the files of a running node. How: a copy of the package, whose files
-    are removed or broken before the first use of the admin API and of the metrics.
+    are removed or broken before the first use of the admin API and of the metrics. SQL needs a
+    new process, so its error names the remedy.
     """
     shutil.copytree(ROOT / "restate_node", directory.parent / "site-packages" / "restate_node")
     rest = """
 package = Path("site-packages/restate_node")
 assert package.samefile(restate_node.__path__[0])
 with embedding as node:
+    package.with_name("restate_node-99.0.dist-info").mkdir()
     shutil.rmtree(package / "roles" / "admin" / "rest")
     for source in package.rglob("*.py"):
         source.write_text("raise ImportError('another release')")
     assert node.client.service_call(echo, 1) == 1
     assert len(node.admin("GET", "/services")["services"]) == 1
     assert "restate_" in node.metrics()
+    try:
+        node.admin("POST", "/query", {"query": "select max(length(key)) from state"})
+    except restate.HttpError as error:
+        print(str(error).rpartition(": ")[2], end="")
 """
-    assert await run_program(directory, rest) == ""
+    assert await run_program(directory, rest) == "restart the node"
 
 
 async def test_the_sources_are_read_while_the_node_starts(directory: Path) -> None:

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from structlog.contextvars import bind_contextvars, get_contextvars
 
+from restate_node.installation import why_outdated
 from restate_node.runtime.processes import ProcessEnded
 from restate_node.runtime.real.http.request_count import RequestCount, create_slots
 from restate_node.runtime.real.sockets.data_plane import DataPlane
@@ -154,7 +155,7 @@ class RealCoprocess:
         try:
             await asyncio.get_running_loop().sock_sendall(self._socket, data)
         except OSError:
-            raise ProcessEnded from None
+            raise _ended() from None
 
     async def receive(self, count: int) -> bytes:
         loop, parts = asyncio.get_running_loop(), list[bytes]()
@@ -162,9 +163,9 @@ class RealCoprocess:
             try:
                 parts.append(await loop.sock_recv(self._socket, count))
             except OSError:
-                raise ProcessEnded from None
+                raise _ended() from None
             if not parts[-1]:
-                raise ProcessEnded
+                raise _ended()
             count -= len(parts[-1])
         return b"".join(parts)
 
@@ -172,6 +173,11 @@ class RealCoprocess:
         self._process.kill()
         with self._socket:
             await finish_in_thread(self._process.wait)
+
+
+def _ended() -> ProcessEnded:
+    """A coprocess runs the installed release, which may not understand this one's messages."""
+    return ProcessEnded(reason) if (reason := why_outdated()) else ProcessEnded()
 
 
 def _interpreter(

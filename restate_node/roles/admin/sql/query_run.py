@@ -99,20 +99,19 @@ class QueryRun:
         finally:
             for number in list(self._scans):  # a limit ends a scan before its last row
                 self._close_scan(number)
-            if done is None:
+            if not isinstance(done, QueryDone):
                 await process.close()
-        if done is None:
+        if not isinstance(done, QueryDone):
             text = "the query needed too much memory, or was stopped: narrow it with where"
-            return QueryTooLarge(text)
+            return QueryFailed(str(done)) if done and done.args else QueryTooLarge(text)
         processes.give_back(process)
         return done.error
 
-    async def _exchange(self, process: Coprocess) -> QueryDone | None:
-        """Serve the process until the query is done. None if the process ends before."""
+    async def _exchange(self, process: Coprocess) -> QueryDone | ProcessEnded:
+        """Serve the process until the query is done, or the process ends."""
         supplying: dict[int, asyncio.Task[None]] = {}
-        done = None
         async with task_group() as group:
-            with suppress(ProcessEnded):
+            try:
                 await send_message(process, self._query)
                 while not isinstance(message := await receive_message(process), QueryDone):
                     if isinstance(message, RowsWanted):
@@ -121,6 +120,8 @@ class QueryRun:
                         await self._room.acquire()
                         self._chunks.put_nowait(message)
                 done = message
+            except ProcessEnded as ended:
+                done = ended
             async with self._sending:  # half a message would garble the next query
                 for task in supplying.values():
                     task.cancel()
