@@ -148,6 +148,7 @@ def _metrics() -> Listing:
     for topic in _module("types.monitoring.metrics").TOPICS:
         for metric in topic.metrics:
             yield f"metric {metric.name}", metric.labels
+    yield "label command", _module("roles.worker.replica.command_names").COMMAND_NAMES.values()
 
 
 def _documents() -> Listing:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from restate_node.roles.worker.replica.command_names import COMMAND_NAMES
 from restate_node.types import wal
 from restate_node.types.diagnosis.facts import Obstacle
 from restate_node.types.execution.invocations import id_text
@@ -120,7 +121,7 @@ class RecordNotApplied(Exception):
 
     def __init__(self, lsn: Lsn, command: wal.Command, error: Exception) -> None:
         self.lsn = lsn
-        self.command = type(command).__name__
+        self.command = COMMAND_NAMES[type(command)]
         self.invocation = _invocation_of(command)
         of = "" if self.invocation is None else f" of {self.invocation}"
         super().__init__(

@@ -25,6 +25,7 @@ from restate_node.protocol.partition.apply import apply, raise_format
 from restate_node.protocol.partition.effects import ComparisonReached, Effect
 from restate_node.protocol.partition.rows.transaction import Transaction
 from restate_node.roles.worker.context import WorkerContext
+from restate_node.roles.worker.replica.command_names import COMMAND_NAMES
 from restate_node.roles.worker.replica.errors import (
     RecordNotApplied,
     StoreAheadOfLog,
@@ -202,7 +203,7 @@ class LogApplier:
                 raise
             except Exception as error:
                 raise RecordNotApplied(Lsn(lsn), envelope.command, error) from error
-            began_s, now_s, command = now_s, self._now_s(), type(envelope.command).__name__
+            began_s, now_s, command = now_s, self._now_s(), COMMAND_NAMES[type(envelope.command)]
             self._summaries[metrics.APPLY_DURATION, command, leader].observe(now_s - began_s)
             count += 1
             size_bytes += len(record)
