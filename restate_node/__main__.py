@@ -10,9 +10,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program that the first argument names, and return its exit code."""
     argv = list(sys.argv[1:] if arguments is None else arguments)
     if argv[:1] == ["worker"]:
-        from restate_node.application import worker_program
+        from restate_node.application.api import worker_cli
 
-        return worker_program.main(argv[1:])
+        return worker_cli.main(argv[1:])
     from restate_node.node import __main__ as node
 
     if argv[:1] == ["dev"] and node.why_no_node() is None:

@@ -26,7 +26,7 @@ from benchmarks.calling.workloads import KEYS, WORKLOADS
 from benchmarks.common.processes import free_ports
 from benchmarks.working.counter import WorkCounter
 from benchmarks.working.machine import Machine
-from restate_node.application import local_dialer
+from restate_node.application.connection import local_dialer
 from restate_node.node import process
 from restate_node.node.config.loading import load_config
 from restate_node.node.config.sources import read_text

@@ -21,7 +21,7 @@ class OutcomeUnknownError(EmbeddingError):
     """
 
 
-class NotNow(Exception):
+class TransientConnectError(Exception):
     """A join has failed for a reason that may pass. Programs never see it."""
 
 

@@ -3,9 +3,11 @@
 `application` has the code.
 """
 
-from restate_node.application.block import Embedding, connect, embedded
-from restate_node.application.blocking_client import BlockingClient
-from restate_node.application.blocking_node import BlockingNode
+from restate_node.application.api.blocking_client import BlockingClient
+from restate_node.application.api.blocking_node import BlockingNode
+from restate_node.application.api.entry_points import Embedding, connect, embedded
+from restate_node.application.api.invocations import InvocationInfo
+from restate_node.application.api.node import EmbeddedNode
 from restate_node.application.errors import (
     ConfigurationError,
     EmbeddingError,
@@ -13,10 +15,8 @@ from restate_node.application.errors import (
     OutcomeUnknownError,
     StreamError,
 )
-from restate_node.application.invocations import InvocationInfo
-from restate_node.application.node import EmbeddedNode
-from restate_node.application.streams.block import BlockingStreamWriter, StreamWriter
 from restate_node.application.streams.relay import StreamRelay, stream_client
+from restate_node.application.streams.writers import BlockingStreamWriter, StreamWriter
 from restate_node.types.execution.streams import StreamEvent
 
 __all__ = [

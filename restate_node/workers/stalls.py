@@ -6,7 +6,8 @@
 A worker with attempts gets a probe at each tick. Its pings come from a thread, in order with its
 answers, so they show that the network holds back no answer. Without them the attempts stay.
 
-`application.late_attempts` ensures that the worker does not begin an attempt that was taken back.
+`application.steps.stale_attempts` ensures that the worker does not begin an attempt that was taken
+back.
 """
 
 from __future__ import annotations

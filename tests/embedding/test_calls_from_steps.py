@@ -12,7 +12,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.application.steps.threads import THREADS_MIN, Job, StepThreads
+from restate_node.application.steps.threads import THREADS_MIN, Job, StepThreadPool
 from restate_node.embedding import BlockingNode, EmbeddingError
 
 WAIT_S_MAX = 60
@@ -101,7 +101,7 @@ def test_a_step_uses_the_client_while_the_block_ends(directory: Path) -> None:
 
 async def test_a_further_thread_is_only_lent() -> None:
     """Goal: the pool keeps its size. How: fill it, and queue a step during and after a call."""
-    pool, gate = StepThreads(THREADS_MIN), threading.Event()
+    pool, gate = StepThreadPool(THREADS_MIN), threading.Event()
 
     def submit(work) -> Job:
         pool.submit("Shop/run", job := Job(work, lambda _: None))

@@ -17,7 +17,7 @@ from starlette.applications import Starlette
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Mount
 
-from restate_node.application.sources import SourceVersion, source_version
+from restate_node.application.versions.source_digest import SourceVersion, source_version
 from restate_node.runtime.python_sdk import UnsupportedSdkError, new_client
 
 JOBS = """

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from restate_node import testing
+from restate_node.application.streams.chunk_batcher import TICK_S, ChunkBatcher
 from restate_node.application.streams.chunks import chunks_of
 from restate_node.application.streams.destination import StreamDestination
-from restate_node.application.streams.passage import TICK_S, Passage
 from restate_node.runtime.link.requests import LinkResponse
 
 ADDRESS = "http://node/restate/streams/a/b"
@@ -40,7 +40,7 @@ def test_a_chunk_waits_for_a_tick_or_for_an_answer(answer_s: float) -> None:
     node = SlowNode(answer_s)
 
     async def write() -> None:
-        passage = Passage(node, StreamDestination(ADDRESS), "answer", "17", 0)
+        passage = ChunkBatcher(node, StreamDestination(ADDRESS), "answer", "17", 0)
         for _ in range(100):
             await passage.write(*chunks_of(asyncio.get_running_loop().time()))
             await asyncio.sleep(0.01)
@@ -61,7 +61,7 @@ def test_chunks_leave_while_their_writer_blocks_the_loop() -> None:
             return self.now_s
 
     async def write() -> None:
-        passage = Passage(node, StreamDestination(ADDRESS), "answer", "17", 0)
+        passage = ChunkBatcher(node, StreamDestination(ADDRESS), "answer", "17", 0)
         for _ in range(100):
             await passage.write(*chunks_of(Loop.now_s))
             Loop.now_s += 0.02

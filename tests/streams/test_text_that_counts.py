@@ -17,7 +17,7 @@ import restate as sdk
 from structlog.testing import capture_logs
 
 import restate_node
-from restate_node.application.streams import block
+from restate_node.application.streams import writers
 from restate_node.embedding import StreamEvent
 from restate_node.protocol.invocation import stream_writers
 from restate_node.roles.worker.invoker.attempt_stream import COMMIT_IN_BLOCK
@@ -414,10 +414,10 @@ async def before_the_first_step(script: Script) -> None:
 )
 async def test_text_beside_a_step_gets_a_warning(restate, caplog, body: Any, count: int) -> None:
     """Goal: whoever loops over a framework's events learns the remedy. How: the log."""
-    block._warn_once.cache_clear()
+    writers._warn_once.cache_clear()
     await restate.register(app_of(body))
     await restate.call("Agent/ask")
-    assert caplog.text.count(block.OUTSIDE_STEPS) == count
+    assert caplog.text.count(writers.OUTSIDE_STEPS) == count
 
 
 async def test_a_cancelled_step_stops_writing(restate) -> None:

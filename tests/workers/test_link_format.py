@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 
-from restate_node.application.dialer import encoded
+from restate_node.application.connection.dialer import encoded
 from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import WINDOW_BYTES, LinkStream

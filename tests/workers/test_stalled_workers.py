@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.application.late_attempts import LateAttempts
+from restate_node.application.steps.stale_attempts import StaleAttemptFilter
 from restate_node.protocol.diagnosis.judge import judge
 from restate_node.runtime.link.connection import PING_FRAME
 from restate_node.runtime.link.requests import answer_with
@@ -129,7 +129,7 @@ def test_a_late_attempt_waits_for_its_reset(
 
     async def story(_: object) -> None:
         link, _sent, served = linked()
-        late = LateAttempts(link)
+        late = StaleAttemptFilter(link)
         await asyncio.sleep(blocked_s)
         link.data_received(frame(0, 1, b'["POST", "/x", []]') + frame(1, 1, b"input"))
         guarded = late.guarded(application, served[0])

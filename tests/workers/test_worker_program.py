@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.application import worker_program
+from restate_node.application.api import worker_cli
 from tests.access.guarded_node import ENTRIES, running, token, write_tokens
 from tests.ports import free_ports
 from tests.process.node_processes import eventually, http
@@ -92,7 +92,7 @@ def worker(directory: Path, port: int, name: str, *flags: str) -> Iterator[subpr
 def test_bad_flags(flags: list[str], expected: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Goal: one line, before the application is loaded. How: a table."""
     with pytest.raises(SystemExit, match="2"):
-        worker_program.main(["missing:app", *flags])
+        worker_cli.main(["missing:app", *flags])
     (line,) = capsys.readouterr().err.splitlines()
     assert expected in line
 

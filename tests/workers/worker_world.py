@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
 
-from restate_node.application.attempts import Handlers
-from restate_node.application.client import LinkedIngress, sdk_client
-from restate_node.application.kept_link import KeptLink
-from restate_node.application.node import EmbeddedNode
+from restate_node.application.api.client import IngressClient, sdk_client
+from restate_node.application.api.node import EmbeddedNode
+from restate_node.application.connection.reconnecting_client import ReconnectingClient
+from restate_node.application.steps.attempt_runner import HandlerConfig
 from restate_node.node.linking.port import WorkersPort
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
@@ -29,7 +29,7 @@ class WorkerProcess:
 
     loop: SimLoop
     life: Incarnation
-    link: KeptLink
+    link: ReconnectingClient
     node: EmbeddedNode
 
     def run(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -90,12 +90,12 @@ class WorkerWorld(NodeWorld):
         dialer = SimDialer(self.network, life, nodes or NAMES, name, token)
 
         async def start() -> WorkerProcess:
-            link = KeptLink(
+            link = ReconnectingClient(
                 dialer,
-                app and Handlers(app, Offer(version, slots, digest=digest, process=life.host)),
+                app and HandlerConfig(app, Offer(version, slots, digest=digest, process=life.host)),
                 request_timeout_s,
             )
-            ingress = LinkedIngress(link, self.loop.streams.stream(life.host).randbytes)
+            ingress = IngressClient(link, self.loop.streams.stream(life.host).randbytes)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, app))
             await link.open()
             return WorkerProcess(self.loop, life, link, node)

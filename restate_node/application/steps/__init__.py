@@ -1,13 +1,16 @@
 """The step runner: a step outlives its attempt, and the next attempt joins it.
 
-    runner        the invocations of which this process has attempts, steps or results
-    execution     one of them
-    step          one step
-    attempt       one request of a node, and what `runtime.sdk_hooks` asks of it
-    late_results  stores the results for which no attempt comes
-    output        what a step has written to the stream, for the attempt that joins it
-    threads       the threads of `def` steps, shared fairly between handlers
-    backpressure  keeps the work for which there is no thread on the node
+    attempt_runner  runs the attempts that nodes send, within the limit, and drains them
+    stale_attempts  drops those that the node has taken back while the loop was blocked
+    loop_hooks      tracks their threads and tasks
+    runner          the invocations of which this process has attempts, steps or results
+    execution       one of them
+    step            one step
+    attempt         one request of a node, and what `runtime.sdk_hooks` asks of it
+    late_results    stores the results for which no attempt comes
+    output          what a step has written to the stream, for the attempt that joins it
+    threads         the threads of `def` steps, shared fairly between handlers
+    backpressure    keeps the work for which there is no thread on the node
 
 ARCHITECTURE.md has the design, under "Steps and leases".
 """

@@ -9,12 +9,12 @@ from concurrent.futures import Executor, Future
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from restate_node.application.node_log import logger
+from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.output import StepOutput
 from restate_node.application.steps.step import CURRENT_STEP, StepTask
 from restate_node.application.steps.threads import Job
-from restate_node.application.streams.carriers import Carrier
+from restate_node.application.streams.transports import StreamTransport
 from restate_node.runtime import python_sdk
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.step_host import StepCall
@@ -75,7 +75,7 @@ class Attempt:
         job.follow(thread)
         self.execution.add_job(job, CURRENT_STEP.get())
 
-    def carrier_for_step(self, carrier: Carrier) -> Carrier:
+    def carrier_for_step(self, carrier: StreamTransport) -> StreamTransport:
         """What the calling code writes to the stream with."""
         step = CURRENT_STEP.get()
         if step is None or not step.is_running:

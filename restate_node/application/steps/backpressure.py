@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from restate_node.application.steps.execution import Execution
-from restate_node.application.steps.threads import StepThreads
+from restate_node.application.steps.threads import StepThreadPool
 from restate_node.protocol.workers.backpressure import FIRST_LIMIT, HandlerLoad, next_limit
 
 INTERVAL_S: Final = 0.05
@@ -33,7 +33,7 @@ UNSTORED_S: Final = 5.0
 class Backpressure:
     """It runs no timer while all handlers are far from their limits."""
 
-    def __init__(self, threads: StepThreads, on_limits: Callable[[], None]) -> None:
+    def __init__(self, threads: StepThreadPool, on_limits: Callable[[], None]) -> None:
         self._threads = threads
         self._on_limits = on_limits
         self._loop = asyncio.get_running_loop()

@@ -24,8 +24,8 @@ DELAY_S: Final = 0.25
 """After a lost link or leader, the next attempt usually comes sooner."""
 
 
-class ResultLink(Protocol):
-    """What this needs of the `KeptLink`."""
+class ResultClient(Protocol):
+    """What this needs of the `ReconnectingClient`."""
 
     async def ask(
         self, method: str, path: str, headers: Sequence[tuple[str, str]], body: bytes
@@ -34,10 +34,10 @@ class ResultLink(Protocol):
     def spawn(self, activity: Coroutine[Any, Any, None]) -> object: ...
 
 
-class LateResults:
+class LateResultSender:
     """It has a task only while results wait."""
 
-    def __init__(self, link: ResultLink, on_stored: Callable[[Execution], None]) -> None:
+    def __init__(self, link: ResultClient, on_stored: Callable[[Execution], None]) -> None:
         self._link = link
         self._on_stored = on_stored
         self._due: dict[Execution, None] = {}

@@ -11,13 +11,13 @@ from collections.abc import Coroutine
 from typing import Any, Final
 
 from restate_node.application.errors import StreamError
-from restate_node.application.streams.carriers import (
+from restate_node.application.streams.transports import (
     CANCELLED,
     DONE,
     FULL,
     STALE,
     TRANSIENT,
-    Carrier,
+    StreamTransport,
 )
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.types.execution.streams import ADDRESSES, STREAM_BYTES_MAX
@@ -32,9 +32,9 @@ _FULL: Final = LinkResponse(
 
 
 class StepOutput:
-    """The `Carrier` for the writers of one step."""
+    """The `StreamTransport` for the writers of one step."""
 
-    def __init__(self, carrier: Carrier, address: str) -> None:
+    def __init__(self, carrier: StreamTransport, address: str) -> None:
         self._carrier = carrier
         self._address = address
         self._stale_address = ""
@@ -45,7 +45,9 @@ class StepOutput:
         self.size_bytes = 0
 
     async def post(self, path: str, body: bytes) -> LinkResponse:
-        """See `Carrier`. Only a cancellation, or a refusal of the request, reaches the writer."""
+        """See `StreamTransport`. Only a cancellation, or a refusal of the request, reaches the
+        writer.
+        """
         async with self._sending:
             if self.size_bytes > KEPT_BYTES_MAX:
                 return _FULL

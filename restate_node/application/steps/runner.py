@@ -14,9 +14,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from restate_node.application.node_log import logger
+from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.execution import Execution
-from restate_node.application.steps.late_results import LateResults, ResultLink
+from restate_node.application.steps.late_results import LateResultSender, ResultClient
 from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
@@ -34,10 +34,10 @@ STEP_BYTES: Final = 4096
 class StepRunner:
     """That of one block of `embedded` or `connect`, for all its links."""
 
-    def __init__(self, link: ResultLink, on_change: Callable[[Execution], None]) -> None:
+    def __init__(self, link: ResultClient, on_change: Callable[[Execution], None]) -> None:
         """`on_change` runs when an attempt has ended, or work that has outlived one."""
         self._on_change = on_change
-        self._late_results = LateResults(link, self._settle)
+        self._late_results = LateResultSender(link, self._settle)
         self.executions: dict[str, Execution] = {}
         self._leases: dict[Execution, dict[LinkStream, None]] = {}
         self._idle: dict[Execution, int] = {}

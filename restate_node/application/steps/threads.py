@@ -77,12 +77,12 @@ class Job:
             self.at_end.pop()(self)
 
 
-class StepThreads:
+class StepThreadPool:
     """The pool of one process."""
 
     def __init__(self, size: int) -> None:
         self._size = size
-        self._pool = _LastingPool(sys.maxsize, NAME)
+        self._pool = _ShutdownSafePool(sys.maxsize, NAME)
         self.busy = Counter[str]()
         self.ended = Counter[str]()
         self._busy_count = 0
@@ -146,7 +146,7 @@ class StepThreads:
                 del self._queues[handler]
 
 
-class _LastingPool(ThreadPoolExecutor):
+class _ShutdownSafePool(ThreadPoolExecutor):
     """It goes on after Python has closed all pools at the end of a program."""
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:

@@ -17,20 +17,20 @@ PIECE_CHARACTERS_MAX: Final = CHUNK_BYTES_MAX // 8
 """JSON takes up to six bytes for a character."""
 
 
-class UnwritableValue(Exception):
+class SerializationError(Exception):
     """No chunk can hold the value. The message says what to change."""
 
 
 def chunks_of(value: object) -> list[bytes]:
-    """One chunk, or several for a long text. Raises UnwritableValue."""
+    """One chunk, or several for a long text. Raises SerializationError."""
     try:
         encoded = _json_of(value)
     except Exception as error:  # A model may run any code to serialize itself.
-        raise UnwritableValue(f"a chunk must be text or JSON: {error}") from None
+        raise SerializationError(f"a chunk must be text or JSON: {error}") from None
     if len(encoded) <= CHUNK_BYTES_MAX:
         return [encoded]
     if not isinstance(value, str):
-        raise UnwritableValue(f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it")
+        raise SerializationError(f"a chunk is larger than {CHUNK_BYTES_MAX} bytes: divide it")
     if _fits_without_escapes(value):
         return [encoded]
     starts = range(0, len(value), PIECE_CHARACTERS_MAX)

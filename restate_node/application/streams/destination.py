@@ -7,7 +7,7 @@ from collections import Counter
 from typing import Final
 from urllib.parse import urlsplit
 
-from restate_node.application.node_log import logger
+from restate_node.application.host.log_forwarding import logger
 from restate_node.types.execution.streams import ADDRESSES, SECRET_PREFIX
 
 WARNINGS_MAX: Final = 5

@@ -16,8 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import EmbeddingError
-from restate_node.application.kept_link import KeptLink
 from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.types.execution.stream_encoding import ResponseEncoder
 from restate_node.types.execution.streams import HEARTBEAT, RESUME_HEADER, is_name
@@ -71,7 +71,9 @@ class StreamRelay:
             self._rest.close()
 
 
-async def open_relay(link: KeptLink, path: str, headers: Mapping[str, str]) -> StreamRelay:
+async def open_relay(
+    link: ReconnectingClient, path: str, headers: Mapping[str, str]
+) -> StreamRelay:
     """Any loop may call it. Each failure becomes a status."""
     given = {name.lower(): value for name, value in headers.items()}
     last_id = given.get(RESUME_HEADER, "")
@@ -81,7 +83,9 @@ async def open_relay(link: KeptLink, path: str, headers: Mapping[str, str]) -> S
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(opening, link.loop))
 
 
-async def _open(link: KeptLink, path: str, last_id: str, accept_encoding: str) -> StreamRelay:
+async def _open(
+    link: ReconnectingClient, path: str, last_id: str, accept_encoding: str
+) -> StreamRelay:
     response = rest = None
     try:
         async with asyncio.timeout(OPEN_TIMEOUT_S):

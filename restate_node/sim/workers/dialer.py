@@ -1,5 +1,5 @@
 """Both ends of the workers' port on the simulated network. They replace the code with sockets:
-`node.serving.workers_port` and `application.cluster_dialer`.
+`node.serving.workers_port` and `application.connection.cluster_dialer`.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from restate_node.application.cluster_dialer import JOIN_S_MAX, ClusterDialer
-from restate_node.application.cluster_sockets import CONNECT_S_MAX
-from restate_node.application.dialer import LinkOwner, accepted, encoded
-from restate_node.application.errors import NotNow
-from restate_node.application.happy_eyeballs import Dials, first_link
+from restate_node.application.connection.cluster_dialer import JOIN_S_MAX, ClusterDialer
+from restate_node.application.connection.cluster_sockets import CONNECT_S_MAX
+from restate_node.application.connection.dialer import DialerCallbacks, accepted, encoded
+from restate_node.application.connection.happy_eyeballs import Dials, first_link
+from restate_node.application.errors import TransientConnectError
 from restate_node.node.linking.link_guest import LinkGuest
 from restate_node.node.linking.port import WorkersPort
 from restate_node.node.node import Node
@@ -63,13 +63,15 @@ class SimDialer:
         self.pipes: dict[LinkConnection, SimPipe] = {}
         """Of the open links."""
 
-    async def join(self, owner: LinkOwner) -> tuple[LinkConnection, int]:
+    async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
         """See `Dialer`."""
         problems: list[Exception] = []
         if (link := await first_link(self._dials(owner), problems)) is not None:
             return link, 0
-        refusals = (problem for problem in problems if not isinstance(problem, NotNow))
-        raise next(refusals, NotNow("no node admits this process"))
+        refusals = (
+            problem for problem in problems if not isinstance(problem, TransientConnectError)
+        )
+        raise next(refusals, TransientConnectError("no node admits this process"))
 
     async def watch(self, link: LinkConnection) -> None:
         """See `Dialer`."""
@@ -84,15 +86,15 @@ class SimDialer:
     def report_return(self) -> None:
         """Nothing, as for the loss."""
 
-    async def _dials(self, owner: LinkOwner) -> Dials:
+    async def _dials(self, owner: DialerCallbacks) -> Dials:
         for node in self._nodes:
             yield partial(self._dial, node, owner)
 
-    async def _dial(self, node: str, owner: LinkOwner) -> LinkConnection:
+    async def _dial(self, node: str, owner: DialerCallbacks) -> LinkConnection:
         try:
             return await self._join_at(node, owner.new_link())
         except (Unreachable, TimeoutError, StreamBroken):
-            raise NotNow(f"{node} does not answer") from None
+            raise TransientConnectError(f"{node} does not answer") from None
 
     async def _join_at(self, node: str, link: LinkConnection) -> LinkConnection:
         async with asyncio.timeout(CONNECT_S_MAX):

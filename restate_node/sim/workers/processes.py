@@ -1,4 +1,6 @@
-"""The processes of an application on simulated machines. Each has the product's `KeptLink`."""
+"""The processes of an application on simulated machines. Each has the product's
+`ReconnectingClient`.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +9,10 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from restate_node.application.attempts import Handlers
-from restate_node.application.client import LinkedIngress
+from restate_node.application.api.client import IngressClient
+from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import EmbeddingError
-from restate_node.application.kept_link import KeptLink
+from restate_node.application.steps.attempt_runner import HandlerConfig
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.sim.workers.dialer import SimDialer
 from restate_node.sim.workers.shop import Shop
@@ -36,9 +38,11 @@ class ShopProcess:
         self._steps = shop.steps
         process = shop.steps.add_process(self.life)
         self._offer = Offer(version, rng.choice(SLOTS), STOP_TIMEOUT_S, process=process)
-        handlers = version and Handlers(shop.application(self._check_slots), self._offer)
-        self._link = self.life.context.copy().run(KeptLink, self._dialer, handlers or None)
-        self.ingress = LinkedIngress(self._link, rng.randbytes)
+        handlers = version and HandlerConfig(shop.application(self._check_slots), self._offer)
+        self._link = self.life.context.copy().run(
+            ReconnectingClient, self._dialer, handlers or None
+        )
+        self.ingress = IngressClient(self._link, rng.randbytes)
         self.is_linked = False
         self._main = world.loop.spawn(self.life, self._live(), "main")
 

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from restate_node.application.attempts import Handlers
-from restate_node.application.client import LinkedIngress
-from restate_node.application.kept_link import KeptLink
+from restate_node.application.api.client import IngressClient
+from restate_node.application.connection.reconnecting_client import ReconnectingClient
+from restate_node.application.steps.attempt_runner import HandlerConfig
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.simulated.hosts import CrashKind, SimClock
 from restate_node.runtime.simulated.services import ServiceCall
@@ -62,8 +62,10 @@ class _Pod:
         self.life = run.world.loop.boot(host)
         nodes = run.rng.sample(run.world.hosts, len(run.world.hosts))
         dialer = SimDialer(run.world.network, self.life, nodes, "quotes")
-        handlers = Handlers(application_of(_SERVICES, self._invoke), Offer(version, SLOTS))
-        self.link = self.life.context.copy().run(KeptLink, dialer, handlers if version else None)
+        handlers = HandlerConfig(application_of(_SERVICES, self._invoke), Offer(version, SLOTS))
+        self.link = self.life.context.copy().run(
+            ReconnectingClient, dialer, handlers if version else None
+        )
 
     async def _invoke(self, call: ServiceCall) -> None:
         self.attempts += 1
@@ -141,7 +143,7 @@ class Rollouts:
             await asyncio.sleep(self.rng.choice(READY_SECONDS))
 
     async def _keep_calling(self, caller: _Pod) -> None:
-        ingress = LinkedIngress(caller.link, self.rng.randbytes)
+        ingress = IngressClient(caller.link, self.rng.randbytes)
 
         async def ask(number: int) -> None:
             headers = {"content-type": "application/json"}

@@ -18,7 +18,7 @@ from http import HTTPStatus
 from random import Random
 from typing import Final
 
-from restate_node.application.client import LinkedIngress
+from restate_node.application.api.client import IngressClient
 from restate_node.application.errors import EmbeddingError
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import TableReader
@@ -119,7 +119,7 @@ class Shop:
 
     # ------------------------------------------------------------ callers
 
-    async def call(self, ingress: LinkedIngress, service: str) -> None:
+    async def call(self, ingress: IngressClient, service: str) -> None:
         """Make a new order, in the process of a caller."""
         rng, order = self._rng, Order(f"order-{len(self.orders)}")
         self.orders[order.name] = order

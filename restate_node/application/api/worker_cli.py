@@ -1,0 +1,202 @@
+"""`restate-node worker`: runs an application that has no program of its own, as a worker.
+
+`__main__` calls it. Like all of this package, it MUST need only the standard library and the
+SDK.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import atexit
+import logging
+import math
+import os
+import re
+import signal
+import sys
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NoReturn
+
+from restate_node.application.api.entry_points import (
+    OUTDATED_WORKER,
+    STOP_TIMEOUT_S,
+    Embedding,
+    connect,
+)
+from restate_node.application.connection.cluster_dialer import ClusterDialer
+from restate_node.application.connection.reconnecting_client import STORED_S_MAX
+from restate_node.application.errors import (
+    ConfigurationError,
+    EmbeddingError,
+)
+from restate_node.application.host.graceful_shutdown import reset_in_forks
+from restate_node.application.host.log_forwarding import logger
+from restate_node.runtime.log_queue import LogWriter
+from restate_node.runtime.real.host.applications import (
+    AppImportError,
+    ImportTarget,
+    load_application,
+    parse_target,
+)
+from restate_node.runtime.terminal import print_any_text, visible
+from restate_node.types.texts.durations import parse_duration_ms
+
+PROGRAM: Final = "restate-node worker"
+TOKEN_VARIABLE: Final = "RESTATE_AUTH_TOKEN"
+EXIT_FAILED: Final = 1
+EXIT_USAGE: Final = 2
+_ARGUMENTS: Final = {
+    "token=": TOKEN_VARIABLE,
+    "token_file=": "--token-file ",
+    "ca_file=": "--ca-file ",
+    "version=": "--version ",
+}
+"""The words of this program for those in the errors of `connect`."""
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run until a signal arrives. Takes the arguments after `worker`, and returns the exit code."""
+    print_any_text()
+    given = _parser().parse_args(arguments)
+    try:
+        block = _block(given)
+        if not block.runs_handlers:
+            raise ConfigurationError(OUTDATED_WORKER)
+        _configure_log()
+        asyncio.run(_serve(block, given))
+    except (AppImportError, EmbeddingError) as error:
+        print(f"{PROGRAM}: {visible(_with_flags(str(error)))}", file=sys.stderr)
+        return EXIT_FAILED
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        pass
+    return 0
+
+
+def _configure_log() -> None:
+    """An application that has set up its logging keeps that."""
+    if not logging.root.handlers:
+        writer = LogWriter(sys.stderr, lambda lines, _: logger.error("%d log lines dropped", lines))
+        atexit.register(writer.drain)
+        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=writer)
+    if logger.level == logging.NOTSET:
+        logger.setLevel(logging.INFO)
+
+
+def _block(given: argparse.Namespace) -> Embedding:
+    target: ImportTarget = given.application
+    application = load_application(target)
+    ClusterDialer.first_patience_s = math.inf  # This program has nothing else to do.
+    return connect(
+        application,
+        ",".join(given.connect),
+        name=given.name or (Path(target.module).stem if target.file else target.module),
+        version=given.version,
+        token=None if given.token_file else os.environ.get(TOKEN_VARIABLE) or None,
+        token_file=given.token_file,
+        ca_file=given.ca_file,
+        concurrency=given.concurrency,
+        stop_timeout_s=given.stop_timeout,
+    )
+
+
+async def _serve(block: Embedding, given: argparse.Namespace) -> None:
+    _stop_at_signals(given.stop_timeout + STORED_S_MAX)
+    async with block:
+        logger.info("serving %s", given.application)
+        await asyncio.Event().wait()
+
+
+def _stop_at_signals(time_s: float) -> None:
+    """Cancel the calling task. A step in a thread cannot be cancelled, so the process ends after
+    that time in any case, and at a second signal.
+    """
+    task, deadline = asyncio.current_task(), threading.Timer(time_s, os._exit, [0])
+    assert task is not None
+    deadline.daemon = True
+
+    def stop(number: int, _: object) -> None:
+        if deadline.is_alive():
+            os._exit(128 + number)
+        deadline.start()
+        if not task.done():
+            task.get_loop().call_soon_threadsafe(task.cancel)
+
+    usual = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: signal.SIG_DFL}
+    taken = {one: usual[one] for one in usual if signal.getsignal(one) is not signal.SIG_IGN}
+    for number in taken:
+        signal.signal(number, stop)
+    own_pid = os.getpid()
+    reset_in_forks(taken, lambda: os.getpid() == own_pid)
+
+
+def _with_flags(message: str) -> str:
+    arguments = re.compile(rf"\b(?:{'|'.join(_ARGUMENTS)})")
+    return arguments.sub(lambda found: _ARGUMENTS[found[0]], message).strip()
+
+
+# ---------------------------------------------------------------- arguments
+
+
+class _WorkerParser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        self.exit(EXIT_USAGE, f"{self.prog}: {visible(message)}; see {self.prog} --help\n")
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = _WorkerParser(
+        prog=PROGRAM,
+        description="Runs the handlers of an application for a cluster. It dials a node, and waits "
+        "until one answers. It needs no port and no registration.",
+        allow_abbrev=False,
+    )
+    add = parser.add_argument
+    add(
+        "application",
+        type=_target,
+        metavar="MODULE:APP",
+        help="A restate.app([...]). MODULE can be the path of a file.",
+    )
+    add(
+        "--connect",
+        action="append",
+        required=True,
+        metavar="URL",
+        help="The workers' port of a node; can be repeated.",
+    )
+    add("--name", help="The name of the application. [that of MODULE]")
+    add("--version", help="Names the code, such as a commit. [a digest of its files]")
+    add("--token-file", metavar="FILE", help=f"Has the token. [the variable {TOKEN_VARIABLE}]")
+    add("--ca-file", metavar="FILE", help="The authority of the nodes' certificates.")
+    add("--concurrency", type=_count, metavar="N", help="The most attempts at once. [no limit]")
+    add(
+        "--stop-timeout",
+        type=_seconds,
+        default=STOP_TIMEOUT_S,
+        metavar="TIME",
+        help="How long running steps may take after SIGTERM. [%(default)gs]",
+    )
+    return parser
+
+
+def _target(text: str) -> ImportTarget:
+    try:
+        return parse_target(text)
+    except AppImportError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _count(text: str) -> int:
+    if not (text.isdecimal() and len(text) < 10 and int(text) > 0):
+        raise argparse.ArgumentTypeError(f"{text!r} is no number of attempts: give 1 or more")
+    return int(text)
+
+
+def _seconds(text: str) -> float:
+    """A number without a unit counts seconds."""
+    try:
+        return parse_duration_ms(f"{text}s" if text[-1:].isdecimal() else text) / 1000
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text!r} is no time, such as 30s") from None

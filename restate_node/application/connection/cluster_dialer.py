@@ -1,0 +1,202 @@
+"""How a process reaches a cluster: it dials the workers' port of any of its nodes.
+
+    all addresses of all names, shuffled ─▶ `happy_eyeballs` ─▶ `cluster_sockets` ─▶ `JOIN`
+
+It resolves all names at once, so a slow one delays no other. It reads the files of the token and of
+the CAs for each join, and sends a renewed token on the open link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import socket
+import threading
+from collections.abc import Callable, Collection
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from restate_node.application.connection.cluster_sockets import (
+    Route,
+    direct_route,
+    open_socket,
+    proxy_route,
+    unanswered,
+)
+from restate_node.application.connection.connect_options import ConnectOptions, NodeAddress
+from restate_node.application.connection.dialer import DialerCallbacks, accepted, encoded
+from restate_node.application.connection.happy_eyeballs import Dials, first_link
+from restate_node.application.connection.socket_pipe import SocketPipe
+from restate_node.application.errors import EmbeddingError, TransientConnectError
+from restate_node.application.host.log_forwarding import logger
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.requests import ask
+from restate_node.runtime.link.stream import StreamBroken
+from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
+from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, TOKEN, Joining
+from restate_node.version import __version__
+
+RESOLUTION_DELAY_S: Final = 0.05
+RESOLVE_S_MAX: Final = 3.0
+"""The lookup goes on after that, and the next join gets its result."""
+JOIN_S_MAX: Final = 5.0
+TICK_S: Final = 1.0
+
+Result = TypeVar("Result")
+
+
+class ClusterDialer:
+    """The `Dialer` of one process, for a cluster."""
+
+    first_patience_s = 15.0
+    """Nodes that start together with their workers are ready by then."""
+    patience_s = 60.0
+    takes_attempts_back = True
+
+    def __init__(self, access: ConnectOptions, application: str) -> None:
+        self._access = access
+        self._application = application
+        self._random = random.SystemRandom()
+        self._has_joined = False
+        self._uses_proxy = True
+        """What the next join tries first. `HTTPS_PROXY` may be meant only for other hosts."""
+        self._sent: str | None = None
+        """The header with the token, as the node has last got it."""
+
+    @property
+    def pause_s(self) -> float:
+        return self._random.uniform(0.2, 1.0)
+
+    async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
+        """See `Dialer`. One node's refusal is not final: a new token may not have reached all."""
+        self._sent = self._access.authorization()
+        problems: list[Exception] = []
+        for uses_proxy in (self._uses_proxy, not self._uses_proxy):
+            dials = self._proxy_dials(owner) if uses_proxy else self._direct_dials(owner, problems)
+            if (link := await first_link(dials, problems)) is not None:
+                self._uses_proxy = uses_proxy
+                self._has_joined = True
+                return link, 0
+        raise max(problems, key=lambda problem: isinstance(problem, EmbeddingError))
+
+    async def _proxy_dials(self, owner: DialerCallbacks) -> Dials:
+        for address in self._shuffled(self._access.addresses):
+            if (route := proxy_route(address)) is not None:
+                yield partial(self._join_at, address, route, owner)
+
+    async def _direct_dials(self, owner: DialerCallbacks, problems: list[Exception]) -> Dials:
+        lookups = {asyncio.create_task(_resolve(one)): one for one in self._access.addresses}
+        try:
+            while lookups:
+                lookup = await self._any_finished(lookups)
+                address = lookups.pop(lookup)
+                if isinstance(resolved := lookup.result(), TransientConnectError):
+                    problems.append(resolved)
+                    continue
+                for target in self._shuffled(resolved):
+                    yield partial(self._join_at, address, direct_route(target), owner)
+        finally:
+            for lookup in lookups:
+                lookup.cancel()
+
+    async def watch(self, link: LinkConnection) -> None:
+        """See `Dialer`."""
+        while link.count_silence() < REDIAL_S:
+            await asyncio.sleep(TICK_S)
+            with suppress(EmbeddingError, StreamBroken, TimeoutError):  # The file may be half new.
+                if (token := self._access.authorization()) not in (self._sent, None):
+                    await self._renew(link, str(token))
+        link.close()
+
+    def report_loss(self, reason: str | None) -> None:
+        """See `Dialer`."""
+        if reason is None:
+            logger.warning("the link to the cluster is lost, and is opened again")
+        else:
+            logger.warning("%s", reason)
+
+    def report_return(self) -> None:
+        """See `Dialer`. A log that shows the loss MUST show this, too."""
+        logger.warning("the link to the cluster is open again")
+
+    def _shuffled(self, items: tuple[Result, ...]) -> list[Result]:
+        return self._random.sample(items, len(items))
+
+    async def _any_finished(self, tasks: Collection[asyncio.Task[Result]]) -> asyncio.Task[Result]:
+        """A random one of the fast ones: the very first would lead all workers to one node."""
+        done, _ = await asyncio.wait(tasks, timeout=RESOLUTION_DELAY_S)
+        if not done:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return self._random.choice(list(done))
+
+    async def _renew(self, link: LinkConnection, token: str) -> None:
+        """A token that the node refuses is sent again: the node may not know it yet."""
+        async with asyncio.timeout(TICK_S):
+            if (await ask(link, "POST", TOKEN, [("authorization", token)])).status == 200:
+                self._sent = token
+
+    async def _join_at(
+        self, address: NodeAddress, route: Route, owner: DialerCallbacks
+    ) -> LinkConnection:
+        connected, websocket = await _in_thread(
+            partial(open_socket, address, route, self._access, was_reached=self._has_joined),
+            discard=lambda opened: opened[0].close(),
+        )
+        link = owner.new_link()
+        pipe = SocketPipe(connected, link, websocket)
+        headers = [] if self._sent is None else [("authorization", self._sent)]
+        joining = Joining(__version__, self._application, socket.gethostname(), os.getpid())
+        try:
+            async with asyncio.timeout(JOIN_S_MAX):
+                accepted(await ask(link, "POST", JOIN, headers, encoded(joining)))
+        except BaseException as error:
+            link.close()
+            raise _explained(error, address) from None
+        pipe.ping_each(PING_S)
+        return link
+
+
+def _explained(error: BaseException, address: NodeAddress) -> BaseException:
+    """The error of a join, with the address and the remedy."""
+    if isinstance(error, StreamBroken | TimeoutError):
+        return unanswered(address)
+    if isinstance(error, TransientConnectError | EmbeddingError):
+        return type(error)(f"{address} refuses this process: {error}")
+    return error
+
+
+async def _resolve(address: NodeAddress) -> tuple[AddressInfo, ...] | TransientConnectError:
+    try:
+        async with asyncio.timeout(RESOLVE_S_MAX):
+            return tuple(await getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM))
+    except TimeoutError:
+        return TransientConnectError(
+            f"the DNS lookup for {address} has timed out: check the name server"
+        )
+    except (OSError, UnicodeError) as error:
+        return TransientConnectError(f"the name of {address} is not known ({error}): correct it")
+
+
+async def _in_thread(work: Callable[[], Result], discard: Callable[[Result], None]) -> Result:
+    """Run it in a thread of its own: steps may fill the loop's pool, and Python may close it.
+    `discard` gets a result that comes after a cancellation.
+    """
+    result = Future[Result]()
+
+    def run() -> None:
+        if result.set_running_or_notify_cancel():
+            try:
+                result.set_result(work())
+            except Exception as error:
+                result.set_exception(error)
+
+    threading.Thread(target=run, name="restate_node dials", daemon=True).start()
+    try:
+        return await asyncio.wrap_future(result)
+    except asyncio.CancelledError:
+        if not result.cancel():
+            result.add_done_callback(lambda late: late.exception() or discard(late.result()))
+        raise

@@ -1,0 +1,186 @@
+"""How a process reaches its embedded node: it starts the node, or dials its socket.
+
+    the start lock is free ─▶ start the node, with the lock and one end of a link
+    it is held ─────────────▶ dial the socket
+
+The node keeps the lock until it ends, in whichever way. So there is at most one node. The starter's
+link exists before the node does: it needs no polling, and gets the reason if the node cannot start.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import subprocess
+import sys
+import sysconfig
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from restate_node.application.connection.data_directory import prepare_home
+from restate_node.application.connection.dialer import DialerCallbacks, accepted, encoded
+from restate_node.application.connection.socket_pipe import SocketPipe
+from restate_node.application.errors import ConfigurationError, NotSentError, TransientConnectError
+from restate_node.application.host.log_forwarding import logger, relay_log
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.requests import ask
+from restate_node.runtime.link.stream import StreamBroken
+from restate_node.types.workers.embedding import (
+    LINK_SOCKET,
+    LOG_FILE,
+    NODE_NAME,
+    START_LOCK,
+    EmbeddedOptions,
+    LocalJoining,
+)
+from restate_node.types.workers.link import JOIN
+from restate_node.version import __version__
+
+NODE_PROGRAM: Final = "restate_node.node.embedded"
+STARTS_MAX: Final = 3
+"""So many nodes in a row may end without a reason before the start has failed."""
+
+
+class LocalDialer:
+    """The `Dialer` of one process, for the node of a directory."""
+
+    first_patience_s = patience_s = 90.0
+    """Longer than a node takes to stop."""
+    pause_s = 0.02
+    takes_attempts_back = False
+
+    def __init__(self, directory: Path, options: EmbeddedOptions | None) -> None:
+        self._directory = directory
+        self._options = options
+        self._failed_starts = 0
+        self._node_pid = 0
+
+    async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
+        """See `Dialer`."""
+        try:
+            near, lock_inode, launcher = _dial(prepare_home(self._directory))
+        except OSError as error:
+            raise ConfigurationError(
+                f"cannot start a node in {self._directory}: {error.strerror}; "
+                "use a directory that this user may write to, on a disk with free space"
+            ) from error
+        if near is None:
+            raise self._no_answer()
+        link, host, pid = owner.new_link(), socket.gethostname(), os.getpid()
+        SocketPipe(near, link)
+        owner.spawn(relay_log(link))
+        joining = LocalJoining(__version__, "", host, pid, self._options, lock_inode)
+        try:
+            answer = accepted(await ask(link, "POST", JOIN, (), encoded(joining)))
+        except (StreamBroken, TransientConnectError):
+            link.close()
+            raise self._not_joined(has_started=launcher is not None) from None
+        except BaseException:
+            link.close()
+            raise
+        finally:
+            if launcher is not None:
+                launcher.wait()
+        self._reap_former_node()
+        self._failed_starts, self._node_pid = 0, answer["pid"]
+        return link, self._node_pid
+
+    async def watch(self, link: LinkConnection) -> None:
+        """The kernel reports the end of the node, and one at a breakpoint must keep its links."""
+
+    def report_loss(self, reason: str | None) -> None:
+        """See `Dialer`."""
+        if reason is None:
+            logger.warning("the embedded node has ended, and is started again")
+
+    def report_return(self) -> None:
+        """See `Dialer`."""
+        logger.info("the embedded node runs again")
+
+    def _no_answer(self) -> TransientConnectError:
+        return TransientConnectError(
+            f"the node of {self._directory} runs, but does not answer: end its process"
+        )
+
+    def _not_joined(self, *, has_started: bool) -> Exception:
+        self._failed_starts += has_started
+        if self._failed_starts < STARTS_MAX:
+            return self._no_answer()
+        self._failed_starts, log = 0, self._directory / NODE_NAME / LOG_FILE
+        return NotSentError(f"the node has ended during its start: see {log}")
+
+    def _reap_former_node(self) -> None:
+        """The first process of a container inherits the nodes, which would stay as zombies."""
+        if self._node_pid and os.getpid() == 1:
+            with suppress(ChildProcessError):
+                os.waitpid(self._node_pid, os.WNOHANG)
+
+
+def _dial(home: Path) -> tuple[socket.socket | None, int, subprocess.Popen[bytes] | None]:
+    """A socket to the node, or None while it starts or stops. Also the inode of the lock, and the
+    launcher of a node that this call has started, which ends at once. Raises OSError.
+    """
+    with open(home / START_LOCK, "ab") as lock:
+        inode = os.fstat(lock.fileno()).st_ino
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return _connect(home / LINK_SOCKET), inode, None
+        near, launcher = _start_node(home, lock.fileno())
+        return near, inode, launcher
+
+
+def _connect(path: Path) -> socket.socket | None:
+    near = socket.socket(socket.AF_UNIX)
+    near.setblocking(False)
+    with suppress(OSError):
+        # A link to a temporary directory may outlive it, and another user could create it again.
+        if path.stat().st_uid == os.geteuid():
+            near.connect(str(path.resolve()))
+            return near
+    near.close()
+    return None
+
+
+def _start_node(home: Path, lock: int) -> tuple[socket.socket, subprocess.Popen[bytes]]:
+    """The node gets a session of its own, so that Ctrl-C and reloaders do not reach it."""
+    command = [interpreter(), "-P", "-m", NODE_PROGRAM, str(home), str(lock)]
+    near, far = socket.socketpair()
+    with near, far, open(home / LOG_FILE, "ab") as log:
+        launcher = subprocess.Popen(
+            command,
+            stdin=far.fileno(),
+            stdout=log,
+            stderr=log,
+            pass_fds=[lock],
+            env={**os.environ, "PYTHONPATH": library_path()},
+            start_new_session=True,
+        )
+        return near.dup(), launcher
+
+
+def interpreter() -> str:
+    """A Python of this version. Under uWSGI and mod_wsgi, `sys.executable` is the server."""
+    if os.path.basename(sys.executable).lower().startswith("python"):
+        return sys.executable
+    name = f"python{sysconfig.get_python_version()}"
+    folders = Path(sys.prefix, "bin"), Path(sys.executable).parent, Path(sys.base_prefix, "bin")
+    for folder in () if getattr(sys, "frozen", False) else folders:
+        if os.access(folder / name, os.X_OK):
+            return str(folder / name)
+    raise ConfigurationError(
+        f"the node needs {name}, but sys.executable is {sys.executable!r}: set it to that Python, "
+        "as with py-sys-executable of uWSGI, or use restate_node.connect"
+    )
+
+
+def library_path() -> str:
+    """This interpreter's path. The application's own directories come last or not at all: a module
+    such as `email.py` there must not hide a library from the node.
+    """
+    program = os.path.dirname(os.path.realpath(sys.argv[0])) if sys.argv else ""
+    own = {os.getcwd(), program}
+    paths = [os.path.abspath(path) for path in sys.path if os.path.realpath(path) not in own]
+    return os.pathsep.join([*paths, str(Path(__file__).parents[3])])

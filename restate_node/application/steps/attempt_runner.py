@@ -1,0 +1,341 @@
+"""Runs the attempts that nodes send to this process, within its limit, and ends them in order.
+
+An invocation holds its slot while its handler or one of its steps runs.
+
+The node counts the slots of its own link. This process subtracts those of steps that have
+outlived their attempts, and waits for a free slot itself until the node has heard of that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager, nullcontext
+from contextvars import Context
+from dataclasses import dataclass
+from typing import Any, Final, Protocol
+
+from restate_node.application.errors import (
+    NotSentError,
+    OutcomeUnknownError,
+)
+from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.tracing import continue_trace, own_error_scope
+from restate_node.application.steps.attempt import CURRENT, Attempt
+from restate_node.application.steps.backpressure import Backpressure
+from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.late_results import ResultClient
+from restate_node.application.steps.loop_hooks import fail_unless_signalled
+from restate_node.application.steps.runner import StepRunner
+from restate_node.application.steps.stale_attempts import StaleAttemptFilter
+from restate_node.application.steps.threads import CALLS_MAX, THREADS_MIN, Job, StepThreadPool
+from restate_node.application.versions.replay_log_filter import quiet_if_check
+from restate_node.runtime.asgi import AsgiApplication
+from restate_node.runtime.asgi_calls import request_scope
+from restate_node.runtime.link.connection import LinkConnection
+from restate_node.runtime.link.requests import answer_with
+from restate_node.runtime.link.stream import LinkStream
+from restate_node.runtime.step_host import STEP_HOST
+from restate_node.runtime.waiters import Waiters, wait_at_most
+from restate_node.types.execution.streams import STREAM_HEADER
+from restate_node.types.workers.link import (
+    BUSY,
+    CHECK_HEADER,
+    INVOCATION_HEADER,
+    JOINS_THREAD_HEADER,
+    LEASE_HEADER,
+    LEFT,
+    WAITING,
+    Offer,
+)
+
+END_POLL_S: Final = 0.05
+CANCELLED_S_MAX: Final = 1.0
+"""For a cancelled step to end."""
+ENDED_IN_CALL: Final = "the process ends, and the call goes on without this step: call through ctx"
+NO_ROOM: Final = (
+    "a handler cannot wait for node.client here, because the callee might get no {}: call "
+    "through ctx"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class HandlerConfig:
+    """What a process serves, and how."""
+
+    application: AsgiApplication
+    offer: Offer
+
+
+class TaskOwner(ResultClient, Protocol):
+    """What attempts need of the `ReconnectingClient`."""
+
+    def new_context(self) -> Context: ...
+
+    def spawn(
+        self, activity: Coroutine[Any, Any, None], context: Context | None = None
+    ) -> asyncio.Task[None]: ...
+
+
+class AttemptRunner:
+    """Those of one process, on all its links."""
+
+    def __init__(
+        self, handlers: HandlerConfig, tasks: TaskOwner, on_slots: Callable[[], None]
+    ) -> None:
+        """`on_slots` runs when `slots_for` or `limits` may have changed."""
+        self._handlers = handlers
+        self._tasks = tasks
+        self._on_slots = on_slots
+        self._now_s = asyncio.get_running_loop().time
+        self._limit = handlers.offer.slots
+        self._threads = StepThreadPool(max(THREADS_MIN, self._limit or _default_pool_size()))
+        self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
+        self.runner = StepRunner(tasks, self._follow)
+        self._in_slots: dict[Execution, None] = {}
+        self._calls: dict[asyncio.Timeout, Execution] = {}
+        """The open ones of `api.node.client`, by what can end their wait."""
+        self._changes = Waiters()
+        self._longest_steps_s: dict[str, float] = {}
+        self.is_ending = handlers.offer.is_leaving
+        self._is_draining = False
+        self._ending = asyncio.Lock()
+        self._end_s = 0.0
+
+    @property
+    def limits(self) -> dict[str, int]:
+        """See `LIMITS`."""
+        return dict(self._backpressure.limits) if self._backpressure else {}
+
+    @property
+    def in_threads(self) -> list[Execution]:
+        """The invocations that wait for a thread of this process."""
+        return [one for one in self.runner.executions.values() if one.has_thread]
+
+    def slots_for(self, link: LinkConnection) -> int | None:
+        """How many attempts the node of this link may send at a time."""
+        if self._limit is None:
+            return None
+        others = (one for one in self._in_slots if one.link is not link)
+        return self._limit - sum(one.link is not None or one.is_working for one in others)
+
+    def accept(
+        self, link: LinkConnection, stream: LinkStream, late: StaleAttemptFilter | None
+    ) -> None:
+        """Answer a request that is meant for the SDK."""
+        headers = dict(stream.head[2])
+        invocation = None if CHECK_HEADER in headers else headers.get(INVOCATION_HEADER)
+        if invocation is None:
+            execution = Execution("a discovery or a check", stream.head[1], self._follow)
+        elif self.is_ending and invocation not in self.runner.executions:
+            stream.abort(BUSY if LEASE_HEADER in headers else LEFT)
+            return
+        else:
+            execution = self.runner.attach(invocation, link, stream)
+            execution.is_leased = LEASE_HEADER in headers
+            execution.stream_address = headers.get(STREAM_HEADER, "")
+            stream.ends_by_itself = not execution.is_leased
+            self._report(execution)
+        attempt = Attempt(stream, execution, self)
+        context = self._tasks.new_context()
+        context.run(CURRENT.set, attempt)
+        application = self._handlers.application
+        if late is not None:
+            application = late.guarded(application, stream)
+        running = self._run(attempt, application, headers, is_attempt=invocation is not None)
+        self._tasks.spawn(running, context)
+
+    def submit(self, handler: str, job: Job) -> None:
+        """See `AttemptOwner`."""
+        self._threads.submit(handler, job)
+        if job.thread is None and self._backpressure is not None:
+            self._backpressure.check_soon(handler)
+
+    def note_step(self, handler: str, took_s: float) -> None:
+        """See `AttemptOwner`."""
+        self._longest_steps_s[handler] = max(took_s, self._longest_steps_s.get(handler, 0))
+
+    def has_time_for(self, handler: str) -> bool:
+        """See `AttemptOwner`. A step may be longer than any so far, so it gets at least half of the
+        stop timeout.
+        """
+        needed_s = max(
+            self._longest_steps_s.get(handler, 0), self._handlers.offer.stop_timeout_s / 2
+        )
+        return self._now_s() + needed_s < self._end_s
+
+    @asynccontextmanager
+    async def calling(self) -> AsyncGenerator[None]:
+        """Wait for the result of a call within the block. The node does not know that an attempt
+        waits here, so some slot and thread must stay for the callee. Raises EmbeddingError.
+        """
+        attempt = CURRENT.get()
+        if attempt is None or attempt.execution not in self._in_slots:
+            yield
+            return
+        asks_from_thread = attempt.execution.has_thread
+        if self._limit and len({attempt.execution, *self._calls.values()}) >= self._limit:
+            raise NotSentError(NO_ROOM.format(f"slot of concurrency={self._limit}"))
+        if asks_from_thread and len(self._calls) >= CALLS_MAX:
+            raise NotSentError(NO_ROOM.format("thread"))
+        wait = asyncio.timeout(None)
+        try:
+            with self._threads.with_one_more() if asks_from_thread else nullcontext():
+                async with wait:
+                    self._calls[wait] = attempt.execution
+                    yield
+        except TimeoutError:
+            if not wait.expired():
+                raise
+            raise OutcomeUnknownError(ENDED_IN_CALL) from None
+        finally:
+            self._calls.pop(wait, None)
+
+    def drain(self) -> None:
+        """Take no further invocation, and begin no step. Running ones go on until `end`."""
+        if not self.is_ending:
+            self.is_ending = self._is_draining = True
+
+    async def end(self) -> None:
+        """Take no further invocation, and give the running ones the stop timeout. Afterwards only
+        those `in_threads` are left.
+        """
+        async with self._ending:
+            if self._is_draining or not self.is_ending:
+                self._is_draining = False
+                self.is_ending = True
+                self._end_s = self._now_s() + self._handlers.offer.stop_timeout_s
+                await self._end_steps()
+
+    async def _end_steps(self) -> None:
+        await wait_at_most(self._end_s - self._now_s(), self._until_empty())
+        for execution in self.runner.executions.values():
+            execution.cancel_steps()
+        had_threads = self.in_threads
+        await wait_at_most(CANCELLED_S_MAX, self._until_cancelled(had_threads))
+        self._give_up(except_for=had_threads)
+
+    async def outlast_threads(self, stored_s_max: float) -> None:
+        """Wait for the threads that `end` has left, and then for their results to be stored."""
+        while self.in_threads:
+            self._end_calls_of_threads()
+            await asyncio.sleep(END_POLL_S)
+        await wait_at_most(stored_s_max, self._until_empty())
+        self._give_up(except_for=())
+
+    def resume(self) -> None:
+        """Undo `end`."""
+        self.is_ending = False
+
+    def close(self) -> None:
+        self._give_up(except_for=self.in_threads)
+        for execution in self.in_threads:
+            execution.cancel_steps(spares_threads=False)
+        self._threads.close()
+
+    async def _until_empty(self) -> None:
+        while self.runner.executions:
+            await self._changes.wait()
+
+    async def _until_cancelled(self, in_threads: list[Execution]) -> None:
+        executions = self.runner.executions.values()
+        while any(one.running or one in in_threads for one in executions):
+            self._end_calls_of_threads()
+            await asyncio.sleep(END_POLL_S)
+
+    def _end_calls_of_threads(self) -> None:
+        """Their callees may need this process, which takes no further attempt."""
+        for wait, execution in self._calls.items():
+            if execution.has_thread and not wait.expired():
+                wait.reschedule(0)
+
+    def _give_up(self, *, except_for: Sequence[Execution]) -> None:
+        for execution in list(self.runner.executions.values()):
+            if execution not in except_for:
+                if execution.has_results:
+                    logger.warning(
+                        "a result is not stored, so a step of %s may run again",
+                        execution.invocation,
+                    )
+                execution.drop_steps()
+                execution.hand_back()
+                self.runner.release(execution)
+                for task in execution.handlers:
+                    task.cancel()
+
+    async def _run(
+        self,
+        attempt: Attempt,
+        application: AsgiApplication,
+        headers: dict[str, str],
+        *,
+        is_attempt: bool,
+    ) -> None:
+        stream, execution, task = attempt.stream, attempt.execution, asyncio.current_task()
+        assert task is not None
+        execution.handlers[task] = None
+        try:
+            if not is_attempt:
+                quiet_if_check(stream.head[2])
+            elif await self._take_slot(attempt):
+                STEP_HOST.set(attempt)
+            else:
+                return
+            continue_trace(headers)
+            own = [(JOINS_THREAD_HEADER, "1")] if execution.jobs else ()
+            with own_error_scope():
+                await answer_with(application, request_scope(*stream.head), stream, own)
+        except Exception:
+            logger.exception("the application has failed to answer %s", stream.head[1])
+        except SystemExit as error:
+            fail_unless_signalled(attempt, error)
+        finally:
+            attempt.has_task = False
+            del execution.handlers[task]
+            if stream.ends_by_itself or not stream.is_finished:
+                stream.abort(LEFT if self.is_ending else "")
+            (self._follow if self._limit else self._free_slot)(execution)
+
+    async def _take_slot(self, attempt: Attempt) -> bool:
+        """Wait for a slot, and for earlier threads that no step could join, as those of a session.
+        False if the attempt has ended meanwhile.
+        """
+        stream, execution = attempt.stream, attempt.execution
+        while not stream.is_over:
+            is_full = self._limit and len(self._in_slots) >= self._limit
+            if is_full and execution not in self._in_slots:
+                if execution.is_leased and not execution.steps and self._has_hidden_work(execution):
+                    execution.hand_back()
+                    break
+            elif None in execution.jobs.values():
+                stream.note(WAITING)
+            else:
+                self._in_slots[execution] = None
+                return True
+            await self._changes.wait()
+        return False
+
+    def _has_hidden_work(self, execution: Execution) -> bool:
+        """Whether the node may have sent its attempt before it heard of that work."""
+        return execution.link is not None and self.slots_for(execution.link) != self._limit
+
+    def _follow(self, execution: Execution) -> None:
+        self._free_slot(execution)
+        self._report(execution)
+
+    def _free_slot(self, execution: Execution) -> None:
+        if not (execution.handlers or execution.is_working):
+            self._in_slots.pop(execution, None)
+        self._changes.wake()
+
+    def _report(self, execution: Execution) -> None:
+        if self._backpressure is None:
+            self._on_slots()
+        else:
+            self._backpressure.follow(execution)
+
+
+def _default_pool_size() -> int:
+    """Steps get as many threads as the program has given to its loop."""
+    pool = getattr(asyncio.get_running_loop(), "_default_executor", None)
+    return getattr(pool, "_max_workers", 0)
