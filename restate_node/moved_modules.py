@@ -100,7 +100,7 @@ _TO_OTHER_PACKAGE: Final = {
     "protocol.gossip_time": "protocol.gossip.time",
     "protocol.leaders": "protocol.controller.leaders",
     "protocol.log_placement": "protocol.log.placement",
-    "protocol.log_reasons": "protocol.log.reasons",
+    "protocol.log_reasons": "protocol.log.placement_reasons",
     "protocol.loglet_runs": "protocol.log.loglet_runs",
     "protocol.loglet_store": "protocol.log.loglet_store",
     "protocol.nodesets": "protocol.log.nodesets",
@@ -134,7 +134,7 @@ _TO_OTHER_PACKAGE: Final = {
     "protocol.sequencer": "protocol.log.sequencer",
     "protocol.server_repair": "protocol.log.server_repair",
     "protocol.spread": "protocol.log.spread",
-    "protocol.storage_start": "protocol.log.storage_start",
+    "protocol.storage_start": "protocol.log.startup_check",
     "protocol.tail": "protocol.log.tail",
     "roles.admin.cluster_ctrl": "roles.admin.grpc.cluster_ctrl",
     "roles.admin.cluster_state": "roles.admin.controller.cluster_state",
@@ -332,6 +332,10 @@ _TO_OTHER_PACKAGE: Final = {
 _WITHIN_PACKAGE: Final = {
     "access": "gate=auth_middleware",
     "application.streams": "block=writers carriers=transports passage=chunk_batcher reading=reader",
+    "bifrost": "auto_improvement=auto_reconfiguration chain_keeper=chain_writer "
+        "gathering=append_coalescer segment_mover=rereplicator",
+    "bifrost.replicated": "loglet_restoration=loglet_repair own_store=local_store "
+        "procedures=quorum_operations transfer_time=transfer_timeouts",
     "cluster": "address_round=peer_discovery contact=isolation_monitor forming=formation "
         "metadata_inquiry=metadata_failover partition_calls=partition_client places=peer_discovery",
     "ctl": "bundle=support_bundle names=prefix_matching",
@@ -365,6 +369,8 @@ _WITHIN_PACKAGE: Final = {
     "protocol.invocation": "awaiting=await_points chains=call_chains endings=replay_continuation "
         "failure_tally=failure_counter headway=retry_progress own_steps=run_steps "
         "slot_shares=fair_share stored_input=input_compatibility stream_reading=stream_cursor",
+    "protocol.log": "reasons=placement_reasons segment_moves=rereplication "
+        "storage_start=startup_check",
     "protocol.partition": "invoked_now=running_invocations machine=apply_context",
     "protocol.partition.commands": "news=notifications operate=invocation_control",
     "protocol.partition.flow": "reasons=wait_reasons",
@@ -385,6 +391,7 @@ _WITHIN_PACKAGE: Final = {
     "roles.http_ingress": "answers=responses content=content_types "
         "named_invocations=invocation_lookup stream_addresses=signed_urls "
         "waiting_clients=pending_requests",
+    "roles.log_server": "damage=corruption healing=self_healing",
     "roles.metadata_server": "keeper=reconciler member=participant post=raft_transport "
         "recovery_standing=recovery_precheck",
     "roles.worker": "backlog_pace=burst_throttle reporting=progress_reporting "

@@ -20,7 +20,18 @@ RENAMED: Final = {
     "application.streams.chunk_batcher": "Passage=ChunkBatcher",
     "application.streams.transports": "Carrier=StreamTransport HttpCarrier=HttpStreamTransport",
     "application.streams.writers": "StreamBlock=StreamContextManager",
+    "bifrost.append_coalescer": "Gathering=AppendCoalescer",
+    "bifrost.auto_reconfiguration": "AutoImprovement=AutoReconfigurer",
+    "bifrost.chain_writer": "ChainKeeper=ChainWriter",
+    "bifrost.errors": "CannotReconfigure=ReconfigurationError",
+    "bifrost.log": "FoundTail=FindTailResult Reconfigured=ReconfigurationResult",
+    "bifrost.replicated.local_store": "OwnStore=LocalStore",
     "bifrost.replicated.loglet_nodes": "LogletNodes.members=effective",
+    "bifrost.replicated.loglet_repair": "LogletRestoration=LogletRepair",
+    "bifrost.replicated.quorum_operations": "Procedures=QuorumOperations",
+    "bifrost.replicated.transfer_timeouts": "ReadPatience=AdaptiveReadTimeout",
+    "bifrost.rereplicator": "SegmentMover=Rereplicator",
+    "bifrost.server_repair": "OwnLogServer=LocalLogServer OwnVote=LocalVoter",
     "cluster.chain_changes": "ChainChanges=ChainChangeTracker",
     "cluster.destination": "Destinations=DestinationResolver",
     "cluster.fact_collection": "ask_members=ask_nodes",
@@ -136,7 +147,19 @@ RENAMED: Final = {
     "protocol.invocation.stream_cursor": "NoStream=StreamUnavailable StreamReading=StreamCursor",
     "protocol.joining": "Joined=JoinResult",
     "protocol.lag": "Lag=LagTracker",
+    "protocol.log.chain": "Edited=ChainEdited Unchanged=ChainUnchanged",
+    "protocol.log.loglet_runs": "Span=OffsetRange",
+    "protocol.log.nodesets": "CannotPlace=PlacementFailure",
+    "protocol.log.placement": "Keep=KeepSegment",
     "protocol.log.quorum": "NodesetChecker.members=effective",
+    "protocol.log.rereplication": "SegmentMove=RereplicationPlan",
+    "protocol.log.seal": "Sealing=SealPending SealTally=SealQuorumTracker",
+    "protocol.log.sequencer": "Placed=OffsetAssigned Unresolved=InDoubtAppends",
+    "protocol.log.server_repair": "LogletWork=RepairTask NoCopy=MissingRecords "
+        "Differing=DivergentCopies",
+    "protocol.log.startup_check": "Serve=StartNormally LostData=ReportDataLoss",
+    "protocol.log.tail": "Undecided=TailPending Open=OpenTail Sealed=SealedTail "
+        "SealFirst=NeedsSeal WaitFor=WaitForQuorum TailTally=TailQuorumTracker",
     "protocol.member_plan": "Fate=MemberAction fate_of=action_for",
     "protocol.memory_quotas": "MemoryShares=MemoryQuotas",
     "protocol.partition.apply_context": "Machine=ApplyContext",
@@ -220,6 +243,12 @@ RENAMED: Final = {
     "roles.http_ingress.requests": "ClientLeft=ClientDisconnected",
     "roles.http_ingress.responses": "Refused=IngressError",
     "roles.http_ingress.signed_urls": "StreamAddresses=StreamUrlSigner",
+    "roles.log_server.corruption": "Unrepaired=CorruptionRepairError LogDamage=CorruptionTracker",
+    "roles.log_server.reclaim": "Mergeable=CompactableStore Reclaim=SpaceReclaimer",
+    "roles.log_server.repair": "NotReturned=RepairStateError RepairedLogServer=RepairTarget",
+    "roles.log_server.salvage": "Salvage=SalvageReader",
+    "roles.log_server.start": "CannotStart=StartupError",
+    "roles.log_server.writer": "Staged=StagedWrite",
     "roles.metadata_server.participant": "Member=Participant WrongStorage=StorageMismatchError",
     "roles.metadata_server.reconciler": "MembershipKeeper=VoterReconciler "
         "VoteKeeper=VoterReconciler",
@@ -474,6 +503,7 @@ RENAMED: Final = {
     "types.messages.invocations": "PieceRead=ReadPieceReply Submitted=SubmitReply "
         "Attached=AttachReply Control=ControlAction Controlled=ControlReply",
     "types.messages.journals": "JournalPart=JournalPage StrandInvocation=PauseStrandedInvocation",
+    "types.messages.log": "TailNotice=TailUpdate",
     "types.messages.metadata": "MembershipReply=ChangeReply MembershipVerdict=VoterChangeStatus "
         "NOT_MEMBER_TEXT=NOT_VOTER_TEXT NotMember=NotVoter "
         "VoterChangeStatus.ALREADY_MEMBER=ALREADY_VOTER VoterChangeStatus.NOT_A_MEMBER=NOT_A_VOTER "
@@ -488,7 +518,11 @@ RENAMED: Final = {
     "types.options.settings": "Kind=ValueKind Entry=OptionField",
     "types.raft": "Members=Voters decode_members=decode_voters encode_members=encode_voters "
         "Voters.with_member=with_voter Voters.without_member=without_voter",
-    "types.wal": "SendingRun=ValueSender",
+    "types.wal": "SendingRun=ValueSender Whole=StrictStruct PatchStateInTurn=EnqueueStatePatch "
+        "NoteComparison=RecordComparison KeepPiece=StorePiece Pinned=PinnedDeployment "
+        "DropDrafts=DiscardUncommitted PassEvent=PropagateEvent Operate=ApplyControl "
+        "OperateAs=ApplyControlAs OperateInBatch=ApplyBatchControl Repinning=RepinTarget "
+        "Strand=PauseStranded CarryOver=TransferWorkflowPart Unreadable=UndecodableRecord",
     "wire.journal_rendering": "Called=CalleeInfo EntryText=RenderedEntry",
     "wire.schema": "KnownServices=ServiceCache",
     "wire.value_splitter": "ValueCutter=ValueSplitter",

@@ -22,7 +22,7 @@ import msgspec
 from benchmarks.appending.load import Submit
 from benchmarks.appending.world import WorldFailed
 from restate_node.bifrost.appender import OnCommitted
-from restate_node.bifrost.chain_keeper import ChainKeeper
+from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
@@ -107,7 +107,7 @@ class RemoteWorld:
             ReplicationProperty.of_nodes(min(replication, len(servers))),
             tuple(server.id for server in servers),
         )
-        keeper = ChainKeeper(self._cache, self._client)
+        keeper = ChainWriter(self._cache, self._client)
         self._tasks.spawn(TaskKind.BIFROST, "chain keeper", keeper.run())
         await keeper.edit(AddLog(self._log, params))
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from benchmarks.simulating.tally import Counts, Tally
-from restate_node.bifrost import auto_improvement
+from restate_node.bifrost import auto_reconfiguration
 from restate_node.bifrost.log import SegmentRequest
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.runtime.simulated.hosts import CrashKind
@@ -230,7 +230,7 @@ def run(nodes: int, partitions: int, seed: int = 1) -> Figures:
         logs.listener = None
         return Figures(nodes, partitions, metadata_bytes, nodesets, start, *phases)
 
-    unmoved = around(auto_improvement, "next_move", _search_only)
+    unmoved = around(auto_reconfiguration, "next_move", _search_only)
     with logs.captured(), patched([*tally.patches(), unmoved]):
         return simulate(seed, main, LoopOptions(collect_steps=1_000_000)).value
 

@@ -3,12 +3,12 @@
     STREAMING ──a submission fails──▶ SETTLING ──all submissions ended──▶ RECOVERING ──▶ STREAMING
                                                    the next segment is found, or created
 
-While streaming, the appender joins the batches that are submitted until the node's `Gathering`
-ends, and then sends them to the loglet. This needs no task, and the layers below work once for all
-of them (with 1024 small batches in flight, 2 µs of processor time for each instead of 10). When a
-loglet ends, every batch that it did not acknowledge is appended to the next loglet, in the old
-order. So a batch can be in the log twice (written, but the acknowledgement was lost), but a later
-batch never overtakes it. The deduplication of the readers relies on this.
+While streaming, the appender joins the batches that are submitted until the node's
+`AppendCoalescer` ends, and then sends them to the loglet. This needs no task, and the layers below
+work once for all of them (with 1024 small batches in flight, 2 µs of processor time for each
+instead of 10). When a loglet ends, every batch that it did not acknowledge is appended to the next
+loglet, in the old order. So a batch can be in the log twice (written, but the acknowledgement was
+lost), but a later batch never overtakes it. The deduplication of the readers relies on this.
 
 A loglet that does not keep the order of its submissions receives one joined batch at a time.
 """
@@ -27,8 +27,8 @@ from typing import Final
 import msgspec
 import structlog
 
+from restate_node.bifrost.append_coalescer import AppendCoalescer
 from restate_node.bifrost.errors import AppendFailed, LogUnavailable
-from restate_node.bifrost.gathering import Gathering
 from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.runtime.ports import FrameLimits
 from restate_node.runtime.waiters import Waiters
@@ -75,7 +75,7 @@ Raises LogUnavailable if no segment can be opened now.
 OnCommitted = Callable[[Lsn | AppendFailed], None]
 
 
-class _Pending(msgspec.Struct, eq=False):
+class _PendingAppend(msgspec.Struct, eq=False):
     batch: RecordBatch
     on_committed: OnCommitted
     maybe_written: bool = False
@@ -97,10 +97,10 @@ class Appender:
         reopen: Reopen,
         rng: Random,
         backoff: Backoff,
-        gathering: Gathering | None = None,
+        gathering: AppendCoalescer | None = None,
     ) -> None:
         """`backoff`: between attempts to find an open segment."""
-        self._gathering = gathering or Gathering()
+        self._gathering = gathering or AppendCoalescer()
         self._log = log
         self._reopen = reopen
         self._rng = rng
@@ -110,8 +110,8 @@ class Appender:
         """None unless the appender is streaming."""
         self._failed: SegmentIndex | None = None
         self._state = _State.RECOVERING
-        self._sent: deque[list[_Pending]] = deque()
-        self._unsent: deque[_Pending] = deque()
+        self._sent: deque[list[_PendingAppend]] = deque()
+        self._unsent: deque[_PendingAppend] = deque()
         self._outstanding = 0
         self._must_pause = False
         self._bytes = 0
@@ -158,7 +158,7 @@ class Appender:
         elif self._bytes > PENDING_BYTES_MAX:
             self._refuse(on_committed, "too many appends are pending; retry later")
         else:
-            self._unsent.append(_Pending(batch, on_committed))
+            self._unsent.append(_PendingAppend(batch, on_committed))
             self._bytes += size + BATCH_OVERHEAD_BYTES
             if self._segment is None:
                 self._wake.set()
@@ -219,7 +219,7 @@ class Appender:
             self._outstanding += 1
             self._sent.append(joined)
 
-    def _put_back(self, joined: list[_Pending]) -> None:
+    def _put_back(self, joined: list[_PendingAppend]) -> None:
         """The loglet's window is full. The next acknowledgement retries."""
         self._unsent.extendleft(reversed(joined))
         if self._outstanding == 0 and self._retry_send is None:
@@ -229,7 +229,7 @@ class Appender:
         self._retry_send = None
         self._send()
 
-    def _take_joinable(self) -> list[_Pending]:
+    def _take_joinable(self) -> list[_PendingAppend]:
         unsent = self._unsent
         if self._bytes <= JOINED_BYTES_MAX:  # With their overhead, these are few enough, too.
             joined = list(unsent)
@@ -245,7 +245,9 @@ class Appender:
 
     # ------------------------------------------------------------ ends of submissions
 
-    def _ended(self, segment: OpenSegment, joined: list[_Pending], result: AppendResult) -> None:
+    def _ended(
+        self, segment: OpenSegment, joined: list[_PendingAppend], result: AppendResult
+    ) -> None:
         if self._state is _State.CLOSED:
             return
         self._outstanding -= 1
@@ -261,7 +263,7 @@ class Appender:
         elif self._unsent and not self._is_gathering:
             self._send()
 
-    def _acknowledge(self, base: Lsn, joined: list[_Pending], offset: LogletOffset) -> None:
+    def _acknowledge(self, base: Lsn, joined: list[_PendingAppend], offset: LogletOffset) -> None:
         first = self._sent.popleft()
         assert first is joined, "a loglet acknowledged out of order"
         lsn = to_lsn(base, offset)

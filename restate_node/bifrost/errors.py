@@ -23,5 +23,5 @@ class AppendFailed(LogError):
         self.maybe_written = maybe_written
 
 
-class CannotReconfigure(LogError):
+class ReconfigurationError(LogError):
     """The requested segment cannot be created; the message says why."""

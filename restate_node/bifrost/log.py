@@ -25,10 +25,10 @@ from weakref import WeakSet
 import msgspec
 import structlog
 
+from restate_node.bifrost.append_coalescer import AppendCoalescer
 from restate_node.bifrost.appender import Appender, OpenSegment
-from restate_node.bifrost.chain_keeper import ChainKeeper
-from restate_node.bifrost.errors import CannotReconfigure, LogUnavailable, UnknownLog
-from restate_node.bifrost.gathering import Gathering
+from restate_node.bifrost.chain_writer import ChainWriter
+from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError, UnknownLog
 from restate_node.bifrost.loglet import Loglet, LogletUnavailable
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.bifrost.reader import LogReader
@@ -37,7 +37,8 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.chain import (
     AddLog,
     BaseMismatch,
-    Edited,
+    ChainEdited,
+    ChainUnchanged,
     ExtendLog,
     LogMissing,
     MemoryParams,
@@ -46,10 +47,9 @@ from restate_node.protocol.log.chain import (
     SegmentMismatch,
     SegmentParams,
     TrimLog,
-    Unchanged,
     next_index,
 )
-from restate_node.protocol.log.nodesets import CannotPlace, Nodeset, Use, select_nodeset
+from restate_node.protocol.log.nodesets import Nodeset, PlacementFailure, Use, select_nodeset
 from restate_node.protocol.log.placement import missed_for_seal
 from restate_node.runtime.ports import Clock
 from restate_node.types.backoff import Backoff
@@ -83,7 +83,7 @@ FORCED_SEAL_WAIT_S: Final = 3.0
 """How long a forced seal waits for log servers, which may be lost permanently."""
 
 
-class FoundTail(msgspec.Struct, frozen=True):
+class FindTailResult(msgspec.Struct, frozen=True):
     """Where a log ends, and in which segment."""
 
     segment: SegmentIndex
@@ -101,7 +101,7 @@ class SegmentRequest(msgspec.Struct, frozen=True):
 ANY_SEGMENT: Final = SegmentRequest()
 
 
-class Reconfigured(msgspec.Struct, frozen=True):
+class ReconfigurationResult(msgspec.Struct, frozen=True):
     """Result of a reconfiguration: the sealed segment, its tail, and the next segment."""
 
     sealed: Segment
@@ -115,7 +115,7 @@ class Bifrost:
     def __init__(
         self,
         metadata: MetadataCache,
-        keeper: ChainKeeper,
+        keeper: ChainWriter,
         provider: ReplicatedProvider,
         clock: Clock,
         rng: Random,
@@ -137,7 +137,7 @@ class Bifrost:
         self._use = Counter[PlainNodeId]()
         self._hung_disks = hung_disks
         self._memory: dict[int, MemoryLoglet] = {}
-        self._gathering = Gathering()
+        self._gathering = AppendCoalescer()
         self._readers: WeakSet[LogReader] = WeakSet()
 
     # ------------------------------------------------------------ use
@@ -160,7 +160,7 @@ class Bifrost:
         reading = [reader for reader in self._readers if not reader.is_abandoned]
         return sorted(reading, key=lambda reader: (reader.log, reader.position))
 
-    async def find_tail(self, log: LogId) -> FoundTail:
+    async def find_tail(self, log: LogId) -> FindTailResult:
         """Find where the log ends. The tail lies above every record acknowledged before this call,
         except when another node has replaced this node's sequencer and this node does not know it
         yet. Raises UnknownLog, LogUnavailable.
@@ -168,13 +168,13 @@ class Bifrost:
         for _ in range(RECONFIGURE_ATTEMPTS_MAX):
             segment = self._chain(log).tail
             if isinstance(segment, SealMarker):
-                return FoundTail(segment.index, LogTail(TailState.SEALED, segment.base_lsn))
+                return FindTailResult(segment.index, LogTail(TailState.SEALED, segment.base_lsn))
             tail = await self.loglet_of(segment).find_tail()
             if tail.is_sealed:  # the chain may already have a next segment
                 await self._keeper.refresh()
             if self._chain(log).tail == segment:
                 lsn = to_lsn(segment.base_lsn, tail.offset)
-                return FoundTail(segment.index, LogTail(tail.state, lsn))
+                return FindTailResult(segment.index, LogTail(tail.state, lsn))
         raise LogUnavailable(f"the chain of log {log} keeps changing; retry")
 
     async def trim(self, log: LogId, trim_point: Lsn) -> Lsn:
@@ -269,29 +269,29 @@ class Bifrost:
 
     async def reconfigure(
         self, log: LogId, expected: SegmentIndex, request: SegmentRequest
-    ) -> Reconfigured:
+    ) -> ReconfigurationResult:
         """Seal the tail segment `expected` and open the next one. If another node has already
         extended the chain, return its segment.
 
-        Raises UnknownLog, LogUnavailable, CannotReconfigure.
+        Raises UnknownLog, LogUnavailable, ReconfigurationError.
         """
         for _ in range(RECONFIGURE_ATTEMPTS_MAX):
             chain = self._chain(log)
             former = chain.tail
             if former.index != expected:
-                return Reconfigured(former, former.base_lsn, former)
+                return ReconfigurationResult(former, former.base_lsn, former)
             params = self._params(log, chain, request)
             base = await self._sealed_tail(former)
             edit = ExtendLog(log, expected, base, params, hlc(self.unix_ms()))
             outcome = await self._keeper.edit(edit)
             match outcome:
-                case Edited(extended) | Unchanged(extended):
+                case ChainEdited(extended) | ChainUnchanged(extended):
                     logger.info("log reconfigured", log=log, base_lsn=base)
-                    return Reconfigured(former, base, extended.tail)
+                    return ReconfigurationResult(former, base, extended.tail)
                 case SegmentMismatch(tail):
-                    return Reconfigured(former, tail.base_lsn, tail)
+                    return ReconfigurationResult(former, tail.base_lsn, tail)
                 case PermanentlySealed():
-                    raise CannotReconfigure(f"log {log} is sealed permanently")
+                    raise ReconfigurationError(f"log {log} is sealed permanently")
                 case LogMissing():
                     raise UnknownLog(f"unknown log '{log}'")
                 case BaseMismatch():
@@ -304,11 +304,11 @@ class Bifrost:
         self, log: LogId, expected: SegmentIndex | None, context: Mapping[str, str]
     ) -> Lsn:
         """End the log with a marker, and return its final LSN. Raises UnknownLog, LogUnavailable,
-        CannotReconfigure.
+        ReconfigurationError.
         """
         tail = self._chain(log).tail
         if expected is not None and tail.index != expected:
-            raise CannotReconfigure(
+            raise ReconfigurationError(
                 f"segment {expected} is not the last segment of log {log}: that is {tail.index}"
             )
         return await self._add_marker(log, tail.index, await self._sealed_tail(tail), context)
@@ -317,13 +317,13 @@ class Bifrost:
         """End the log at an LSN that no quorum has confirmed. All records at and above it are lost.
 
         If the log servers still answer, they seal the loglet, so that its writers notice the end.
-        Raises UnknownLog, CannotReconfigure, LogUnavailable.
+        Raises UnknownLog, ReconfigurationError, LogUnavailable.
         """
         segment = self._chain(log).tail
         if isinstance(segment, SealMarker):
-            raise CannotReconfigure(f"log {log} is already sealed at LSN {segment.base_lsn}")
+            raise ReconfigurationError(f"log {log} is already sealed at LSN {segment.base_lsn}")
         if tail < segment.base_lsn:
-            raise CannotReconfigure(
+            raise ReconfigurationError(
                 f"log {log} cannot end at LSN {tail}: its last segment begins at {segment.base_lsn}"
             )
         try:
@@ -355,7 +355,7 @@ class Bifrost:
         """Open the next segment, sequenced here. If that fails, return the current segment."""
         try:
             return (await self.reconfigure(log, tail.index, ANY_SEGMENT)).opened
-        except (LogUnavailable, CannotReconfigure) as error:
+        except (LogUnavailable, ReconfigurationError) as error:
             logger.info("sequencer takeover failed", log=log, reason=str(error))
             return tail
 
@@ -363,7 +363,7 @@ class Bifrost:
         self, log: LogId, segment: SegmentIndex, tail: Lsn, context: Mapping[str, str]
     ) -> Lsn:
         marker = SealLog(log, segment, tail, self._clock.unix_ms(), context)
-        if isinstance(await self._keeper.edit(marker), Edited | Unchanged):
+        if isinstance(await self._keeper.edit(marker), ChainEdited | ChainUnchanged):
             return tail
         raise LogUnavailable(f"the chain of log {log} changed meanwhile; retry")
 
@@ -371,7 +371,7 @@ class Bifrost:
         """Seal the log, so that its readers can continue. Raises LogletUnavailable."""
         try:
             base = await self.seal(log, segment, CLOSED_FOR_READERS)
-        except CannotReconfigure:
+        except ReconfigurationError:
             return  # another node has already extended the log
         except (UnknownLog, LogUnavailable) as error:
             raise LogletUnavailable(str(error)) from None
@@ -394,7 +394,7 @@ class Bifrost:
         """Parameters of the next segment. The request comes first, then the cluster's
         configuration, then the former segment.
 
-        Raises CannotReconfigure if the request cannot be met, otherwise LogUnavailable.
+        Raises ReconfigurationError if the request cannot be met, otherwise LogUnavailable.
         """
         configuration = self._metadata.logs.value.configuration
         loglet = loglet_id(log, next_index(chain))
@@ -417,9 +417,9 @@ class Bifrost:
         )
         if request.nodeset:
             choice = Nodeset(self._checked(request, replication))
-        if isinstance(choice, CannotPlace):
+        if isinstance(choice, PlacementFailure):
             if request.replication is not None:
-                raise CannotReconfigure(choice.reason)
+                raise ReconfigurationError(choice.reason)
             raise LogUnavailable(choice.reason)
         self._use.subtract(self._nodesets.get(log, ()))
         self._use.update(choice.nodes)
@@ -429,14 +429,14 @@ class Bifrost:
     def _checked(
         self, request: SegmentRequest, replication: ReplicationProperty
     ) -> tuple[PlainNodeId, ...]:
-        """The requested nodeset. Raises CannotReconfigure if it cannot hold the log."""
+        """The requested nodeset. Raises ReconfigurationError if it cannot hold the log."""
         nodes = self._metadata.nodes.value
         excluded = [node.id for node in nodes.log_servers() if node.id not in request.nodeset]
         choice = select_nodeset(
             LogId(0), replication, nodes, size_target=len(request.nodeset), excluded=excluded
         )
-        if isinstance(choice, CannotPlace):
-            raise CannotReconfigure(choice.reason)
+        if isinstance(choice, PlacementFailure):
+            raise ReconfigurationError(choice.reason)
         return choice.nodes
 
     async def _trim_segment(self, log: LogId, chain: Chain, segment: Segment, point: Lsn) -> None:

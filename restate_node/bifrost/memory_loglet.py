@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 
 from restate_node.bifrost.loglet import AppendResult, OnAppended
-from restate_node.protocol.log.loglet_runs import Span, answer
+from restate_node.protocol.log.loglet_runs import OffsetRange, answer
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogletId
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
@@ -72,7 +72,9 @@ class MemoryLoglet:
         self, from_offset: LogletOffset, to_offset: LogletOffset, bytes_max: int
     ) -> Records:
         first = LogletOffset(max(from_offset, self._trim_point + 1))
-        window = Span(first, LogletOffset(max(first, min(to_offset, self._tail.value.offset))))
+        window = OffsetRange(
+            first, LogletOffset(max(first, min(to_offset, self._tail.value.offset)))
+        )
         runs, next_offset = answer(self._runs, window, bytes_max)
         tail = self._tail.value
         header = LogletHeader(Status.OK, tail.offset, tail.offset, tail.is_sealed)

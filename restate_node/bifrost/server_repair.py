@@ -2,7 +2,7 @@
 why that is sufficient.
 
     read the chains ─▶ close open segments on this node ─▶ tell the server which logs have ended
-           ─▶ restore each loglet (`replicated.loglet_restoration`)
+           ─▶ restore each loglet (`replicated.loglet_repair`)
            ─▶ read the chains again, until nothing is new ─▶ back to read-write
 
 A node that has lost its records has usually lost its metadata store, too. So the repair first
@@ -24,21 +24,21 @@ from typing import Final, Protocol
 
 import structlog
 
-from restate_node.bifrost.errors import CannotReconfigure, LogUnavailable, UnknownLog
+from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError, UnknownLog
 from restate_node.bifrost.log import Bifrost, SegmentRequest
 from restate_node.bifrost.repair_progress import RepairPhase, RepairProgress, RepairRefused
 from restate_node.bifrost.replicated.loglet import IsAlive
-from restate_node.bifrost.replicated.loglet_restoration import (
+from restate_node.bifrost.replicated.loglet_repair import (
     ATTEMPTS_MAX,
     PAUSE_S,
-    LogletRestoration,
+    LogletRepair,
     TargetFailed,
 )
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.server_repair import (
-    LogletWork,
+    RepairTask,
     ended_loglets,
     ended_logs,
     open_segments,
@@ -60,7 +60,7 @@ create segments on it.
 LOGLETS_AT_ONCE_MAX: Final = 4
 
 
-class OwnLogServer(Protocol):
+class LocalLogServer(Protocol):
     """Operations of this node's log server that a repair needs besides storing. They return an
     error text, or None for success.
     """
@@ -74,7 +74,7 @@ class OwnLogServer(Protocol):
     async def return_to_service(self, judged: StorageState) -> str | None: ...
 
 
-class OwnVote(Protocol):
+class LocalVoter(Protocol):
     """The vote of this node in the metadata cluster."""
 
     @property
@@ -91,12 +91,12 @@ class ServerRepair:
         metadata: MetadataCache,
         bifrost: Bifrost,
         fabric: Fabric,
-        server: OwnLogServer,
+        server: LocalLogServer,
         is_alive: IsAlive,
         rng: Random,
         *,
         dry_run: bool,
-        vote: OwnVote | None = None,
+        vote: LocalVoter | None = None,
     ) -> None:
         me = metadata.me
         assert me is not None, "a node that repairs itself has joined"
@@ -166,7 +166,7 @@ class ServerRepair:
         work = list(ended_loglets(logs, self._me.id))
         for log, segment in open_segments(logs, self._me.id).items():
             self.progress.closed.append(log)
-            tail = LogletWork(log, segment.base_lsn, segment.params, OLDEST_OFFSET)
+            tail = RepairTask(log, segment.base_lsn, segment.params, OLDEST_OFFSET)
             work.append(await self._restoration(tail).to_known_tail())
         await self._restore(work)
 
@@ -214,7 +214,7 @@ class ServerRepair:
                 return
             except LogUnavailable as error:
                 reason = str(error)
-            except (CannotReconfigure, UnknownLog) as error:
+            except (ReconfigurationError, UnknownLog) as error:
                 raise RepairRefused(
                     f"log {log} cannot be moved off N{self._me.id}: {error}"
                 ) from None
@@ -230,7 +230,7 @@ class ServerRepair:
         """Seal the log with a marker. The next appender extends the chain after the repair."""
         try:
             await self._bifrost.seal(log, segment.index, {"reason": f"repair of N{self._me.id}"})
-        except (LogUnavailable, CannotReconfigure):
+        except (LogUnavailable, ReconfigurationError):
             return False
         return True
 
@@ -245,7 +245,7 @@ class ServerRepair:
 
     # ------------------------------------------------------------ restoring
 
-    async def _restore(self, work: list[LogletWork]) -> None:
+    async def _restore(self, work: list[RepairTask]) -> None:
         progress = self.progress
         progress.phase = RepairPhase.COPYING
         progress.loglets_total += len(work)
@@ -255,7 +255,7 @@ class ServerRepair:
             for _ in range(LOGLETS_AT_ONCE_MAX):
                 group.create_task(self._take_from(queue))
 
-    async def _take_from(self, queue: Iterator[LogletWork]) -> None:
+    async def _take_from(self, queue: Iterator[RepairTask]) -> None:
         """Restore loglets until the queue is empty, or the log server accepts no more records."""
         for work in queue:
             if self._halted:
@@ -275,7 +275,7 @@ class ServerRepair:
                 self.progress.refuse(str(refused))
             self.progress.loglets_done += 1
 
-    async def _drop(self, work: LogletWork) -> None:
+    async def _drop(self, work: RepairTask) -> None:
         """A log server of an earlier release keeps no trim point beyond its records. If the only
         peer that has it lost its disk, too, the trimmed records would count as lost.
         """
@@ -285,9 +285,9 @@ class ServerRepair:
         except LogUnavailable as error:
             raise RepairRefused(str(error)) from None
 
-    def _restoration(self, work: LogletWork) -> LogletRestoration:
+    def _restoration(self, work: RepairTask) -> LogletRepair:
         nodes, progress = self._metadata.nodes.value, self.progress
-        return LogletRestoration(work, self._me.id, nodes, self._fabric, self._rng, progress)
+        return LogletRepair(work, self._me.id, nodes, self._fabric, self._rng, progress)
 
 
 def _check(error: str | None) -> None:

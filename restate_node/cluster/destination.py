@@ -42,7 +42,7 @@ from restate_node.types.execution.schema import (
     Schema,
 )
 from restate_node.types.execution.targets import Target
-from restate_node.types.wal import Pinned
+from restate_node.types.wal import PinnedDeployment
 from restate_node.types.workers.embedding import APPLICATION_URI
 
 CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"
@@ -64,7 +64,7 @@ class Destination:
         self.deployment = deployment
         self.handler = handler
         self.protocol_version = protocol_version
-        self.pin = Pinned(deployment.id, protocol_version) if pins else None
+        self.pin = PinnedDeployment(deployment.id, protocol_version) if pins else None
         """The first entries pin the invocation to this deployment. Before that, another attempt may
         use a newer one."""
         self.address = address_of(deployment)
@@ -149,10 +149,10 @@ class DestinationResolver:
         self._current_defaults = defaults
         self._defaults: HandlerDefaults = defaults.value
         self._schema = schema.value
-        self._found: dict[tuple[str, str, Pinned | None], Destination] = {}
+        self._found: dict[tuple[str, str, PinnedDeployment | None], Destination] = {}
         """Destinations in `_schema`. The number of its handlers bounds them."""
 
-    def find(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
+    def find(self, target: Target, pinned: PinnedDeployment | None) -> Destination | AttemptFailure:
         """The destination in the pinned deployment, or else in that of `Schema.home_of`."""
         schema, defaults = self._current.value, self._current_defaults.value
         if schema is not self._schema or defaults is not self._defaults:
@@ -165,7 +165,7 @@ class DestinationResolver:
                 self._found[name] = destination
         return destination
 
-    def at(self, uri: str, target: Target, pinned: Pinned | None) -> Destination | None:
+    def at(self, uri: str, target: Target, pinned: PinnedDeployment | None) -> Destination | None:
         """The destination at this address, if the invocation may run there."""
         found = self.find(target, pinned)
         if isinstance(found, Destination) and found.deployment.uri == uri:
@@ -173,12 +173,14 @@ class DestinationResolver:
         deployment = deployment_at(self._schema, uri)
         if pinned is not None or deployment is None:
             return None
-        found = self._look_up(target, Pinned(deployment.id, PROTOCOL_VERSION_MAX))
+        found = self._look_up(target, PinnedDeployment(deployment.id, PROTOCOL_VERSION_MAX))
         if isinstance(found, AttemptFailure):
             return None
         return Destination(deployment, found.handler, found.protocol_version, pins=True)
 
-    def _look_up(self, target: Target, pinned: Pinned | None) -> Destination | AttemptFailure:
+    def _look_up(
+        self, target: Target, pinned: PinnedDeployment | None
+    ) -> Destination | AttemptFailure:
         schema, defaults = self._schema, self._defaults
         if pinned is None:
             handler = schema.accepted_handler(target.service, target.handler, defaults)

@@ -22,7 +22,7 @@ STORES: Final = (log_store.DIRECTORY, storage.DIRECTORY)
 async def record_generation(
     generations: StoreGenerations, cache: MetadataCache, client: MetadataClient, clock: Clock
 ) -> None:
-    """Waits for disk space and for the metadata store. Raises StoreError, CannotStart."""
+    """Waits for disk space and for the metadata store. Raises StoreError, StartupError."""
     assert cache.me is not None, "the node has joined"
     generation = cache.me.generation
     generations.learn(cache.stores_generation_of(cache.me.id))

@@ -68,7 +68,7 @@ from restate_node.node.serving.readiness import report_readiness
 from restate_node.protocol.memory_quotas import MemoryQuotas
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_process import QUERY_PROGRAM, QUERY_VARIABLES
-from restate_node.roles.log_server.start import CannotStart
+from restate_node.roles.log_server.start import StartupError
 from restate_node.roles.metadata_server.participant import StorageMismatchError
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.meters import Meters
@@ -121,7 +121,7 @@ LATE_MODULES: Final = (
 """Code that the simulator runs imports these on the loop, unless a thread has done so before."""
 EXPECTED: Final = (
     BootError,
-    CannotStart,
+    StartupError,
     CorruptMetadata,
     StorageMismatchError,
     UnsupportedFormat,

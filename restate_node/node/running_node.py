@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from restate_node.bifrost.auto_improvement import AutoImprovement
+from restate_node.bifrost.auto_reconfiguration import AutoReconfigurer
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.cluster.isolation_monitor import IsolationMonitor
@@ -37,7 +37,7 @@ class LogComponents:
 
     bifrost: Bifrost
     provider: ReplicatedProvider
-    improvement: AutoImprovement
+    improvement: AutoReconfigurer
 
 
 @dataclass(frozen=True, slots=True)

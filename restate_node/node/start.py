@@ -16,12 +16,12 @@ from typing import cast
 
 import structlog
 
-from restate_node.bifrost.auto_improvement import AutoImprovement
-from restate_node.bifrost.chain_keeper import ChainKeeper
+from restate_node.bifrost.auto_reconfiguration import AutoReconfigurer
+from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.failover import Failover, alive_in
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
-from restate_node.bifrost.segment_mover import SegmentMover
+from restate_node.bifrost.rereplicator import Rereplicator
 from restate_node.cluster.isolation_monitor import IsolationMonitor
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.partition_client import PartitionClient
@@ -174,7 +174,7 @@ def _store_wait_s(running: RunningNode) -> float:
 
 def _start_log(node: BaseNode, membership: Membership) -> LogComponents:
     options = node.options.bifrost
-    keeper = ChainKeeper(node.cache, node.client, node.ports.stream())
+    keeper = ChainWriter(node.cache, node.client, node.ports.stream())
     provider = ReplicatedProvider(
         node.cache,
         node.fabric,
@@ -199,10 +199,10 @@ def _start_log(node: BaseNode, membership: Membership) -> LogComponents:
         membership.full_disks,
         lambda: hung_disks(membership.disk_reports()),
     )
-    improvement = AutoImprovement(
+    improvement = AutoReconfigurer(
         bifrost, node.cache, node.ports.stream(), membership.full_disks, lambda: provider.dead
     )
-    mover = SegmentMover(
+    mover = Rereplicator(
         node.cache, keeper, node.fabric, improvement, membership, node.ports.stream()
     )
     failover = Failover(membership, provider, node.fabric)

@@ -35,10 +35,10 @@ from restate_node.roles.admin.sql.cluster_catalog import ClusterContext
 from restate_node.roles.admin.sql.engines import cluster_engine
 from restate_node.roles.admin.sql.query_service import QueryService
 from restate_node.roles.log_server.dropped_segments import delete_dropped_segments
-from restate_node.roles.log_server.healing import keep_repaired, keep_scrubbed
 from restate_node.roles.log_server.log_store import LogStore
-from restate_node.roles.log_server.repair import RepairedLogServer
+from restate_node.roles.log_server.repair import RepairTarget
 from restate_node.roles.log_server.row_repair import RowRepair
+from restate_node.roles.log_server.self_healing import keep_repaired, keep_scrubbed
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import prepare
 from restate_node.roles.worker.burst_throttle import BurstBudget
@@ -113,7 +113,7 @@ def with_repairs(
     repairing = keep_repaired(store, server.writer, disk, new_round)
     node.tasks.spawn(TaskKind.BACKGROUND, "log store scrubber", scrubbing)
     node.tasks.spawn(TaskKind.BACKGROUND, "log store repair", repairing)
-    repaired = RepairedLogServer(server, store, node.cache, node.client, node.ports.clock)
+    repaired = RepairTarget(server, store, node.cache, node.client, node.ports.clock)
 
     def make(dry_run: bool) -> ServerRepair:
         return ServerRepair(

@@ -54,14 +54,14 @@ class AnnouncedReplicas(msgspec.Struct, frozen=True, array_like=True):
     nodes: tuple[int, ...]
 
 
-class Whole(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class StrictStruct(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A type that rejects unknown fields: replicas that ignored one would differ."""
 
     since: ClassVar[Format] = Format.FIRST
     """The format that introduced a command. Its records have at least that format."""
 
 
-class AnnounceLeader(Whole, frozen=True, tag="announce-leader"):
+class AnnounceLeader(StrictStruct, frozen=True, tag="announce-leader"):
     """The node leads the partition from here on. This is the first record of every leader."""
 
     node: GenerationalNodeId
@@ -72,7 +72,7 @@ class AnnounceLeader(Whole, frozen=True, tag="announce-leader"):
     next: AnnouncedReplicas | None
 
 
-class PatchState(Whole, frozen=True, tag="patch-state"):
+class PatchState(StrictStruct, frozen=True, tag="patch-state"):
     """Replace the whole state of a key of a service, if it still has the expected version. This
     happens at once, even while a handler uses that state.
     """
@@ -83,7 +83,7 @@ class PatchState(Whole, frozen=True, tag="patch-state"):
     expected_version: str | None = None
 
 
-class PatchStateInTurn(PatchState, frozen=True, tag="patch-state-in-turn"):
+class EnqueueStatePatch(PatchState, frozen=True, tag="patch-state-in-turn"):
     """The same, but after the invocation that holds the key and all that wait for it. The version
     is compared at that time.
     """
@@ -92,20 +92,20 @@ class PatchStateInTurn(PatchState, frozen=True, tag="patch-state-in-turn"):
     scope: str | None = None
 
 
-class UpdateDurability(Whole, frozen=True, tag="update-partition-durability"):
+class UpdateDurability(StrictStruct, frozen=True, tag="update-partition-durability"):
     """Recovery no longer needs records up to this LSN. `unix_ms` is the leader's time."""
 
     durable_point: Annotated[Lsn, UNSIGNED]
     unix_ms: Annotated[int, UNSIGNED]
 
 
-class CompareRows(Whole, frozen=True, tag="compare-rows"):
+class CompareRows(StrictStruct, frozen=True, tag="compare-rows"):
     """Each replica keeps a copy of its rows after this record, for the leader to compare."""
 
     since = Feature.COMPARISONS.since
 
 
-class NoteComparison(Whole, frozen=True, tag="note-comparison"):
+class RecordComparison(StrictStruct, frozen=True, tag="note-comparison"):
     """Whether the replicas had the same rows at that LSN."""
 
     since = Feature.COMPARISONS.since
@@ -116,13 +116,13 @@ class NoteComparison(Whole, frozen=True, tag="note-comparison"):
 # ---------------------------------------------------------------- invocations
 
 
-class Invoke(Whole, frozen=True, tag="invoke"):
+class Invoke(StrictStruct, frozen=True, tag="invoke"):
     """Run an invocation, unless one with this id exists."""
 
     invocation: Invocation
 
 
-class KeepPiece(Whole, frozen=True, tag="piece"):
+class StorePiece(StrictStruct, frozen=True, tag="piece"):
     """Keep a piece of a large value. Pieces come in order, and then a record that refers to them:
     the report of a run, the message of a partition with this number, or the request of a client
     (None).
@@ -133,7 +133,7 @@ class KeepPiece(Whole, frozen=True, tag="piece"):
     sender: ValueSender | PartitionProducer | None = None
 
 
-class Ingest(Whole, frozen=True, tag="ingest"):
+class Ingest(StrictStruct, frozen=True, tag="ingest"):
     """Calls of a producer, by rising offset. With `defer` they wait in its backlog."""
 
     since = Feature.INGESTION.since
@@ -149,7 +149,7 @@ class IngestWithBookmark(Ingest, frozen=True, tag="ingest-with-bookmark"):
     bookmark: bytes
 
 
-class DrainBacklog(Whole, frozen=True, tag="drain-backlog"):
+class DrainBacklog(StrictStruct, frozen=True, tag="drain-backlog"):
     """Start the oldest calls in the backlog of a producer."""
 
     since = Feature.INGESTION.since
@@ -178,7 +178,7 @@ class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):
     """The command names a scope, so its record has format 2."""
 
 
-class Pinned(msgspec.Struct, frozen=True, array_like=True):
+class PinnedDeployment(msgspec.Struct, frozen=True, array_like=True):
     """The deployment on which an invocation stays, and their common protocol version."""
 
     deployment: str
@@ -233,7 +233,7 @@ format 4.
 """
 
 
-class AttemptProgress(Whole, frozen=True, tag="attempt"):
+class AttemptProgress(StrictStruct, frozen=True, tag="attempt"):
     """The progress of an attempt since its last report. Replicas ignore it if the run is no longer
     current.
     """
@@ -241,7 +241,7 @@ class AttemptProgress(Whole, frozen=True, tag="attempt"):
     invocation: RawInvocationId
     run: int
     entries: tuple[ProposedEntry, ...] = ()
-    pinned: Pinned | None = None
+    pinned: PinnedDeployment | None = None
     end: RunEnd | None = None
     events: tuple[JournalEvent, ...] = ()
 
@@ -261,7 +261,7 @@ class AttemptProgressWithHook(AttemptProgress, frozen=True, tag="attempt-with-ho
     hook: Hook | None = None
 
 
-class AnnounceTimeout(Whole, frozen=True, tag="announce-timeout"):
+class AnnounceTimeout(StrictStruct, frozen=True, tag="announce-timeout"):
     """A step of the run has timed out, and its thread goes on."""
 
     since = Feature.STEP_LEASES.since
@@ -270,7 +270,7 @@ class AnnounceTimeout(Whole, frozen=True, tag="announce-timeout"):
     hook: Hook
 
 
-class WriteStream(Whole, frozen=True, tag="write-stream"):
+class WriteStream(StrictStruct, frozen=True, tag="write-stream"):
     """A write of the run. With `replaces`, its step first loses what it had in that part."""
 
     since = Feature.STREAMS.since
@@ -280,7 +280,7 @@ class WriteStream(Whole, frozen=True, tag="write-stream"):
     replaces: bool
 
 
-class AmendStream(Whole, frozen=True, tag="amend-stream"):
+class AmendStream(StrictStruct, frozen=True, tag="amend-stream"):
     """It follows the write that has brought the amendment."""
 
     since = Feature.STREAM_AMENDMENTS.since
@@ -291,7 +291,7 @@ class AmendStream(Whole, frozen=True, tag="amend-stream"):
     step: str = ""
 
 
-class DropDrafts(Whole, frozen=True, tag="drop-drafts"):
+class DiscardUncommitted(StrictStruct, frozen=True, tag="drop-drafts"):
     """The run begins an attempt or pauses, so the text of steps without a result is void."""
 
     since = Feature.STREAMS.since
@@ -299,7 +299,7 @@ class DropDrafts(Whole, frozen=True, tag="drop-drafts"):
     run: int
 
 
-class PassEvent(Whole, frozen=True, tag="pass-event"):
+class PropagateEvent(StrictStruct, frozen=True, tag="pass-event"):
     """A callee has failed, and its caller decides whether the hook gets this event. `caller_seed`
     is as `waiter_seed` in `Respond`.
     """
@@ -310,14 +310,14 @@ class PassEvent(Whole, frozen=True, tag="pass-event"):
     event: Invocation
 
 
-class Notify(Whole, frozen=True, tag="notify"):
+class Notify(StrictStruct, frozen=True, tag="notify"):
     """Send a signal to an invocation."""
 
     invocation: RawInvocationId
     signal: Entry
 
 
-class NotifyInPieces(Whole, frozen=True, tag="notify-in-pieces"):
+class NotifyInPieces(StrictStruct, frozen=True, tag="notify-in-pieces"):
     """Send a signal whose value a client has sent before, in pieces. The caller with the `ticket`
     learns whether they were all there.
     """
@@ -328,7 +328,7 @@ class NotifyInPieces(Whole, frozen=True, tag="notify-in-pieces"):
     ticket: bytes
 
 
-class Respond(Whole, frozen=True, tag="respond"):
+class Respond(StrictStruct, frozen=True, tag="respond"):
     """The outcome of an operation for which an invocation waits. None means that the output does
     not exist yet.
 
@@ -344,7 +344,7 @@ class Respond(Whole, frozen=True, tag="respond"):
     waiter_seed: int | None = None
 
 
-class AttachTo(Whole, frozen=True, tag="attach"):
+class AttachTo(StrictStruct, frozen=True, tag="attach"):
     """Send the outcome to `waiter`: when the invocation has ended, or now without `wait`.
     `waiter_seed` is as in `Respond`.
     """
@@ -356,13 +356,13 @@ class AttachTo(Whole, frozen=True, tag="attach"):
     waiter_seed: int | None = None
 
 
-class Terminate(Whole, frozen=True, tag="terminate"):
+class Terminate(StrictStruct, frozen=True, tag="terminate"):
     """End the invocation at once, because its caller was killed."""
 
     invocation: RawInvocationId
 
 
-class Operate(Whole, frozen=True, tag="operate"):
+class ApplyControl(StrictStruct, frozen=True, tag="operate"):
     """An operator's request. `ticket` identifies the caller that gets the result."""
 
     ticket: bytes
@@ -374,14 +374,14 @@ class Operate(Whole, frozen=True, tag="operate"):
     protocol_version: int | None = None
 
 
-class OperateAs(Operate, frozen=True, tag="operate-as"):
+class ApplyControlAs(ApplyControl, frozen=True, tag="operate-as"):
     """The same, with the name of the operator, which the record of the invocation keeps."""
 
     since = Feature.OPERATORS.since
     by: str = ""
 
 
-class Repinning(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class RepinTarget(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The invocation as it was checked, and the deployment whose code fits its journal."""
 
     invocation: RawInvocationId
@@ -390,17 +390,17 @@ class Repinning(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     deployment: str
 
 
-class Repin(Whole, frozen=True, tag="repin"):
+class Repin(StrictStruct, frozen=True, tag="repin"):
     """Pin an invocation to another deployment, unless its journal has changed. `ticket` identifies
     the caller that gets the result.
     """
 
     since = Feature.REPLAYS.since
     ticket: bytes
-    change: Repinning
+    change: RepinTarget
 
 
-class Strand(Whole, frozen=True, tag="strand"):
+class PauseStranded(StrictStruct, frozen=True, tag="strand"):
     """Pause and announce an invocation, if it is still pinned to a deployment without workers."""
 
     since = Feature.STRANDING.since
@@ -410,14 +410,14 @@ class Strand(Whole, frozen=True, tag="strand"):
     hook: Hook | None
 
 
-class StrandAs(Strand, frozen=True, tag="strand-as"):
+class PauseIncompatible(PauseStranded, frozen=True, tag="strand-as"):
     """The same for code that has changed within its deployment. It needs no pin."""
 
     since = Feature.ANNOUNCED_MISFITS.since
     by: str
 
 
-class Restart(OperateAs, frozen=True, tag="restart"):
+class Restart(ApplyControlAs, frozen=True, tag="restart"):
     """A restart that the former invocation notes. With `key` a workflow continues under that key,
     which determines its id. `new_invocation` then only identifies the request.
     """
@@ -426,17 +426,17 @@ class Restart(OperateAs, frozen=True, tag="restart"):
     key: str | None = None
 
 
-class OperateInBatch(Whole, frozen=True, tag="operate-in-batch"):
+class ApplyBatchControl(StrictStruct, frozen=True, tag="operate-in-batch"):
     """An operation of a batch. It cancels or restarts no invocation a second time, and a repetition
     with the same number `batch` gets the first answer.
     """
 
     since = Feature.BATCHES.since
-    request: OperateAs | Restart
+    request: ApplyControlAs | Restart
     batch: int
 
 
-class JoinCall(Whole, frozen=True, tag="join-call"):
+class JoinCall(StrictStruct, frozen=True, tag="join-call"):
     """Answer a Call that a restart has kept, with the outcome of the former callee `invocation`.
     `waiter_seed` is as in `Respond`.
     """
@@ -448,7 +448,7 @@ class JoinCall(Whole, frozen=True, tag="join-call"):
     waiter_seed: int
 
 
-class CarryOver(Whole, frozen=True, tag="carry-over"):
+class TransferWorkflowPart(StrictStruct, frozen=True, tag="carry-over"):
     """One part of a workflow, for the partition of its new key. `ContinueWorkflow` follows them."""
 
     since = Feature.RESTARTS.since
@@ -458,16 +458,16 @@ class CarryOver(Whole, frozen=True, tag="carry-over"):
     part: KeptPart
 
 
-class ContinueWorkflow(Whole, frozen=True, tag="continue-workflow"):
+class ContinueWorkflow(StrictStruct, frozen=True, tag="continue-workflow"):
     """Begin a workflow with the parts that were carried over, unless its key is taken."""
 
     since = Feature.RESTARTS.since
     request: Restart
     invocation: Invocation
-    pinned: Pinned | None
+    pinned: PinnedDeployment | None
 
 
-class WorkflowContinued(Whole, frozen=True, tag="workflow-continued"):
+class WorkflowContinued(StrictStruct, frozen=True, tag="workflow-continued"):
     """The answer to `ContinueWorkflow`. Without `new_invocation`, the key was taken."""
 
     since = Feature.RESTARTS.since
@@ -475,7 +475,7 @@ class WorkflowContinued(Whole, frozen=True, tag="workflow-continued"):
     new_invocation: RawInvocationId | None
 
 
-class ChangeRules(Whole, frozen=True, tag="change-rules"):
+class ChangeRules(StrictStruct, frozen=True, tag="change-rules"):
     """Set the limits of patterns; None deletes a rule. With `version`, the partition now has all of
     that version of the rule book.
     """
@@ -485,7 +485,7 @@ class ChangeRules(Whole, frozen=True, tag="change-rules"):
     version: int | None = None
 
 
-class PauseQueue(Whole, frozen=True, tag="pause-queue"):
+class PauseQueue(StrictStruct, frozen=True, tag="pause-queue"):
     """Pause or resume a queue of flow control."""
 
     since = Feature.FLOW_CONTROL.since
@@ -493,13 +493,13 @@ class PauseQueue(Whole, frozen=True, tag="pause-queue"):
     is_paused: bool
 
 
-class FireTimer(Whole, frozen=True, tag="timer"):
+class FireTimer(StrictStruct, frozen=True, tag="timer"):
     """A timer is due. `timer` is its key."""
 
     timer: bytes
 
 
-class TruncateOutbox(Whole, frozen=True, tag="truncate-outbox"):
+class TruncateOutbox(StrictStruct, frozen=True, tag="truncate-outbox"):
     """The logs of the receiving partitions contain all messages up to this number."""
 
     up_to: int
@@ -512,7 +512,7 @@ NOTHING: Final = TruncateOutbox(0)
 # ---------------------------------------------------------------- schedules
 
 
-class ChangeSchedule(Whole, frozen=True, tag="change-schedule"):
+class ChangeSchedule(StrictStruct, frozen=True, tag="change-schedule"):
     """An operator's request. `ticket` identifies the caller that gets the result."""
 
     since = Feature.SCHEDULES.since
@@ -521,7 +521,7 @@ class ChangeSchedule(Whole, frozen=True, tag="change-schedule"):
     change: Change
 
 
-class AdvanceSchedule(Whole, frozen=True, tag="advance-schedule"):
+class AdvanceSchedule(StrictStruct, frozen=True, tag="advance-schedule"):
     """The timer of a schedule is due. The leader has computed the moment to run and the next one,
     and has looked up the handler: replicas may have different time zone data and schemas.
     """
@@ -539,12 +539,12 @@ class AdvanceSchedule(Whole, frozen=True, tag="advance-schedule"):
 Command: TypeAlias = (
     AnnounceLeader
     | PatchState
-    | PatchStateInTurn
+    | EnqueueStatePatch
     | UpdateDurability
     | CompareRows
-    | NoteComparison
+    | RecordComparison
     | Invoke
-    | KeepPiece
+    | StorePiece
     | Ingest
     | IngestWithBookmark
     | DrainBacklog
@@ -552,23 +552,23 @@ Command: TypeAlias = (
     | AttemptProgressWithHook
     | WriteStream
     | AmendStream
-    | DropDrafts
+    | DiscardUncommitted
     | AnnounceTimeout
-    | PassEvent
+    | PropagateEvent
     | Notify
     | NotifyInPieces
     | Respond
     | AttachTo
     | Terminate
-    | Operate
-    | OperateAs
+    | ApplyControl
+    | ApplyControlAs
     | Repin
     | Restart
-    | OperateInBatch
-    | Strand
-    | StrandAs
+    | ApplyBatchControl
+    | PauseStranded
+    | PauseIncompatible
     | JoinCall
-    | CarryOver
+    | TransferWorkflowPart
     | ContinueWorkflow
     | WorkflowContinued
     | ChangeRules
@@ -580,7 +580,7 @@ Command: TypeAlias = (
 )
 
 
-class Envelope(Whole, frozen=True):
+class Envelope(StrictStruct, frozen=True):
     """One record of the log."""
 
     dedup: Dedup | None
@@ -592,7 +592,7 @@ class Envelope(Whole, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Unreadable:
+class UndecodableRecord:
     """A record that this version cannot read. Skipping it would make all later state wrong."""
 
     reason: str

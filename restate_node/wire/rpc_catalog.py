@@ -116,7 +116,7 @@ METHODS: tuple[Method, ...] = (
     _row(35, fabric.OpenRelay, fabric.RelayOpened, Swimlane.GENERAL),
     _row(36, facts.GetFacts, facts.NodeFacts, Swimlane.GENERAL),
     _row(40, log.Store, log.LogletHeader, Swimlane.APPEND),
-    _row(41, log.TailNotice, None, Swimlane.APPEND),
+    _row(41, log.TailUpdate, None, Swimlane.APPEND),
     _row(42, log.Seal, log.LogletHeader, Swimlane.GENERAL),
     _row(43, log.GetLogletInfo, log.LogletInfo, Swimlane.GENERAL),
     _row(44, log.GetRecords, log.Records, Swimlane.READ),

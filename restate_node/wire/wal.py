@@ -28,10 +28,10 @@ from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
     COUNTS,
     AdvanceSchedule,
+    ApplyControl,
     AttemptProgress,
     AttemptProgressWithHook,
     BackingOff,
-    CarryOver,
     ChangeRules,
     ChangeSchedule,
     Command,
@@ -39,9 +39,9 @@ from restate_node.types.wal import (
     Envelope,
     Invoke,
     Notify,
-    Operate,
     Terminate,
-    Unreadable,
+    TransferWorkflowPart,
+    UndecodableRecord,
 )
 from restate_node.wire.service_notifications import signal
 
@@ -96,7 +96,7 @@ def _may_stop_or_restart(command: Command) -> bool:
     match command:
         case Notify():
             return command.signal == _CANCELLATION
-        case Operate():
+        case ApplyControl():
             return command.control in (
                 ControlAction.CANCEL,
                 ControlAction.KILL,
@@ -127,7 +127,7 @@ def _lowest_format(command: Command) -> Format:
         return Feature.SCHEDULE_UPDATES.since
     elif type(command) is ChangeSchedule and type(command.change) is Detach:
         return Feature.DETACHED_RUNS.since
-    elif type(command) is CarryOver and type(command.part) is KeptText:
+    elif type(command) is TransferWorkflowPart and type(command.part) is KeptText:
         return Feature.STREAMS.since
     elif type(command) is ChangeRules:
         rates = [limits.rate for _, limits in command.changes if limits and limits.rate]
@@ -140,7 +140,7 @@ def format_of_record(record: bytes | memoryview) -> int:
     return record[0]
 
 
-def decode_record(record: bytes | memoryview) -> Envelope | Unreadable:
+def decode_record(record: bytes | memoryview) -> Envelope | UndecodableRecord:
     """Decode a record. Never raises."""
     if not record or record[0] not in _FORMATS:
         return _without_known_format(record)
@@ -151,21 +151,21 @@ def decode_record(record: bytes | memoryview) -> Envelope | Unreadable:
         return _unreadable(payload, error)
 
 
-def _without_known_format(record: bytes | memoryview) -> Unreadable:
+def _without_known_format(record: bytes | memoryview) -> UndecodableRecord:
     if not record:
-        return Unreadable("the record is empty: the log is damaged")
+        return UndecodableRecord("the record is empty: the log is damaged")
     if (reason := objection(record[0])) is not None:
-        return Unreadable(f"the record has {reason}", is_newer=True)
-    return Unreadable("the record is damaged: it has no format")
+        return UndecodableRecord(f"the record has {reason}", is_newer=True)
+    return UndecodableRecord("the record is damaged: it has no format")
 
 
-def _unreadable(payload: memoryview, error: Exception) -> Unreadable:
+def _unreadable(payload: memoryview, error: Exception) -> UndecodableRecord:
     tag = _command_tag(payload)
     if tag is not None and tag not in TAGS:
-        return Unreadable(f"the command {tag!r} is not known; {_NEWER}", is_newer=True)
+        return UndecodableRecord(f"the command {tag!r} is not known; {_NEWER}", is_newer=True)
     if tag is not None and is_newer(error):
-        return Unreadable(f"the record has more than is known; {_NEWER}", is_newer=True)
-    return Unreadable(f"the record is damaged: {error}")
+        return UndecodableRecord(f"the record has more than is known; {_NEWER}", is_newer=True)
+    return UndecodableRecord(f"the record is damaged: {error}")
 
 
 def _command_tag(payload: memoryview) -> str | None:

@@ -12,7 +12,7 @@ import random
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, cast
 
-from restate_node.bifrost.chain_keeper import ChainKeeper
+from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
@@ -23,7 +23,7 @@ from restate_node.cluster.metadata_sync import MetadataSync
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.roles.log_server.log_store import LogStore
-from restate_node.roles.log_server.repair import RepairedLogServer
+from restate_node.roles.log_server.repair import RepairTarget
 from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.log_server.start import StartMode
 from restate_node.runtime.simulated.disk import SimDisk
@@ -132,10 +132,10 @@ class Host:
         self.log_server = LogServer(store, self.fabric, self.tasks)
         self.log_server.start(self.mode)
         metadata = cast(MetadataClient, world.table)
-        self.repaired = RepairedLogServer(self.log_server, store, self.cache, metadata, self.clock)
+        self.repaired = RepairTarget(self.log_server, store, self.cache, metadata, self.clock)
         self.sync = MetadataSync(self.cache, self.fabric, self._read, 1.0)
         self.tasks.spawn(TaskKind.METADATA_SYNC, "sync", self.sync.run())
-        self.keeper = ChainKeeper(self.cache, metadata)
+        self.keeper = ChainWriter(self.cache, metadata)
         self.tasks.spawn(TaskKind.BIFROST, "keeper", self.keeper.run())
         self.provider = ReplicatedProvider(
             self.cache,

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from restate_node.bifrost import auto_improvement
-from restate_node.bifrost.auto_improvement import AutoImprovement
+from restate_node.bifrost import auto_reconfiguration
+from restate_node.bifrost.auto_reconfiguration import AutoReconfigurer
 from restate_node.bifrost.errors import LogUnavailable
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.types.cluster.metadata import MetadataKind
@@ -91,7 +91,7 @@ async def test_what_took_effect_is_kept(works: bool) -> None:
     How: one round, with and without available log servers.
     """
     bifrost = FakeBifrost(works=works)
-    improvement = AutoImprovement(bifrost, metadata(), Random(0))  # type: ignore[arg-type]
+    improvement = AutoReconfigurer(bifrost, metadata(), Random(0))  # type: ignore[arg-type]
     improvement.maintain(LogId(0))
     running = asyncio.ensure_future(improvement.run())
     await asyncio.wait_for(bifrost.asked.wait(), 5)
@@ -109,9 +109,9 @@ async def test_what_took_effect_is_kept(works: bool) -> None:
 
 async def test_a_late_log_server_gets_a_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: a quiet round moves one log, and says why. How: N4 has none of two logs."""
-    monkeypatch.setattr(auto_improvement, "ROUND_S", 0.01)
+    monkeypatch.setattr(auto_reconfiguration, "ROUND_S", 0.01)
     bifrost, cache = FakeBifrost(works=True), metadata(dict.fromkeys(range(1, 5), STATES[1]), 2)
-    improvement = AutoImprovement(bifrost, cache, Random(0))  # type: ignore[arg-type]
+    improvement = AutoReconfigurer(bifrost, cache, Random(0))  # type: ignore[arg-type]
     improvement.maintain(LogId(0))
     running = asyncio.ensure_future(improvement.run())
     await asyncio.wait_for(bifrost.asked.wait(), 5)

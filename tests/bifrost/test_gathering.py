@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
+from restate_node.bifrost.append_coalescer import GATHERED_S_MAX, GATHERED_TURNS, AppendCoalescer
 from restate_node.bifrost.appender import Appender, OpenSegment
-from restate_node.bifrost.gathering import GATHERED_S_MAX, GATHERED_TURNS, Gathering
 from restate_node.bifrost.memory_loglet import MemoryLoglet
 from restate_node.types.backoff import Backoff
 from restate_node.types.log.records import pack
@@ -68,7 +68,7 @@ async def test_concurrent_callers_share_an_append() -> None:
 
 async def test_the_logs_of_a_node_send_together() -> None:
     """Goal: many partitions share a sync. How: two logs at once, then one after the other."""
-    gathering = Gathering()
+    gathering = AppendCoalescer()
     async with streaming(gathering) as (one, ones), streaming(gathering) as (other, others):
         await asyncio.gather(one.append(RECORD), other.append(RECORD))
         one.submit(RECORD, lambda _: None)

@@ -13,7 +13,12 @@ from dataclasses import dataclass, field
 import pytest
 
 from restate_node.bifrost.appender import BATCH_BYTES_MAX, Appender
-from restate_node.bifrost.errors import AppendFailed, CannotReconfigure, LogUnavailable, UnknownLog
+from restate_node.bifrost.errors import (
+    AppendFailed,
+    LogUnavailable,
+    ReconfigurationError,
+    UnknownLog,
+)
 from restate_node.bifrost.log import ANY_SEGMENT, SegmentRequest
 from restate_node.protocol.log.read_cursor import RecordRun, TrimGap
 from restate_node.runtime.simulated.hosts import CrashKind
@@ -359,10 +364,10 @@ def test_segments_as_requested() -> None:
         opened = done.opened
         assert set(opened.params.nodeset) == {2, 3}  # type: ignore[union-attr]
         assert opened.params.sequencer == world.hosts[3].me  # type: ignore[union-attr]
-        with pytest.raises(CannotReconfigure):
+        with pytest.raises(ReconfigurationError):
             alone = SegmentRequest(nodeset=(world.hosts[2].id,))
             await host.run(host.bifrost.reconfigure(LOG, SegmentIndex(1), alone))
-        with pytest.raises(CannotReconfigure, match="cannot be met"):
+        with pytest.raises(ReconfigurationError, match="cannot be met"):
             many = SegmentRequest(replication=ReplicationProperty.of_nodes(7))
             await host.run(host.bifrost.reconfigure(LOG, SegmentIndex(1), many))
         await asyncio.sleep(2)

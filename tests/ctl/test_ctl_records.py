@@ -19,7 +19,7 @@ from restate_node.roles.admin.grpc import log_read_service
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
-from restate_node.types.wal import Command, Envelope, PatchState, PatchStateInTurn
+from restate_node.types.wal import Command, EnqueueStatePatch, Envelope, PatchState
 from restate_node.wire.pb.methods import OperatorSvc
 from restate_node.wire.pb.operator_pb2 import LogStretch, ReadLogResponse
 from restate_node.wire.wal import encode_record
@@ -125,7 +125,7 @@ def test_gaps_and_unreadable_records_stop_nothing(ctl: Ctl) -> None:
 def test_payloads_on_request(ctl: Ctl) -> None:
     """Goal: a line has the start and JSON has all; neither has anything that a terminal obeys."""
     large = OBEYED + "x" * 2_000_000
-    binary = encode_record(Envelope(None, 1, PatchStateInTurn("Box", "k", {"v": b"\xff"})))
+    binary = encode_record(Envelope(None, 1, EnqueueStatePatch("Box", "k", {"v": b"\xff"})))
     page = stretch(1, patch(OBEYED, large.encode()), binary)
     with serving(page, page, tail=3) as fake:
         text = ctl("-s", fake.address, "logs", "read", "0", "--payloads").stdout

@@ -27,7 +27,7 @@ from restate_node.types.messages.log import (
     Status,
     Store,
     StoredRun,
-    TailNotice,
+    TailUpdate,
 )
 from restate_node.wire.frames import (
     decode_frame,
@@ -91,12 +91,12 @@ def test_requests_arrive_in_order_and_are_never_answered_from_within(target: int
             seen.append(request.loglet)
             reply(INFO)
 
-        def on_release(_: Peer, request: TailNotice, reply: Reply) -> None:
+        def on_release(_: Peer, request: TailUpdate, reply: Reply) -> None:
             seen.append(request.loglet)
             reply(None)
 
         server.fabric.router.on(GetLogletInfo, on_ask)
-        server.fabric.router.on(TailNotice, on_release)
+        server.fabric.router.on(TailUpdate, on_release)
         await world.one.fabric.call(PlainNodeId(target), ask(0), LogletInfo)
         for number in range(1, 50):
             if number % 5 or target == 2:
@@ -104,7 +104,7 @@ def test_requests_arrive_in_order_and_are_never_answered_from_within(target: int
                     PlainNodeId(target), ask(number), lambda _, n=number: answers.append(n)
                 )
             else:
-                release = TailNotice(LogletId(number), LogletOffset(1))
+                release = TailUpdate(LogletId(number), LogletOffset(1))
                 world.one.fabric.notify(PlainNodeId(target), release)
             assert len(seen) == 1
         await asyncio.sleep(0.5)

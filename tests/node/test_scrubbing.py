@@ -10,7 +10,7 @@ import pytest
 import structlog
 
 from restate_node.roles.log_server import rewrite, row_repair
-from restate_node.roles.log_server.damage import LogDamage
+from restate_node.roles.log_server.corruption import CorruptionTracker
 from restate_node.roles.log_server.log_store import (
     COMPLETE_COPY,
     DATA,
@@ -76,7 +76,7 @@ def spoil(world: NodeWorld, name: str, how: str, chosen: slice) -> None:
             image.families[DATA].put(key, row[:-1] + bytes([row[-1] ^ 1]))
 
 
-def damage(world: NodeWorld, name: str) -> LogDamage:
+def damage(world: NodeWorld, name: str) -> CorruptionTracker:
     return world.nodes[name].parts.log_server.server.damage
 
 

@@ -63,7 +63,7 @@ def test_a_split_keeps_each_stream_with_its_invocation() -> None:
 
 def test_kept_text_has_the_format_of_streams() -> None:
     """Goal: an older release stops at the record, and says why. How: its first byte."""
-    carried = wal.CarryOver(raw_id(1, 1), raw_id(2, 2), 0, KeptText(()))
+    carried = wal.TransferWorkflowPart(raw_id(1, 1), raw_id(2, 2), 0, KeptText(()))
     assert encode_record(wal.Envelope(None, 2, carried))[0] == Format.FIFTH
 
 

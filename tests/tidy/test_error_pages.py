@@ -15,13 +15,13 @@ from restate_node.cluster.metadata_sync import NodeSupersededError
 from restate_node.node.boot import BootError
 from restate_node.node.marker import MarkerError
 from restate_node.protocol.joining import JoinRefused
-from restate_node.protocol.log.storage_start import RefuseStart
+from restate_node.protocol.log.startup_check import RefuseStart
 from restate_node.protocol.schema_registration import RegistrationRejection
 from restate_node.roles.admin.rest.json_bodies import ApiError
 from restate_node.roles.admin.sql.errors import QueryFailed, TooManyQueries
 from restate_node.roles.http_ingress.paths import BadPath
 from restate_node.roles.http_ingress.responses import IngressError
-from restate_node.roles.log_server.start import CannotStart
+from restate_node.roles.log_server.start import StartupError
 from restate_node.roles.metadata_server.participant import StorageMismatchError
 from restate_node.roles.metadata_server.storage import CorruptMetadata
 from restate_node.runtime.real.services.identity import IdentityKeyError
@@ -45,7 +45,7 @@ MAKERS: Final[dict[tuple[str, ...], tuple[str, tuple[type, ...]]]] = {
         (
             BindError,
             BootError,
-            CannotStart,
+            StartupError,
             CertificateError,
             CorruptMetadata,
             ClusterMismatchError,

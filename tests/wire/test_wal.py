@@ -26,11 +26,11 @@ from restate_node.types.wal import (
     AttemptProgress,
     Command,
     Dedup,
+    EnqueueStatePatch,
     Envelope,
     PatchState,
-    PatchStateInTurn,
     ProposedEntry,
-    Unreadable,
+    UndecodableRecord,
 )
 from restate_node.wire.wal import (
     LARGE_BYTES,
@@ -99,7 +99,7 @@ def test_round_trip(dedup: Dedup | None, command: Command) -> None:
 def test_unreadable_records_say_why(record: bytes, reason: str) -> None:
     """Goal: the reader stops with a reason. How: a table of broken records."""
     decoded = decode_record(record)
-    assert isinstance(decoded, Unreadable)
+    assert isinstance(decoded, UndecodableRecord)
     assert reason in decoded.reason
     assert decoded.is_newer is ("newer release" in decoded.reason)
 
@@ -114,7 +114,7 @@ def test_known_tags_are_those_of_the_commands() -> None:
     ("command", "known", "expected"),
     [
         (PATCH, Format.SECOND, Format.FIRST),
-        (PatchStateInTurn("s", "k", {}), Format.SECOND, Format.SECOND),
+        (EnqueueStatePatch("s", "k", {}), Format.SECOND, Format.SECOND),
         (PatchState("s", "k", {"a": bytes(LARGE_BYTES)}), Format.SECOND, Format.FIRST),
         (LARGE_REPORT, Format.SECOND, Format.SECOND),
         (LARGE_REPORT, Format.FIRST, Format.FIRST),
@@ -135,7 +135,7 @@ def test_a_record_has_the_lowest_format_that_knows_it(
 def test_noise_never_raises(noise: bytes) -> None:
     """Goal: the decoder is total. How: random bytes behind a good and a random format byte."""
     for record in (noise, b"\x01" + noise):
-        assert isinstance(decode_record(record), Envelope | Unreadable)
+        assert isinstance(decode_record(record), Envelope | UndecodableRecord)
 
 
 @given(some.data())
@@ -144,7 +144,7 @@ def test_a_damaged_record_never_raises(data: some.DataObject) -> None:
     envelope = Envelope(SelfProposal(LeaderEpoch(1), 2), 3, ANNOUNCEMENT)
     record = bytearray(encode_record(envelope))
     record[data.draw(some.integers(0, len(record) - 1))] = data.draw(some.integers(0, 255))
-    assert isinstance(decode_record(bytes(record)), Envelope | Unreadable)
+    assert isinstance(decode_record(bytes(record)), Envelope | UndecodableRecord)
 
 
 RELEASED_COMMANDS = {

@@ -20,7 +20,7 @@ import structlog
 from restate_node.bifrost.loglet import OnAppended
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
 from restate_node.bifrost.replicated.record_cache import RecordCache
-from restate_node.bifrost.replicated.transfer_time import transfer_s
+from restate_node.bifrost.replicated.transfer_timeouts import transfer_s
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.append_wave import (
     AppendWave,

@@ -19,12 +19,12 @@ from typing import Final
 
 from restate_node.bifrost.loglet import AppendResult, OnAppended
 from restate_node.bifrost.replicated.group_store import Group, GroupStore, SequencerContext
-from restate_node.bifrost.replicated.own_store import OwnStore
+from restate_node.bifrost.replicated.local_store import LocalStore
 from restate_node.protocol.log.sequencer import Sequencer, SequencerOptions
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import LogletTail, TailState
 from restate_node.types.log.records import RecordBatch
-from restate_node.types.messages.log import AppendStatus, Store, StoredRun, TailNotice
+from restate_node.types.messages.log import AppendStatus, Store, StoredRun, TailUpdate
 
 ANNOUNCE_AFTER_S: Final = 0.005
 ANNOUNCE_ALONE_AFTER_S: Final = 0.05
@@ -42,7 +42,7 @@ class LocalSequencer:
         self._release: asyncio.TimerHandle | None = None
         is_alone = len(params.nodeset) == 1
         is_own = is_alone and params.sequencer.id in params.nodeset
-        self._own = OwnStore(context, self._ended) if is_own else None
+        self._own = LocalStore(context, self._ended) if is_own else None
         self._announce_after_s = ANNOUNCE_ALONE_AFTER_S if is_alone else ANNOUNCE_AFTER_S
         self._carried_tail = 0
         """The global tail in the last store."""
@@ -120,6 +120,6 @@ class LocalSequencer:
         self._release, tail = None, self.known_tail.value
         if tail.offset == self._carried_tail and not tail.is_sealed:
             return
-        message = TailNotice(self.params.loglet_id, tail.offset)
+        message = TailUpdate(self.params.loglet_id, tail.offset)
         for node in self.params.nodeset:
             self._context.fabric.notify(node, message)

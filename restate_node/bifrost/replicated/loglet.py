@@ -22,11 +22,11 @@ import msgspec
 from restate_node.bifrost.loglet import AppendResult, LogletUnavailable, OnAppended
 from restate_node.bifrost.replicated.local_sequencer import LocalSequencer
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
-from restate_node.bifrost.replicated.procedures import Procedures, contiguous
+from restate_node.bifrost.replicated.quorum_operations import QuorumOperations, contiguous
 from restate_node.bifrost.replicated.record_cache import RecordCache
-from restate_node.bifrost.replicated.transfer_time import ReadPatience, transfer_s
+from restate_node.bifrost.replicated.transfer_timeouts import AdaptiveReadTimeout, transfer_s
 from restate_node.fabric.fabric import Fabric
-from restate_node.protocol.log.loglet_runs import Span, joined, part, span
+from restate_node.protocol.log.loglet_runs import OffsetRange, joined, part, span
 from restate_node.runtime.meters import Meters
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import (
@@ -89,13 +89,13 @@ class ReplicatedLoglet:
         self._is_alive = is_alive
         self._sequencer = sequencer
         self._counts = (meters or Meters()).counts
-        self._procedures = Procedures(nodes, fabric, rng)
+        self._procedures = QuorumOperations(nodes, fabric, rng)
         self._remote_tail = Watch(LogletTail(TailState.OPEN, OLDEST_OFFSET))
         self._proven_end: LogletTail | None = None
         self._prefer_own = True
         self._confirmed_tail: LogletOffset | None = None
         """The tail, if the sequencer had nothing new when a poll last asked it."""
-        self._patience = ReadPatience(READ_TIMEOUT_S)
+        self._patience = AdaptiveReadTimeout(READ_TIMEOUT_S)
         self.params = nodes.params
         self.id = nodes.params.loglet_id
         self.keeps_order = self.tells_tail = sequencer is not None
@@ -254,7 +254,7 @@ class ReplicatedLoglet:
     async def read(
         self, from_offset: LogletOffset, to_offset: LogletOffset, bytes_max: int
     ) -> Records:
-        window = Span(from_offset, to_offset)
+        window = OffsetRange(from_offset, to_offset)
         cached = self._cache.read(self.id, from_offset, to_offset, bytes_max)
         if cached:
             runs = joined([part(run, window) for run in cached], JOINED_BYTES_MAX)
@@ -274,7 +274,7 @@ class ReplicatedLoglet:
         self._counts[metrics.RECORDS_READ_FROM_CACHE] += run.count
         return RecordBatch(run.count, run.body)
 
-    async def _read_remote(self, window: Span, bytes_max: int) -> Records:
+    async def _read_remote(self, window: OffsetRange, bytes_max: int) -> Records:
         request = GetRecords(self.id, window.first, window.tail, bytes_max, beyond_global_tail=True)
         for node in self._nodes.reading_order(self._rng):
             answer = await self._patience.read(self._fabric, node, request)

@@ -28,7 +28,7 @@ COMPACT_ABOVE: Final = 64
 
 
 @dataclass(slots=True)
-class _Runs:
+class _CachedRuns:
     """Runs of one loglet. Those before `head` are dropped, and deleted from the lists now and then.
 
     Deleting the first item of a list takes time in proportion to its length, and a deque does not
@@ -73,8 +73,8 @@ class RecordCache:
         self._bytes_max = bytes_max
         self._quarter_bytes = bytes_max // 4
         self._bytes = 0
-        self._loglets = defaultdict[LogletId, _Runs](_Runs)
-        self._order: deque[_Runs] = deque()
+        self._loglets = defaultdict[LogletId, _CachedRuns](_CachedRuns)
+        self._order: deque[_CachedRuns] = deque()
 
     @property
     def size_bytes(self) -> int:

@@ -34,7 +34,7 @@ from restate_node.types.execution.timers import TIMER_HEAD, TimerKind
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.log.records import MalformedBatch, iterate
 from restate_node.types.partitions import KeyRange
-from restate_node.types.wal import JournalEvent, ProposedEntry, Unreadable
+from restate_node.types.wal import JournalEvent, ProposedEntry, UndecodableRecord
 from restate_node.wire.journal_rendering import CalleeInfo, describe, headers_of, shown_headers
 from restate_node.wire.pb.operator_pb2 import LogStretch
 from restate_node.wire.wal import decode_record, format_of_record
@@ -88,7 +88,7 @@ class RecordFormatter:
 
     def _record(self, record: memoryview) -> Document:
         decoded = decode_record(record)
-        if isinstance(decoded, Unreadable):
+        if isinstance(decoded, UndecodableRecord):
             raw = {"record": self._payload(bytes(record))} if self.with_payloads else {}
             return {"at": None, "type": "unreadable", "reason": decoded.reason, **raw}
         return {

@@ -7,7 +7,7 @@ and continued on any admin node. Only the first remaining step may be taken, bec
 
 - *Drain* sets the worker node to draining and the log server to read-only. The controller and the
   writers of the logs then move what they can, and the node keeps serving until they have.
-- *Release* sets the log server to gone, which moves the ended segments (`log.segment_moves`). It
+- *Release* sets the log server to gone, which moves the ended segments (`log.rereplication`). It
   follows the open segments, because their tails may need the node's answers and its copies.
 - The node *votes* as long as it has data, and it is *removed* when nothing names it any more.
 
@@ -31,7 +31,7 @@ from enum import Enum
 
 from restate_node.protocol.controller.replica_sets import latest_set
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.protocol.log.segment_moves import LEFT, can_move_segments
+from restate_node.protocol.log.rereplication import LEFT, can_move_segments
 from restate_node.protocol.log.server_repair import ended_loglets, open_segments
 from restate_node.types.ids import LogId, PartitionId, PlainNodeId
 from restate_node.types.log.chains import Logs, ProviderKind, ReplicatedParams, ReplicatedSegment

@@ -9,7 +9,7 @@ a log server, because its members share a disk. The writer's own node always sta
 Invariants: a move needs a difference of two logs, so moves come to an end. `placement` keeps the
 nodeset that a move has chosen.
 
-Driven by `bifrost.auto_improvement`.
+Driven by `bifrost.auto_reconfiguration`.
 """
 
 from __future__ import annotations

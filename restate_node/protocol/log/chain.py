@@ -6,7 +6,7 @@
                 tail below the base      -> followed         always with the tail's index plus one
     SealLog     a marker at the tail LSN, with the index of the segment that it closes
     TrimLog     removes segments wholly at or below the trim point, but never the last one
-    MoveSegment gives an ended segment another nodeset and replication (`segment_moves`)
+    MoveSegment gives an ended segment another nodeset and replication (`rereplication`)
 
 An edit names the tail index that its author has seen. If another node has already changed the
 chain, the result is SegmentMismatch with the current tail, and the author uses that. A batch of
@@ -100,13 +100,13 @@ class MoveSegment(msgspec.Struct, frozen=True):
 Edit: TypeAlias = AddLog | ExtendLog | SealLog | TrimLog | MoveSegment
 
 
-class Edited(msgspec.Struct, frozen=True):
+class ChainEdited(msgspec.Struct, frozen=True):
     """The chain after the edit."""
 
     chain: Chain
 
 
-class Unchanged(msgspec.Struct, frozen=True):
+class ChainUnchanged(msgspec.Struct, frozen=True):
     """The chain already had the requested state."""
 
     chain: Chain
@@ -135,7 +135,7 @@ class PermanentlySealed(msgspec.Struct, frozen=True):
 
 
 EditOutcome: TypeAlias = (
-    Edited | Unchanged | LogMissing | SegmentMismatch | BaseMismatch | PermanentlySealed
+    ChainEdited | ChainUnchanged | LogMissing | SegmentMismatch | BaseMismatch | PermanentlySealed
 )
 
 
@@ -152,10 +152,10 @@ def apply_edits(logs: Logs, edits: Sequence[Edit], now_hlc: int | None = None) -
     outcomes: list[EditOutcome] = []
     for edit in edits:
         outcome = edit_chain(chains.get(edit.log), edit)
-        if isinstance(outcome, Edited):
+        if isinstance(outcome, ChainEdited):
             chains[edit.log] = outcome.chain
         outcomes.append(outcome)
-    if not any(isinstance(outcome, Edited) for outcome in outcomes):
+    if not any(isinstance(outcome, ChainEdited) for outcome in outcomes):
         return EditedLogs(logs, tuple(outcomes))
     version = Version(logs.version + 1)
     edited = replace(logs, version=version, chains=chains, modified_at=now_hlc)
@@ -188,8 +188,8 @@ def next_index(chain: Chain | None) -> SegmentIndex:
 
 def _add(chain: Chain | None, edit: AddLog) -> EditOutcome:
     if chain is not None:
-        return Unchanged(chain)
-    return Edited(Chain((_segment(edit, OLDEST_LSN, SegmentIndex(0)),)))
+        return ChainUnchanged(chain)
+    return ChainEdited(Chain((_segment(edit, OLDEST_LSN, SegmentIndex(0)),)))
 
 
 def _extend(chain: Chain, edit: ExtendLog) -> EditOutcome:
@@ -202,7 +202,7 @@ def _extend(chain: Chain, edit: ExtendLog) -> EditOutcome:
     if edit.base_lsn < tail.base_lsn or (must_replace and edit.base_lsn != tail.base_lsn):
         return BaseMismatch(tail)
     segment = _segment(edit, edit.base_lsn, next_index(chain))
-    return Edited(_ending_in(chain, segment))
+    return ChainEdited(_ending_in(chain, segment))
 
 
 def _seal(chain: Chain, edit: SealLog) -> EditOutcome:
@@ -210,7 +210,7 @@ def _seal(chain: Chain, edit: SealLog) -> EditOutcome:
     if tail.index != edit.expected:
         return SegmentMismatch(tail)
     if isinstance(tail, SealMarker):
-        return Unchanged(chain)
+        return ChainUnchanged(chain)
     if edit.tail_lsn < tail.base_lsn:
         return BaseMismatch(tail)
     marker = SealMarker(
@@ -220,7 +220,7 @@ def _seal(chain: Chain, edit: SealLog) -> EditOutcome:
         context=edit.context,
         permanent=edit.permanent,
     )
-    return Edited(_ending_in(chain, marker))
+    return ChainEdited(_ending_in(chain, marker))
 
 
 def _trim(chain: Chain, trim_point: Lsn) -> EditOutcome:
@@ -230,7 +230,7 @@ def _trim(chain: Chain, trim_point: Lsn) -> EditOutcome:
     first = 0
     while first < last and chain.segments[first + 1].base_lsn <= trim_point + 1:
         first += 1
-    return Edited(Chain(chain.segments[first:])) if first else Unchanged(chain)
+    return ChainEdited(Chain(chain.segments[first:])) if first else ChainUnchanged(chain)
 
 
 def _move(chain: Chain, edit: MoveSegment) -> EditOutcome:
@@ -239,7 +239,7 @@ def _move(chain: Chain, edit: MoveSegment) -> EditOutcome:
         if isinstance(segment, ReplicatedSegment) and segment.params == edit.former:
             moved = replace(segment, params=edit.params, origin=None)
             before, after = chain.segments[:position], chain.segments[position + 1 :]
-            return Edited(Chain((*before, moved, *after)))
+            return ChainEdited(Chain((*before, moved, *after)))
     return SegmentMismatch(chain.tail)
 
 

@@ -25,49 +25,51 @@ from restate_node.types.log.records import RecordBatch, cut, iterate, join
 from restate_node.types.messages.log import ChecksumRun, DigestEntry, RecordStatus, StoredRun
 
 
-class Span(msgspec.Struct, frozen=True, order=True):
+class OffsetRange(msgspec.Struct, frozen=True, order=True):
     """The offsets `[first, tail)`."""
 
     first: LogletOffset
     tail: LogletOffset
 
 
-def span(run: StoredRun) -> Span:
+def span(run: StoredRun) -> OffsetRange:
     """The offsets of a run."""
-    return Span(run.first_offset, LogletOffset(run.first_offset + run.count))
+    return OffsetRange(run.first_offset, LogletOffset(run.first_offset + run.count))
 
 
-def merged(spans: Iterable[Span]) -> list[Span]:
+def merged(spans: Iterable[OffsetRange]) -> list[OffsetRange]:
     """Join adjacent spans. The input must be in ascending order."""
-    found: list[Span] = []
+    found: list[OffsetRange] = []
     for one in spans:
         if found and one.first <= found[-1].tail:
-            found[-1] = Span(found[-1].first, max(found[-1].tail, one.tail))
+            found[-1] = OffsetRange(found[-1].first, max(found[-1].tail, one.tail))
         else:
             found.append(one)
     return found
 
 
-def clipped(spans: Iterable[Span], window: Span) -> list[Span]:
+def clipped(spans: Iterable[OffsetRange], window: OffsetRange) -> list[OffsetRange]:
     """The parts of ascending spans inside the window."""
-    inside = (Span(max(s.first, window.first), min(s.tail, window.tail)) for s in spans)
+    inside = (OffsetRange(max(s.first, window.first), min(s.tail, window.tail)) for s in spans)
     return [one for one in inside if one.first < one.tail]
 
 
-def holes(spans: Iterable[Span], window: Span) -> list[Span]:
+def holes(spans: Iterable[OffsetRange], window: OffsetRange) -> list[OffsetRange]:
     """The parts of the window that no span covers. A backfill has to write them."""
-    missing: list[Span] = []
+    missing: list[OffsetRange] = []
     position = window.first
     for one in clipped(spans, window):
         if one.first > position:
-            missing.append(Span(position, one.first))
+            missing.append(OffsetRange(position, one.first))
         position = max(position, one.tail)
     if position < window.tail:
-        missing.append(Span(position, window.tail))
+        missing.append(OffsetRange(position, window.tail))
     return missing
 
 
-def digest(spans: Iterable[Span], window: Span, trim_point: LogletOffset) -> list[DigestEntry]:
+def digest(
+    spans: Iterable[OffsetRange], window: OffsetRange, trim_point: LogletOffset
+) -> list[DigestEntry]:
     """The digest of the window. Its entries have inclusive ends.
 
     The spans MUST be durable: a repair relies on a digest as much as on an OK.
@@ -76,7 +78,7 @@ def digest(spans: Iterable[Span], window: Span, trim_point: LogletOffset) -> lis
     trimmed = LogletOffset(min(trim_point, window.tail - 1))
     if trimmed >= window.first:
         entries.append(DigestEntry(window.first, trimmed, RecordStatus.TRIMMED))
-    rest = Span(LogletOffset(max(window.first, trim_point + 1)), window.tail)
+    rest = OffsetRange(LogletOffset(max(window.first, trim_point + 1)), window.tail)
     return entries + [
         DigestEntry(one.first, LogletOffset(one.tail - 1), RecordStatus.EXISTS)
         for one in merged(clipped(spans, rest))
@@ -110,13 +112,13 @@ def checksums(run: StoredRun) -> ChecksumRun:
     return ChecksumRun(run.first_offset, b"".join([sum_of(one) for one in iterate(run.body)]))
 
 
-def unbroken_from(spans: Iterable[Span], trim_point: LogletOffset) -> LogletOffset:
+def unbroken_from(spans: Iterable[OffsetRange], trim_point: LogletOffset) -> LogletOffset:
     """Where the last part without gaps begins. After the trim point if nothing is stored."""
     joined = merged(spans)
     return joined[-1].first if joined else LogletOffset(trim_point + 1)
 
 
-def part(run: StoredRun, window: Span) -> StoredRun:
+def part(run: StoredRun, window: OffsetRange) -> StoredRun:
     """The records of the run inside the window. The two must overlap."""
     if window.first <= run.first_offset < run.first_offset + run.count <= window.tail:
         return run
@@ -128,7 +130,7 @@ def part(run: StoredRun, window: Span) -> StoredRun:
 
 
 def answer(
-    runs: Iterable[StoredRun], window: Span, bytes_max: int
+    runs: Iterable[StoredRun], window: OffsetRange, bytes_max: int
 ) -> tuple[list[StoredRun], LogletOffset]:
     """The runs for a reader of the window, and the offset at which it continues.
 

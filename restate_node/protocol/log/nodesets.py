@@ -52,13 +52,13 @@ class Nodeset(msgspec.Struct, frozen=True):
     nodes: tuple[PlainNodeId, ...]
 
 
-class CannotPlace(msgspec.Struct, frozen=True):
+class PlacementFailure(msgspec.Struct, frozen=True):
     """No set of candidates satisfies the replication property."""
 
     reason: str
 
 
-NodesetChoice: TypeAlias = Nodeset | CannotPlace
+NodesetChoice: TypeAlias = Nodeset | PlacementFailure
 _Preference: TypeAlias = Callable[[Node], tuple[int, ...]]
 
 Use: TypeAlias = Mapping[PlainNodeId, int]
@@ -98,8 +98,8 @@ def select_nodeset(
         if isinstance(choice, Nodeset) and _works(choice, replication, nodes, dead):
             return choice
     choice = select(dead)
-    if isinstance(choice, CannotPlace) and isinstance(select(()), Nodeset):
-        return CannotPlace(f"while {nodes_text(dead)} cannot be reached, {choice.reason}")
+    if isinstance(choice, PlacementFailure) and isinstance(select(()), Nodeset):
+        return PlacementFailure(f"while {nodes_text(dead)} cannot be reached, {choice.reason}")
     return choice
 
 
@@ -148,7 +148,7 @@ def _select(
     chosen = tuple(node.id for node in _choose(hosts, replication, target, preference))
     if NodesetChecker(chosen, nodes, replication).write_quorum(chosen):
         return Nodeset(chosen)
-    return CannotPlace(
+    return PlacementFailure(
         f"replication {replication} cannot be met by {len(candidates)} log servers in read-write"
         f"{shared_hosts_text(candidates)}; add log servers, set more to read-write, or lower the "
         "replication"

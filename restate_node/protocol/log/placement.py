@@ -17,7 +17,7 @@ because it had no writer (`types.log.chains.CLOSED_FOR_READERS`) is reopened as 
 
 Invariant: after a reconfiguration, the next check of the same cluster changes nothing.
 
-Driven by `restate_node/bifrost/auto_improvement.py` on the leader's node.
+Driven by `restate_node/bifrost/auto_reconfiguration.py` on the leader's node.
 """
 
 from __future__ import annotations
@@ -28,7 +28,13 @@ from typing import TypeAlias
 import msgspec
 
 from restate_node.protocol.disk_space import disks_blocking_log
-from restate_node.protocol.log.nodesets import UNUSED, CannotPlace, Nodeset, Use, select_nodeset
+from restate_node.protocol.log.nodesets import (
+    UNUSED,
+    Nodeset,
+    PlacementFailure,
+    Use,
+    select_nodeset,
+)
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.log.chains import (
@@ -43,7 +49,7 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodesConfiguration
 
 
-class Keep(msgspec.Struct, frozen=True):
+class KeepSegment(msgspec.Struct, frozen=True):
     """Leave the log as it is."""
 
     reason: str
@@ -57,7 +63,7 @@ class ReconfigureLog(msgspec.Struct, frozen=True):
     reason: str
 
 
-LogDecision: TypeAlias = Keep | ReconfigureLog
+LogDecision: TypeAlias = KeepSegment | ReconfigureLog
 
 
 def judge_log(
@@ -74,13 +80,13 @@ def judge_log(
     whose disk is full.
     """
     if configuration.kind is not ProviderKind.REPLICATED:
-        return Keep(f"new segments are {configuration.kind.value}")
+        return KeepSegment(f"new segments are {configuration.kind.value}")
     tail = chain.tail
     if isinstance(tail, SealMarker) and tail.is_by_order:
-        return Keep("the log is sealed until the next append")
+        return KeepSegment("the log is sealed until the next append")
     params = tail.params if isinstance(tail, ReplicatedSegment) else None
     if params is not None and (missed := missed_for_seal(params, nodes, dead)):
-        return Keep(f"the segment cannot be sealed without {nodes_text(missed)}")
+        return KeepSegment(f"the segment cannot be sealed without {nodes_text(missed)}")
     chosen = select_nodeset(
         log,
         configuration.replication,
@@ -92,13 +98,13 @@ def judge_log(
         dead=dead,
         use=use,
     )
-    if isinstance(chosen, CannotPlace):
-        return Keep(chosen.reason)
+    if isinstance(chosen, PlacementFailure):
+        return KeepSegment(chosen.reason)
     reason = _cause(params, chosen, configuration, nodes, me, full)
     if isinstance(tail, SealMarker):
         reason = "a reader had closed it, and it can be written again"
     if reason is None:
-        return Keep("no better placement exists")
+        return KeepSegment("no better placement exists")
     return ReconfigureLog(configuration.replication, chosen.nodes, reason)
 
 

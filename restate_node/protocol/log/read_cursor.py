@@ -30,7 +30,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from restate_node.protocol.log.loglet_runs import Span, part
+from restate_node.protocol.log.loglet_runs import OffsetRange, part
 from restate_node.types.log.chains import (
     Chain,
     InMemorySegment,
@@ -137,7 +137,7 @@ class ReadCursor:
         if trimmed <= window.first:
             return tuple(self._take(segment, answer.runs, window))
         gap = self._skip(to_lsn(segment.base_lsn, trimmed))
-        return gap, *self._take(segment, answer.runs, Span(trimmed, window.tail))
+        return gap, *self._take(segment, answer.runs, OffsetRange(trimmed, window.tail))
 
     def received_newest(self, batch: RecordBatch) -> RecordRun:
         """Deliver records of the open segment. They MUST be committed, and be the next ones."""
@@ -147,7 +147,7 @@ class ReadCursor:
         return RecordRun(first, batch)
 
     def _take(
-        self, segment: LogletSegment, runs: Sequence[StoredRun], window: Span
+        self, segment: LogletSegment, runs: Sequence[StoredRun], window: OffsetRange
     ) -> list[RecordRun]:
         """The runs that continue without a gap, cut to the window."""
         taken: list[RecordRun] = []
@@ -157,7 +157,7 @@ class ReadCursor:
                 continue
             if run.first_offset > position or position >= window.tail:
                 break
-            piece = part(run, Span(position, window.tail))
+            piece = part(run, OffsetRange(position, window.tail))
             first = to_lsn(segment.base_lsn, position)
             taken.append(RecordRun(first, RecordBatch(piece.count, piece.body)))
             position = LogletOffset(position + piece.count)
@@ -177,11 +177,11 @@ class ReadCursor:
         self._segment = segment
         self._end = self._chain.head.base_lsn if segment is None else self._chain.end_of(segment)
 
-    def _window(self, segment: LogletSegment) -> Span:
+    def _window(self, segment: LogletSegment) -> OffsetRange:
         """The offsets that may be read."""
         base, end = segment.base_lsn, self._end
         tail = self._global_tail if end is None else to_offset(base, end)
-        return Span(to_offset(base, self.position), tail)
+        return OffsetRange(to_offset(base, self.position), tail)
 
     def _skip(self, to: Lsn) -> TrimGap:
         """Skip to `to`, and return the gap."""

@@ -28,7 +28,7 @@ from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
 from restate_node.types.messages.log import LogletHeader
 
 
-class Sealing(msgspec.Struct, frozen=True):
+class SealPending(msgspec.Struct, frozen=True):
     """More answers are needed."""
 
 
@@ -45,10 +45,10 @@ class SealImpossible(msgspec.Struct, frozen=True):
     reason: str
 
 
-SealProgress: TypeAlias = Sealing | SealDone | SealImpossible
+SealProgress: TypeAlias = SealPending | SealDone | SealImpossible
 
 
-class SealTally:
+class SealQuorumTracker:
     """Counts the answers to one round of Seal."""
 
     __slots__ = ("_failed", "_known_global_tail", "_max_local_tail", "_nodes", "_quorum", "_sealed")
@@ -85,7 +85,7 @@ class SealTally:
         if self._quorum.f_majority(self._sealed).passed:
             return SealDone(self._max_local_tail, self._known_global_tail)
         if self._quorum.f_majority(self._nodes - self._failed.keys()).passed:
-            return Sealing()
+            return SealPending()
         failures = ", ".join(f"N{node} {self._failed[node]}" for node in sorted(self._failed))
         return SealImpossible(
             f"no f-majority of the nodeset can be sealed ({failures or 'no nodes'}); "

@@ -74,7 +74,7 @@ class SequencerPhase(Enum):
     """Acknowledges nothing any more."""
 
 
-class Placed(msgspec.Struct, Generic[Token], frozen=True):
+class OffsetAssigned(msgspec.Struct, Generic[Token], frozen=True):
     """The batch of `token` starts at `first_offset`."""
 
     token: Token
@@ -94,7 +94,7 @@ class StoreGroup(msgspec.Struct, Generic[Token], frozen=True):
     tail: LogletOffset
     """The offset after the last record."""
     batch: RecordBatch
-    appends: tuple[Placed[Token], ...]
+    appends: tuple[OffsetAssigned[Token], ...]
 
 
 class TailAdvance(msgspec.Struct, Generic[Token], frozen=True):
@@ -102,12 +102,12 @@ class TailAdvance(msgspec.Struct, Generic[Token], frozen=True):
     earlier group is pending.
     """
 
-    appends: tuple[Placed[Token], ...]
+    appends: tuple[OffsetAssigned[Token], ...]
     known_global_tail: LogletOffset
 
 
 @dataclass(frozen=True, slots=True)
-class Unresolved(Generic[Token]):
+class InDoubtAppends(Generic[Token]):
     """The appends without an answer after a seal."""
 
     sent: tuple[Token, ...]
@@ -169,7 +169,7 @@ class Sequencer(Generic[Token]):
             return AppendRefused(AppendStatus.RECONFIGURE)
         if first > self.known_global_tail and self._overflows(batch):
             return AppendRefused(AppendStatus.OVERLOADED)
-        self._waiting.append(StoreGroup(first, tail, batch, (Placed(token, first),)))
+        self._waiting.append(StoreGroup(first, tail, batch, (OffsetAssigned(token, first),)))
         self._next_offset = tail
         self._window_bytes += len(batch.body)
         return None
@@ -197,7 +197,7 @@ class Sequencer(Generic[Token]):
             answerable += self._release()
         return TailAdvance(answerable, self.known_global_tail)
 
-    def seal(self) -> Unresolved[Token]:
+    def seal(self) -> InDoubtAppends[Token]:
         """Stop permanently, and return the appends without an answer. Repeated calls return an
         empty result.
         """
@@ -208,7 +208,7 @@ class Sequencer(Generic[Token]):
         self._waiting.clear()
         self._committed.clear()
         self._window_bytes = 0
-        return Unresolved(sent, unsent)
+        return InDoubtAppends(sent, unsent)
 
     def _overflows(self, batch: RecordBatch) -> bool:
         return (
@@ -228,7 +228,7 @@ class Sequencer(Generic[Token]):
         appends = tuple([one.appends[0] for one in joined])
         return StoreGroup(joined[0].first_offset, joined[-1].tail, batch, appends)
 
-    def _release(self) -> tuple[Placed[Token], ...]:
+    def _release(self) -> tuple[OffsetAssigned[Token], ...]:
         """Move the global tail past the oldest group."""
         group = self._groups.popleft()
         assert group.first_offset == self.known_global_tail, "the released groups have a gap"

@@ -47,7 +47,7 @@ from restate_node.types.nodes import Node, Role, StorageState
 SUM_BYTES: Final = 8
 
 
-class LogletWork(msgspec.Struct, frozen=True):
+class RepairTask(msgspec.Struct, frozen=True):
     """A loglet that names the server, which should have all of `[1, end)` that is not trimmed."""
 
     log: LogId
@@ -73,21 +73,21 @@ class RepairWindow(msgspec.Struct, frozen=True):
     """The highest trim point in the answers."""
 
 
-class NoCopy(msgspec.Struct, frozen=True):
+class MissingRecords(msgspec.Struct, frozen=True):
     """No node that answered has `[first, tail)`."""
 
     first: LogletOffset
     tail: LogletOffset
 
 
-class Differing(msgspec.Struct, frozen=True):
+class DivergentCopies(msgspec.Struct, frozen=True):
     """These nodes have different records at the same offset."""
 
     offset: LogletOffset
     nodes: tuple[PlainNodeId, ...]
 
 
-WindowVerdict: TypeAlias = RepairWindow | NoCopy | Differing
+WindowVerdict: TypeAlias = RepairWindow | MissingRecords | DivergentCopies
 
 
 def unrepairable(node: Node) -> str | None:
@@ -108,15 +108,15 @@ def open_segments(logs: Logs, node: PlainNodeId) -> dict[LogId, ReplicatedSegmen
     }
 
 
-def ended_loglets(logs: Logs, node: PlainNodeId) -> tuple[LogletWork, ...]:
+def ended_loglets(logs: Logs, node: PlainNodeId) -> tuple[RepairTask, ...]:
     """The ended loglets that name the node, by log."""
-    found: list[LogletWork] = []
+    found: list[RepairTask] = []
     for log, chain in sorted(logs.chains.items()):
         for segment in chain.replicated:
             end = chain.end_of(segment)
             if end is not None and node in segment.params.nodeset:
                 tail = to_offset(segment.base_lsn, end)
-                found.append(LogletWork(log, segment.base_lsn, segment.params, tail))
+                found.append(RepairTask(log, segment.base_lsn, segment.params, tail))
     return tuple(found)
 
 
@@ -152,7 +152,7 @@ def judge_window(
     problem = _first_problem(held, start, tail)
     if problem is None:
         return RepairWindow(tail, tuple(_steps(target, held, start, tail)), trim_point)
-    at = problem.first if isinstance(problem, NoCopy) else problem.offset
+    at = problem.first if isinstance(problem, MissingRecords) else problem.offset
     if at > start:
         return RepairWindow(at, tuple(_steps(target, held, start, at)), trim_point)
     return problem
@@ -202,16 +202,16 @@ def _held(answer: Checksums, start: LogletOffset, tail: LogletOffset) -> _Held:
 
 def _first_problem(
     held: Mapping[PlainNodeId, _Held], start: LogletOffset, tail: LogletOffset
-) -> NoCopy | Differing | None:
+) -> MissingRecords | DivergentCopies | None:
     for index in range(tail - start):
         sums = {one[index] for one in held.values() if one[index] is not None}
         if len(sums) == 1:
             continue
         offset = LogletOffset(start + index)
         if not sums:
-            return NoCopy(offset, _end_of_hole(held, offset, start, tail))
+            return MissingRecords(offset, _end_of_hole(held, offset, start, tail))
         nodes = tuple(sorted(node for node, one in held.items() if one[index] is not None))
-        return Differing(offset, nodes)
+        return DivergentCopies(offset, nodes)
     return None
 
 

@@ -8,19 +8,19 @@ log servers:
     ---------------   ------------   ---------------------------   -----------------------------
     f-majority        any            of the sealed ones
                                      - known to be committed, or
-                                       on a write quorum            Sealed(T)
+                                       on a write quorum            SealedTail(T)
                                      - else, if a write quorum
                                        answered, or all writable
                                        ones are too few for one
                                        and answered, or enough
                                        for a lowered replication    NeedsRepair(global tail, T)
-    some              f-majority     (a seal was left half done)    SealFirst
+    some              f-majority     (a seal was left half done)    NeedsSeal
                       in all
     none              f-majority     of all
-                                     - on a write quorum            Open(T)
-                                     - T <= global tail             Open(global tail)
-                                     - else (stores in flight)      WaitFor(T)
-    fewer answers                                                   Undecided
+                                     - on a write quorum            OpenTail(T)
+                                     - T <= global tail             OpenTail(global tail)
+                                     - else (stores in flight)      WaitForQuorum(T)
+    fewer answers                                                   TailPending
 
 The tail lies above everything that was acknowledged before the question, because an f-majority
 intersects every write quorum. A log server that jumped over a gap counts as having the missing
@@ -81,8 +81,8 @@ which tail is valid: the first writer of the next segment's base wins, and all o
 base. Until then a sealed tail is a proposal.
 
 Driven by the find-tail procedure of `bifrost`. It sends GetLogletInfo to all effective nodes. On
-`WaitFor` it sends WaitForTail and adds the answers, and it seals the loglet if the sequencer is
-gone.
+`WaitForQuorum` it sends WaitForTail and adds the answers, and it seals the loglet if the sequencer
+is gone.
 """
 
 from __future__ import annotations
@@ -98,17 +98,17 @@ from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset
 from restate_node.types.messages.log import LogletHeader, LogletInfo
 
 
-class Undecided(msgspec.Struct, frozen=True):
+class TailPending(msgspec.Struct, frozen=True):
     """More answers are needed."""
 
 
-class Open(msgspec.Struct, frozen=True):
+class OpenTail(msgspec.Struct, frozen=True):
     """All records below the tail are committed. The loglet is still open."""
 
     tail: LogletOffset
 
 
-class Sealed(msgspec.Struct, frozen=True):
+class SealedTail(msgspec.Struct, frozen=True):
     """All records below the tail are replicated, and none above is acknowledged. Propose the tail
     to the chain.
     """
@@ -127,11 +127,11 @@ class NeedsRepair(msgspec.Struct, frozen=True):
     """Under a lowered replication: copies on all of these are enough."""
 
 
-class SealFirst(msgspec.Struct, frozen=True):
+class NeedsSeal(msgspec.Struct, frozen=True):
     """Complete the unfinished seal, then ask again."""
 
 
-class WaitFor(msgspec.Struct, frozen=True):
+class WaitForQuorum(msgspec.Struct, frozen=True):
     """Stores up to here are in flight. Wait until a write quorum has reached this tail, then ask
     again.
     """
@@ -139,10 +139,12 @@ class WaitFor(msgspec.Struct, frozen=True):
     tail: LogletOffset
 
 
-TailDecision: TypeAlias = Undecided | Open | Sealed | NeedsRepair | SealFirst | WaitFor
+TailDecision: TypeAlias = (
+    TailPending | OpenTail | SealedTail | NeedsRepair | NeedsSeal | WaitForQuorum
+)
 
 
-class TailTally:
+class TailQuorumTracker:
     """Counts the answers of one search. A new answer replaces the node's former one."""
 
     __slots__ = (
@@ -185,13 +187,13 @@ class TailTally:
     def decide(self) -> TailDecision:
         """The decision that follows from the answers so far."""
         if self._all_provisioning:
-            return Open(OLDEST_OFFSET)
+            return OpenTail(OLDEST_OFFSET)
         sealed = {node for node, header in self._headers.items() if header.sealed}
         if self._quorum.f_majority(sealed).passed:
             return self._sealed_tail(sealed)
         if not self._quorum.f_majority(self._headers.keys()).passed:
-            return Undecided()
-        return SealFirst() if sealed else self._open_tail()
+            return TailPending()
+        return NeedsSeal() if sealed else self._open_tail()
 
     @property
     def known_global_tail(self) -> LogletOffset:
@@ -203,14 +205,14 @@ class TailTally:
         committed = self.known_global_tail
         tail = max(committed, *(self._headers[node].local_tail for node in sealed))
         if tail == committed or self._is_replicated(tail):
-            return Sealed(tail)
+            return SealedTail(tail)
         is_proven = self._quorum.proves(sealed)
         present = self._repairable.union(self._headers)
         if self._quorum.exhausted_by(present, self._repairable):
             if is_proven:
                 return NeedsRepair(committed, tail, is_proven)
             if self._quorum.proves(self._headers):
-                return SealFirst()  # all reliable nodes have answered, but some are not sealed
+                return NeedsSeal()  # all reliable nodes have answered, but some are not sealed
         if self._quorum.write_quorum(present):
             return NeedsRepair(committed, tail, is_proven)
         takers = self._repairable.union(self._quorum.writable.intersection(self._headers))
@@ -218,14 +220,14 @@ class TailTally:
             if is_proven:
                 return NeedsRepair(committed, tail, is_proven, takers)
             if self._quorum.proves(self._headers):
-                return SealFirst()
-        return Undecided()
+                return NeedsSeal()
+        return TailPending()
 
     def _open_tail(self) -> TailDecision:
         tail = max(header.local_tail for header in self._headers.values())
         if tail <= self.known_global_tail:
-            return Open(self.known_global_tail)
-        return Open(tail) if self._is_replicated(tail) else WaitFor(tail)
+            return OpenTail(self.known_global_tail)
+        return OpenTail(tail) if self._is_replicated(tail) else WaitForQuorum(tail)
 
     def _is_replicated(self, tail: LogletOffset) -> bool:
         """Whether a write quorum has reached the tail."""

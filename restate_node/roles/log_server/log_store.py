@@ -24,9 +24,9 @@ from typing import ClassVar, Final, TypeAlias
 import msgspec
 import xxhash
 
-from restate_node.protocol.log.loglet_runs import Span
+from restate_node.protocol.log.loglet_runs import OffsetRange
 from restate_node.protocol.log.loglet_store import LogletState, PersistedLoglet
-from restate_node.roles.log_server.damage import LogDamage
+from restate_node.roles.log_server.corruption import CorruptionTracker
 from restate_node.runtime.ports import (
     Clock,
     Disk,
@@ -152,7 +152,7 @@ class LogStore:
 
     def __init__(self, store: KeyValueStore) -> None:
         self.store = store
-        self.damage = LogDamage()
+        self.damage = CorruptionTracker()
         self.writing_directly = asyncio.Lock()
         """Held for writes that do not go through the writer."""
         rows = store.scan(METADATA, b"e", b"f", rows_max=ENDED_LOGS_MAX, bytes_max=1 << 30)
@@ -205,18 +205,20 @@ class LogStore:
         state.release(known_tail)
         return state
 
-    def runs(self, loglet: LogletId, window: Span) -> Iterator[StoredRun]:
+    def runs(self, loglet: LogletId, window: OffsetRange) -> Iterator[StoredRun]:
         """The stored runs that overlap the window, in ascending order. It reads them page by page,
         so that the caller may stop early. Raises CorruptStore if a run is damaged, unless it begins
         before the window and so may lie outside of it.
         """
         return self._runs(loglet, window, self._run)
 
-    def sound_runs(self, loglet: LogletId, window: Span) -> Iterator[StoredRun]:
+    def sound_runs(self, loglet: LogletId, window: OffsetRange) -> Iterator[StoredRun]:
         """The same runs, without damaged ones."""
         return self._runs(loglet, window, self.sound_run)
 
-    def _runs(self, loglet: LogletId, window: Span, decode: DecodeRun) -> Iterator[StoredRun]:
+    def _runs(
+        self, loglet: LogletId, window: OffsetRange, decode: DecodeRun
+    ) -> Iterator[StoredRun]:
         start = _DATA_KEY.pack(loglet, window.first)
         end = _DATA_KEY.pack(loglet, window.tail)
         rows = self._scan(start, end, SCAN_ROWS_MAX)

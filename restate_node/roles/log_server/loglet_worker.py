@@ -21,7 +21,7 @@ import structlog
 
 from restate_node.fabric.router import Reply
 from restate_node.protocol.log import loglet_runs
-from restate_node.protocol.log.loglet_runs import Span
+from restate_node.protocol.log.loglet_runs import OffsetRange
 from restate_node.protocol.log.loglet_store import (
     Admit,
     AlreadyDurable,
@@ -61,7 +61,7 @@ from restate_node.types.messages.log import (
     Status,
     Store,
     StoredRun,
-    TailNotice,
+    TailUpdate,
     TrimLoglet,
     Trimmed,
     WaitForTail,
@@ -105,7 +105,7 @@ class LogletWorker:
         self._writer = writer
         self._on_deleted = on_deleted
         self._writes = 0
-        self._doubtful: list[Span] = []
+        self._doubtful: list[OffsetRange] = []
         self._tail_waiters: list[_TailWaiter] = []
         self._in_flight_waiters: list[tuple[LogletOffset, Reply]] = []
         self._seal_waiters: list[tuple[Status, Reply]] = []
@@ -151,7 +151,7 @@ class LogletWorker:
         if self._tail_waiters:
             self._wake_tail_waiters()
 
-    def handle_tail_notice(self, message: TailNotice) -> None:
+    def handle_tail_notice(self, message: TailUpdate) -> None:
         """The global tail has advanced."""
         self.state.release(message.known_global_tail)
         self._wake_tail_waiters()
@@ -229,7 +229,7 @@ class LogletWorker:
         first, tail = self.state.readable(request)
         if tail > self.state.local_tail:
             self._writer.settle()  # other log servers have committed what is only staged here
-        window = Span(first, tail)
+        window = OffsetRange(first, tail)
         runs, next_offset = loglet_runs.answer(
             self._store.runs(self.state.loglet, window) if first < tail else [],
             window,
@@ -242,7 +242,7 @@ class LogletWorker:
         window is inclusive, and clipped to offsets that can exist.
         """
         tail = LogletOffset(min(request.to_offset + 1, self.state.local_tail))
-        window = Span(request.from_offset, LogletOffset(max(request.from_offset, tail)))
+        window = OffsetRange(request.from_offset, LogletOffset(max(request.from_offset, tail)))
         runs = self._store.sound_runs(self.state.loglet, window)
         spans = [span for run in runs for span in self._certain(loglet_runs.span(run))]
         entries = loglet_runs.digest(spans, window, self.state.trim_point)
@@ -254,14 +254,14 @@ class LogletWorker:
         stop = LogletOffset(min(stop, first + CHECKSUMS_MAX))
         trim_point = self.state.trim_point
         tail = LogletOffset(min(stop, self.state.local_tail))
-        window = Span(LogletOffset(max(first, trim_point + 1)), tail)
+        window = OffsetRange(LogletOffset(max(first, trim_point + 1)), tail)
         sums, answered = self._sums(window) if window.first < window.tail else ([], tail)
         next_offset = stop if answered >= tail else answered
         return Checksums(self.state.header(), trim_point, next_offset, sums)
 
     # ------------------------------------------------------------ inside
 
-    def _sums(self, window: Span) -> tuple[list[ChecksumRun], LogletOffset]:
+    def _sums(self, window: OffsetRange) -> tuple[list[ChecksumRun], LogletOffset]:
         """The checksums of durable records up to a damaged row, and the offset where the next
         request begins.
         """
@@ -282,7 +282,7 @@ class LogletWorker:
             return sums, position
         return sums, window.tail
 
-    def _certain(self, span: Span) -> list[Span]:
+    def _certain(self, span: OffsetRange) -> list[OffsetRange]:
         """The parts of a stored span that are durable."""
         parts = [span]
         for doubt in self._doubtful:
@@ -304,7 +304,7 @@ class LogletWorker:
             rows.append(persisted_row(self.state.loglet, admit.persist))
         doubt = None
         if admit.backfill:
-            self._doubtful.append(doubt := Span(admit.first_offset, admit.tail))
+            self._doubtful.append(doubt := OffsetRange(admit.first_offset, admit.tail))
         self._writes += 1
         self._writer.stage(rows, partial(self._store_written, admit.tail, doubt, reply))
 
@@ -318,7 +318,7 @@ class LogletWorker:
 
     def _missing_rows(self, store: Store, admit: Admit) -> list[Change]:
         loglet, known = self.state.loglet, self.state.known_global_tail
-        window = Span(admit.first_offset, admit.tail)
+        window = OffsetRange(admit.first_offset, admit.tail)
         missing = [window]
         if admit.backfill:
             stored = (loglet_runs.span(run) for run in self._store.sound_runs(loglet, window))
@@ -326,7 +326,7 @@ class LogletWorker:
         return [run_row(loglet, _part(store, span), known) for span in missing]
 
     def _store_written(
-        self, tail: LogletOffset, doubt: Span | None, reply: Reply, done: bool
+        self, tail: LogletOffset, doubt: OffsetRange | None, reply: Reply, done: bool
     ) -> None:
         self._writes -= 1
         if not done:
@@ -401,7 +401,7 @@ class LogletWorker:
         return waiter.offset <= tail or self.state.sealed
 
 
-def _part(store: Store, span: Span) -> StoredRun:
+def _part(store: Store, span: OffsetRange) -> StoredRun:
     batch = RecordBatch(store.count, store.body)
     kept = cut(batch, span.first - store.first_offset, span.tail - span.first)
     return StoredRun(span.first, kept.count, kept.body)

@@ -32,7 +32,7 @@ RANGES_MAX: Final = 1_000
 """The loglets that wait for their turn. Others wait until their next trim."""
 
 
-class Mergeable(Protocol):
+class CompactableStore(Protocol):
     """The part of a store that this module uses."""
 
     async def flush(self) -> None:
@@ -44,7 +44,7 @@ class Mergeable(Protocol):
         ...
 
 
-class Reclaim:
+class SpaceReclaimer:
     """The deleted ranges whose files are not merged yet."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class Reclaim:
             self._ranges[deleted.start] = deleted
             self._noted.set()
 
-    async def run(self, store: Mergeable) -> None:
+    async def run(self, store: CompactableStore) -> None:
         """Run until cancelled. One merge may continue after that."""
         while True:
             await self._noted.wait()

@@ -21,7 +21,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.roles.log_server.log_store import LogStore
 from restate_node.roles.log_server.service import LogServer, LogServerState
-from restate_node.roles.log_server.start import CannotStart, update_me, write_own_marker
+from restate_node.roles.log_server.start import StartupError, update_me, write_own_marker
 from restate_node.runtime.ports import Clock, StoreBusy, StoreError
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.ids import LogId, SegmentIndex
@@ -34,12 +34,12 @@ BUSY_ATTEMPTS_MAX: Final = 100
 """A busy database may need this long, because it has just received all records of a server."""
 
 
-class NotReturned(Exception):
+class RepairStateError(Exception):
     """The server could not be changed; one line that says what to do."""
 
 
-class RepairedLogServer:
-    """Implements `bifrost.server_repair.OwnLogServer`; its errors are one-line texts."""
+class RepairTarget:
+    """Implements `bifrost.server_repair.LocalLogServer`; its errors are one-line texts."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class RepairedLogServer:
 
         def returned(node: Node) -> Node:
             if node.storage_state not in (judged, StorageState.READ_WRITE):
-                raise NotReturned(
+                raise RepairStateError(
                     f"its storage-state was set to `{node.storage_state.value}` meanwhile; repeat "
                     "the repair if that is not wanted"
                 )
@@ -104,7 +104,7 @@ class RepairedLogServer:
                 await _unless_busy(lambda: write_own_marker(self._store, me, self._clock))
             self._server.serve_wholly()
             await update_me(self._cache, self._client, self._clock, returned)
-        except (NotReturned, CannotStart, StoreError, MetadataError) as error:
+        except (RepairStateError, StartupError, StoreError, MetadataError) as error:
             return str(error)
         return None
 

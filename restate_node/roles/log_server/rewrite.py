@@ -13,7 +13,7 @@ crash between the renames, `LogStore.open` does the last one.
 Seals and trim points have no copies on other servers. If they are damaged, the store stays as it
 is, and an operator has to treat it as lost.
 
-Driven by `healing`.
+Driven by `self_healing`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from contextlib import suppress
 from typing import Final, TypeAlias
 
 from restate_node.cluster import store_generations
-from restate_node.roles.log_server.damage import Unrepaired
+from restate_node.roles.log_server.corruption import CorruptionRepairError
 from restate_node.roles.log_server.log_store import (
     COMPLETE_COPY,
     DATA,
@@ -36,7 +36,7 @@ from restate_node.roles.log_server.log_store import (
     LogStore,
     Rows,
 )
-from restate_node.roles.log_server.salvage import Salvage
+from restate_node.roles.log_server.salvage import SalvageReader
 from restate_node.roles.log_server.writer import BUSY_PAUSE_S, Writer
 from restate_node.runtime.ports import Disk, KeyValueStore, StoreBusy, StoreCorrupted, StoreError
 from restate_node.types.ids import LogletId
@@ -51,8 +51,8 @@ Pages: TypeAlias = Iterator[tuple[str, Rows]]
 async def rewrite(
     store: LogStore, writer: Writer, disk: Disk, is_gapless: Callable[[LogletId], bool]
 ) -> None:
-    """Copy the sound rows into a new store, and switch to it. Raises Unrepaired, StoreError. The
-    old store is then still in use, unless a rename failed.
+    """Copy the sound rows into a new store, and switch to it. Raises CorruptionRepairError,
+    StoreError. The old store is then still in use, unless a rename failed.
     """
     try:
         for _ in store.metadata_pages():
@@ -62,7 +62,7 @@ async def rewrite(
         async with store.writing_directly:
             await _replace(store, writer, disk, _pages(store, is_gapless))
     except (StoreCorrupted, CorruptStore) as error:
-        raise Unrepaired(f"its seals are damaged ({error}): {REPLACE_ADVICE}") from None
+        raise CorruptionRepairError(f"its seals are damaged ({error}): {REPLACE_ADVICE}") from None
     finally:
         await disk.discard(NEW_COPY)
 
@@ -80,7 +80,9 @@ async def _replace(store: LogStore, writer: Writer, disk: Disk, pages: Pages) ->
 def _check_space(disk: Disk) -> None:
     size_bytes = sum(file.size_bytes for file in disk.list_files(DIRECTORY))
     if disk.space().free_bytes < size_bytes:
-        raise Unrepaired(f"the repair needs free space to copy the directory {DIRECTORY}")
+        raise CorruptionRepairError(
+            f"the repair needs free space to copy the directory {DIRECTORY}"
+        )
 
 
 async def _copy(pages: Pages, disk: Disk) -> None:
@@ -99,7 +101,7 @@ def _pages(store: LogStore, is_gapless: Callable[[LogletId], bool]) -> Pages:
     for rows, trim_points in store.metadata_pages():
         yield METADATA, rows
         for loglet, trim_point in trim_points.items():
-            salvage = Salvage(store.store, loglet, trim_point, is_gapless=is_gapless(loglet))
+            salvage = SalvageReader(store.store, loglet, trim_point, is_gapless=is_gapless(loglet))
             for page in salvage.pages():
                 for key, value in page:
                     store.sound_run(key, value)  # reports the damaged ones

@@ -11,7 +11,7 @@ Each step is one write, which moves the damaged row behind the restored records.
 the records that are still missing still count as damaged. Any copy of a record will do, also an
 uncommitted one: a loglet has one sequencer, which assigns each offset once.
 
-Driven by `healing`.
+Driven by `self_healing`.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from typing import Final
 
 from restate_node.bifrost.errors import LogError
 from restate_node.bifrost.log import ANY_SEGMENT, Bifrost
-from restate_node.bifrost.replicated.procedures import contiguous
-from restate_node.bifrost.replicated.transfer_time import LARGEST_TRANSFER_S
+from restate_node.bifrost.replicated.quorum_operations import contiguous
+from restate_node.bifrost.replicated.transfer_timeouts import LARGEST_TRANSFER_S
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log import loglet_runs
-from restate_node.protocol.log.loglet_runs import Span
-from restate_node.roles.log_server.damage import Unrepaired
+from restate_node.protocol.log.loglet_runs import OffsetRange
+from restate_node.roles.log_server.corruption import CorruptionRepairError
 from restate_node.roles.log_server.log_store import (
     DATA,
     Change,
@@ -72,7 +72,9 @@ class RowRepair:
         self._skipped: set[PlainNodeId] = {metadata.me.id}
 
     async def restore(self, key: bytes) -> None:
-        """Restore all records of the row. Raises Unrepaired, StoreError, CorruptStore."""
+        """Restore all records of the row. Raises CorruptionRepairError, StoreError,
+        CorruptStore.
+        """
         loglet = position_of(key)[0]
         rest: bytes | None = key
         while rest is not None:
@@ -84,7 +86,7 @@ class RowRepair:
 
     def is_gapless(self, loglet: LogletId) -> bool:
         """Whether this is the only server of the loglet, and so has never skipped records."""
-        with suppress(Unrepaired):
+        with suppress(CorruptionRepairError):
             segment = self._segment(loglet)
             return segment is not None and len(segment.params.nodeset) == 1
         return False
@@ -116,24 +118,26 @@ class RowRepair:
     def _segment(self, loglet: LogletId) -> ReplicatedSegment | None:
         chain = self._metadata.logs.value.chain(loglet_log(loglet))
         if chain is None or loglet_segment(loglet) > chain.tail.index:
-            raise Unrepaired(f"this node does not know the loglet {loglet_text(loglet)} yet")
+            raise CorruptionRepairError(
+                f"this node does not know the loglet {loglet_text(loglet)} yet"
+            )
         return next((one for one in chain.replicated if one.params.loglet_id == loglet), None)
 
-    def _lost(self, segment: ReplicatedSegment, key: bytes) -> Span | None:
+    def _lost(self, segment: ReplicatedSegment, key: bytes) -> OffsetRange | None:
         """The offsets that the row may have had, and that readers need. None if they have no known
         end.
         """
         if not self._server.writer.settle():
-            raise Unrepaired(NO_WRITES)
+            raise CorruptionRepairError(NO_WRITES)
         loglet, first = position_of(key)
         if not self._store.is_damaged(key):
-            return Span(first, first)
+            return OffsetRange(first, first)
         tails = [self._store.next_run(key), self._end_of(segment)]
         with suppress(RpcFailure):  # Its last row is damaged.
             tails.append(self._server.worker(loglet).state.staged_tail)
         tail = min((tail for tail in tails if tail is not None), default=None)
         first = LogletOffset(max(first, self._store.trim_point(loglet) + 1))
-        return None if tail is None else Span(first, tail)
+        return None if tail is None else OffsetRange(first, tail)
 
     def _end_of(self, segment: ReplicatedSegment) -> LogletOffset | None:
         chain = self._metadata.logs.value.chains[loglet_log(segment.params.loglet_id)]
@@ -148,7 +152,7 @@ class RowRepair:
         if self._end_of(segment) is None:
             raise _no_copy(segment, first)
 
-    async def _read(self, segment: ReplicatedSegment, lost: Span) -> Records:
+    async def _read(self, segment: ReplicatedSegment, lost: OffsetRange) -> Records:
         """An answer that has the first lost record, or says that it was trimmed."""
         loglet = segment.params.loglet_id
         request = GetRecords(loglet, lost.first, lost.tail, READ_BYTES_MAX, beyond_global_tail=True)
@@ -177,19 +181,19 @@ class RowRepair:
     async def _write(self, key: bytes, rows: list[Put]) -> None:
         """Replace the row durably, unless another write has done that."""
         if not self._server.writer.settle():
-            raise Unrepaired(NO_WRITES)
+            raise CorruptionRepairError(NO_WRITES)
         if self._store.is_damaged(key):
             changes: list[Change] = [DeleteRange(DATA, key, key + b"\x00"), *rows]
             outcome = asyncio.Queue[bool]()
             self._server.writer.stage(changes, outcome.put_nowait)
             if not await outcome.get():
-                raise Unrepaired(NO_WRITES)
+                raise CorruptionRepairError(NO_WRITES)
         self._store.damage.rows.discard(key)
 
 
-def _no_copy(segment: ReplicatedSegment, offset: LogletOffset) -> Unrepaired:
+def _no_copy(segment: ReplicatedSegment, offset: LogletOffset) -> CorruptionRepairError:
     log, lsn = loglet_log(segment.params.loglet_id), to_lsn(segment.base_lsn, offset)
-    return Unrepaired(
+    return CorruptionRepairError(
         f"no other log server has LSN {lsn} of log {log} now. Start one that has it. Without one, "
         "the damage ends when the log is trimmed beyond it; if a partition still needs the record, "
         f"{RESTORE_ADVICE}"

@@ -34,7 +34,7 @@ and at most so many. Later ones are skipped in growing steps.
 """
 
 
-class Salvage:
+class SalvageReader:
     """The rows of one loglet."""
 
     def __init__(

@@ -4,7 +4,7 @@
 
 A server that lost its data starts *awaiting repair*. It returns the records that it has, and takes
 records of repairs. It does not answer messages about tails and seals, nor stores of sequencers,
-because others would rely on the answers. `repair.RepairedLogServer` brings it back.
+because others would rely on the answers. `repair.RepairTarget` brings it back.
 
 The first message about a loglet creates it here; if it has no records, requests get the answer of
 an empty loglet. The number of loglets in memory is limited; idle ones are dropped first and loaded
@@ -26,7 +26,7 @@ from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.router import Reply
 from restate_node.roles.log_server.log_store import CorruptStore, DeleteRange, LogStore
 from restate_node.roles.log_server.loglet_worker import LogletWorker
-from restate_node.roles.log_server.reclaim import Reclaim
+from restate_node.roles.log_server.reclaim import SpaceReclaimer
 from restate_node.roles.log_server.start import StartMode
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import StoreError
@@ -41,7 +41,7 @@ from restate_node.types.messages.log import (
     Seal,
     Status,
     Store,
-    TailNotice,
+    TailUpdate,
     TrimLoglet,
     Trimmed,
     WaitForTail,
@@ -53,7 +53,7 @@ Read = TypeVar("Read", GetRecords, GetDigest, GetChecksums)
 
 SERVED: Final = (
     Store,
-    TailNotice,
+    TailUpdate,
     Seal,
     TrimLoglet,
     WaitForTail,
@@ -86,7 +86,7 @@ class LogServer:
         self._tasks = tasks
         self.damage = store.damage
         self.writer = Writer(store.store, self._disk_failed, store.damage.note_files)
-        self._reclaim = Reclaim()
+        self._reclaim = SpaceReclaimer()
         self._workers: OrderedDict[LogletId, LogletWorker] = OrderedDict()
         self._loop = asyncio.get_running_loop()
         self._waited_for: set[LogletId] = set()
@@ -112,7 +112,7 @@ class LogServer:
         if self.state is not LogServerState.STARTING_UP:
             return
         router = self._fabric.router
-        router.on(TailNotice, self._on_tail_notice)
+        router.on(TailUpdate, self._on_tail_notice)
         router.on(Seal, lambda _, seal, reply: self.worker(seal.loglet).handle_seal(seal, reply))
         router.on(
             TrimLoglet, lambda _, trim, reply: self.worker(trim.loglet).handle_trim(trim, reply)
@@ -188,7 +188,7 @@ class LogServer:
             return
         worker.handle_store(store, peer.node, reply)
 
-    def _on_tail_notice(self, _: Peer, notice: TailNotice, reply: Reply) -> None:
+    def _on_tail_notice(self, _: Peer, notice: TailUpdate, reply: Reply) -> None:
         self.worker(notice.loglet).handle_tail_notice(notice)
         reply(None)
 

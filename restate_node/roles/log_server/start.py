@@ -1,5 +1,5 @@
 """Starts the log server role: compares disk and cluster, provisions or refuses
-(`protocol.log.storage_start`).
+(`protocol.log.startup_check`).
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from restate_node.cluster.metadata_cache import KEY_OF, MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataUnavailable
 from restate_node.cluster.store_generations import StoreGenerations
-from restate_node.protocol.log.storage_start import (
+from restate_node.protocol.log.startup_check import (
     AwaitRepair,
-    LostData,
     ProvisionStorage,
     RefuseStart,
-    Serve,
+    ReportDataLoss,
+    StartNormally,
     decide_start,
 )
 from restate_node.roles.log_server.log_store import DIRECTORY, REPLACE_ADVICE, LogStore
@@ -36,7 +36,7 @@ from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_con
 logger = structlog.get_logger(__name__)
 
 
-class CannotStart(Exception):
+class StartupError(Exception):
     """The log server must not serve. The message is for the operator."""
 
 
@@ -57,7 +57,7 @@ async def prepare(
     *,
     repairable: bool = False,
 ) -> StartMode:
-    """Decide the mode, and prepare the store for it. Raises CannotStart, UnsupportedFormat,
+    """Decide the mode, and prepare the store for it. Raises StartupError, UnsupportedFormat,
     StoreError.
     """
     me = cache.me
@@ -85,25 +85,25 @@ async def prepare(
         await generations.record(DIRECTORY, me.generation)
     decision = decide_start(me.id, node.name, state, marker, repairable=repairable)
     match decision:
-        case Serve():
+        case StartNormally():
             return StartMode.WHOLE
         case ProvisionStorage(write_marker):
             if write_marker:
                 await write_own_marker(store, me, clock)
             await _set_state(cache, client, clock, StorageState.READ_WRITE)
             return StartMode.WHOLE
-        case LostData(error):
+        case ReportDataLoss(error):
             logger.warning(
                 f"Detected data loss for log-server of my node N{me.id}. The log-server marker is "
                 f"missing, storage-state was {state.value}, will transition into `data-loss`"
             )
             await _set_state(cache, client, clock, StorageState.DATA_LOSS)
             if error is not None:
-                raise CannotStart(error)
+                raise StartupError(error)
         case AwaitRepair():
             pass
         case RefuseStart(error):
-            raise CannotStart(error)
+            raise StartupError(error)
     logger.warning(
         "log server lost its data and takes nothing but repairs",
         remedy=f"run `restatectl replicated-loglet repair --node N{me.id}`",
@@ -170,7 +170,7 @@ async def update_me(
 def _own_node(configuration: NodesConfiguration, me: GenerationalNodeId) -> Node:
     node = configuration.find(me)
     if node is None:
-        raise CannotStart(f"{me} is no longer in the cluster: restart the node")
+        raise StartupError(f"{me} is no longer in the cluster: restart the node")
     return node
 
 
@@ -180,7 +180,7 @@ def _marker(store: LogStore) -> StorageMarker | None:
             return None
         marker = decode_marker(raw)
     except (ValueError, StoreCorrupted) as error:
-        raise CannotStart(f"the log store is damaged ({error}): {REPLACE_ADVICE}") from None
+        raise StartupError(f"the log store is damaged ({error}): {REPLACE_ADVICE}") from None
     if (reason := objection(marker.format)) is not None:
         raise UnsupportedFormat(f"the log store of this node has {reason}")
     return marker

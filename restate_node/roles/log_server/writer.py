@@ -49,7 +49,7 @@ OnDurable = Callable[[bool], None]
 """Called exactly once: with True when the rows are durable, with False if the disk failed."""
 
 
-class Staged(msgspec.Struct, frozen=True):
+class StagedWrite(msgspec.Struct, frozen=True):
     """The rows of one caller, and the memory that they use until they are durable."""
 
     rows: Sequence[Change]
@@ -70,8 +70,8 @@ class Writer:
         self._on_damage = on_damage
         self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
-        self._staged: list[Staged] = []
-        self._written: list[Staged] = []
+        self._staged: list[StagedWrite] = []
+        self._written: list[StagedWrite] = []
         self._work = Waiters()
         self._failed = False
         self._gathered_bytes = 0
@@ -105,7 +105,7 @@ class Writer:
         size_bytes = 0
         for row in rows:
             size_bytes += row.size_bytes
-        self._staged.append(Staged(rows, size_bytes, on_durable))
+        self._staged.append(StagedWrite(rows, size_bytes, on_durable))
         self._bytes += size_bytes
         self._gathered_bytes += size_bytes
         self._work.wake()
@@ -230,7 +230,7 @@ class Writer:
         self._written += staged
         self._gathered_bytes = 0
 
-    def _batch(self, staged: Sequence[Staged]) -> WriteBatch:
+    def _batch(self, staged: Sequence[StagedWrite]) -> WriteBatch:
         batch = self._store.batch()
         for one in staged:
             for row in one.rows:
@@ -240,7 +240,7 @@ class Writer:
                     batch.delete_range(row.family, row.start, row.end)
         return batch
 
-    def _fail(self, error: StoreError, waiting: list[Staged]) -> None:
+    def _fail(self, error: StoreError, waiting: list[StagedWrite]) -> None:
         self._failed = True
         self._is_paused.set(False)
         logger.error("log store failed; no more stores are accepted", reason=str(error))
@@ -249,6 +249,6 @@ class Writer:
         self._written, self._staged = [], []
         self._deny(waiting)
 
-    def _deny(self, waiting: list[Staged]) -> None:
+    def _deny(self, waiting: list[StagedWrite]) -> None:
         for staged in waiting:
             staged.on_durable(False)

@@ -9,17 +9,17 @@ from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, find_invocation
 from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
-from restate_node.types.wal import Repinning
+from restate_node.types.wal import RepinTarget
 
 
 @mutant(repin, "is_as_checked")
-def move_ignores_growth(_: Original, record: InvocationRecord, change: Repinning) -> bool:
+def move_ignores_growth(_: Original, record: InvocationRecord, change: RepinTarget) -> bool:
     """An invocation moves although its journal has grown since the check (R1)."""
     return record.random_seed == change.random_seed
 
 
 @mutant(repin, "_repin")
-def move_wakes(inner: Original, context: ApplyContext, change: Repinning) -> object:
+def move_wakes(inner: Original, context: ApplyContext, change: RepinTarget) -> object:
     """A move starts a suspended invocation, as a resume does (R1)."""
     status = inner(context, change)
     record = find_invocation(context.rows, change.invocation)

@@ -10,13 +10,13 @@ from restate_node.bifrost.replicated import local_sequencer
 from restate_node.protocol.dedup import Number
 from restate_node.protocol.log.quorum import FMajority, NodesetChecker
 from restate_node.protocol.log.sequencer import (
-    Placed,
+    InDoubtAppends,
+    OffsetAssigned,
     Sequencer,
     SequencerOptions,
     SequencerPhase,
     StoreGroup,
     TailAdvance,
-    Unresolved,
 )
 from restate_node.protocol.partition import apply as partition_apply
 from restate_node.protocol.raft import leader as raft_leader
@@ -69,7 +69,7 @@ class EarlyAckSequencer(Sequencer[Any]):
     def __init__(self, options: SequencerOptions, tail: LogletOffset = OLDEST_OFFSET) -> None:
         super().__init__(options, tail)
         self._under_way: list[StoreGroup[Any]] = []
-        self._answered: list[Placed[Any]] = []
+        self._answered: list[OffsetAssigned[Any]] = []
         self._tail = tail
 
     def next_group(self) -> StoreGroup[Any] | None:
@@ -88,10 +88,10 @@ class EarlyAckSequencer(Sequencer[Any]):
         self._tail = max([self._tail, *(answered.tail for answered in groups)])
         return TailAdvance(tuple(appends), self._tail)
 
-    def seal(self) -> Unresolved[Any]:
+    def seal(self) -> InDoubtAppends[Any]:
         unresolved = super().seal()
         answered = [placed.token for placed in self._answered]
-        return Unresolved(
+        return InDoubtAppends(
             tuple(token for token in unresolved.sent if token not in answered), unresolved.unsent
         )
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from restate_node.bifrost.errors import CannotReconfigure, LogError
+from restate_node.bifrost.errors import LogError, ReconfigurationError
 from restate_node.bifrost.log import ANY_SEGMENT
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.ids import LogId
@@ -26,5 +26,5 @@ async def seal_soon(life: NodeIncarnation, log: LogId) -> None:
         return
     try:
         await life.bifrost.reconfigure(log, chain.tail.index, ANY_SEGMENT)
-    except (LogError, CannotReconfigure):
+    except (LogError, ReconfigurationError):
         return

@@ -16,7 +16,7 @@ from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.large_values import LargeValue
 from restate_node.types.execution.replays import Journal
 from restate_node.types.ids import PartitionId
-from restate_node.types.wal import Repinning
+from restate_node.types.wal import RepinTarget
 
 
 class ReadJournal(msgspec.Struct, frozen=True, array_like=True):
@@ -45,7 +45,7 @@ class MoveInvocation(msgspec.Struct, frozen=True, array_like=True):
     """
 
     partition: PartitionId
-    change: Repinning
+    change: RepinTarget
 
 
 class PauseStrandedInvocation(msgspec.Struct, frozen=True, array_like=True):
@@ -56,4 +56,6 @@ class PauseStrandedInvocation(msgspec.Struct, frozen=True, array_like=True):
     partition: PartitionId
     change: StrandedReason
     by: str = RECONCILER
-    """Since format 6. Any other name makes it a `wal.StrandAs`, which also ends an attempt."""
+    """Since format 6. Any other name makes it a `wal.PauseIncompatible`, which also ends an
+    attempt.
+    """

@@ -83,7 +83,7 @@ class Store(Message, frozen=True):
     """Sent by a repair: accepted on a sealed loglet and from any node."""
 
 
-class TailNotice(Message, frozen=True):
+class TailUpdate(Message, frozen=True):
     """Announces a new global tail. One-way."""
 
     loglet: LogletId

@@ -23,7 +23,7 @@ from restate_node.protocol.log.append_wave import (
     SendStore,
     WaveEffect,
 )
-from restate_node.protocol.log.loglet_runs import Span
+from restate_node.protocol.log.loglet_runs import OffsetRange
 from restate_node.protocol.log.loglet_store import (
     Admit,
     AlreadyDurable,
@@ -37,9 +37,15 @@ from restate_node.protocol.log.loglet_store import (
 )
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.protocol.log.repair import RepairPlan, RepairScope, RepairStep, plan_repair
-from restate_node.protocol.log.seal import SealDone, SealTally
+from restate_node.protocol.log.seal import SealDone, SealQuorumTracker
 from restate_node.protocol.log.sequencer import Sequencer, SequencerOptions, StoreGroup
-from restate_node.protocol.log.tail import NeedsRepair, Open, Sealed, SealFirst, TailTally
+from restate_node.protocol.log.tail import (
+    NeedsRepair,
+    NeedsSeal,
+    OpenTail,
+    SealedTail,
+    TailQuorumTracker,
+)
 from restate_node.types.ids import GenerationalNodeId, LogletId, PlainNodeId
 from restate_node.types.log.offsets import LogletOffset
 from restate_node.types.log.records import RecordBatch, cut, pack
@@ -54,7 +60,7 @@ from restate_node.types.messages.log import (
     Status,
     Store,
     StoredRun,
-    TailNotice,
+    TailUpdate,
 )
 from tests.protocol.log.loglet_quorum import copies, time_out
 
@@ -89,7 +95,7 @@ class Server:
         self.waiting: list[tuple[LogletOffset, Call]] = []
         self.waiting_for_seal: list[Call] = []
 
-    def spans(self, staged: bool = False) -> list[Span]:
+    def spans(self, staged: bool = False) -> list[OffsetRange]:
         runs = list(self.disk.values())
         if staged:
             runs += [run for _, run, _, _, _ in self.queue if run is not None]
@@ -170,12 +176,12 @@ class Server:
 
     def digest(self, request: GetDigest) -> Digest:
         """Read the disk, not the queue: a digest covers only durable records."""
-        window = Span(request.from_offset, LogletOffset(request.to_offset + 1))
+        window = OffsetRange(request.from_offset, LogletOffset(request.to_offset + 1))
         entries = loglet_runs.digest(self.spans(), window, self.state.trim_point)
         return Digest(self.state.header(), entries)
 
     def records(self, request: GetRecords) -> Records:
-        window = Span(*self.state.readable(request))
+        window = OffsetRange(*self.state.readable(request))
         runs = [self.disk[first] for first in sorted(self.disk)]
         found, next_offset = loglet_runs.answer(runs, window, request.bytes_max)
         return Records(
@@ -297,7 +303,7 @@ class World:
             self.acknowledged[offset] = self.written[offset]
             assert self.final_tail is None or offset < self.final_tail, "L4: a late promise"
         for node in self.nodes:
-            tail = TailNotice(LOGLET, released.known_global_tail).known_global_tail
+            tail = TailUpdate(LOGLET, released.known_global_tail).known_global_tail
             self.reach(node, lambda server, to=tail: server.state.release(to))
         self.pump()
 
@@ -348,7 +354,7 @@ class World:
             for _ in range(ROUND):
                 yield
             decision = tally.decide()
-            if isinstance(decision, Open):
+            if isinstance(decision, OpenTail):
                 assert decision.tail > promised, "L1: an open tail below a promise"
                 assert self.open_tails[-1:] <= [decision.tail], "L3: the open tail went back"
                 self.open_tails.append(decision.tail)
@@ -364,22 +370,22 @@ class World:
             judged = quorum
             if self.counts_silence_as_loss:
                 judged = copies(self.size, self.replication, lost=set(self.nodes) - set(heard))
-                tally = TailTally(judged)
+                tally = TailQuorumTracker(judged)
                 for node, reported in heard.items():
                     tally.add(node, reported)
             match tally.decide():
-                case Sealed(tail):
+                case SealedTail(tail):
                     self.propose(tail, without)
                 case NeedsRepair() as needed:
                     done = yield from self.repair(judged, needed)
                     if done and self.quorum is quorum:
                         self.propose(needed.tail, without)
                         self.settled += not judged.write_quorum(judged.writable)
-                case SealFirst() | _:
+                case NeedsSeal() | _:
                     pass
 
     def seal(self) -> Turns:
-        tally = SealTally(self.quorum, self.nodes)
+        tally = SealQuorumTracker(self.quorum, self.nodes)
         while not isinstance(tally.progress(), SealDone):
             for node in self.nodes:
                 self.call(node, lambda server, reply: server.seal(Seal(LOGLET, SEQUENCER), reply),
@@ -387,9 +393,9 @@ class World:
             for _ in range(ROUND):
                 yield
 
-    def ask_tail(self) -> tuple[TailTally, dict[PlainNodeId, LogletInfo]]:
+    def ask_tail(self) -> tuple[TailQuorumTracker, dict[PlainNodeId, LogletInfo]]:
         """A tally and the answers; both fill up while turns pass."""
-        tally = TailTally(self.quorum)
+        tally = TailQuorumTracker(self.quorum)
         heard: dict[PlainNodeId, LogletInfo] = {}
 
         def reported(node: PlainNodeId, info: LogletInfo) -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from restate_node.protocol.log.balance import next_move
-from restate_node.protocol.log.placement import Keep, judge_log
+from restate_node.protocol.log.placement import KeepSegment, judge_log
 from restate_node.types.ids import GenerationalNodeId, LogId, PlainNodeId, Version
 from restate_node.types.log.chains import Chain, Logs
 from restate_node.types.log.replication import ReplicationProperty
@@ -52,6 +52,6 @@ def test_shares(
         if move := next_move(Logs(Version(1), dict(chains), provider), nodes, writer, unfit):
             log, decision = move
             chains[log], made = chain(log, decision.nodeset), made + 1
-            assert isinstance(judge_log(log, chains[log], provider, nodes, writer), Keep)
+            assert isinstance(judge_log(log, chains[log], provider, nodes, writer), KeepSegment)
     counts = Counter(node for one in chains.values() for node in one.tail.params.nodeset)
     assert ([counts[node.id] for node in nodes.all_nodes()], made) == (shares, moves)

@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 from restate_node.protocol.log.chain import (
     AddLog,
     BaseMismatch,
+    ChainEdited,
+    ChainUnchanged,
     Edit,
-    Edited,
     EditOutcome,
     ExtendLog,
     LogMissing,
@@ -19,7 +20,6 @@ from restate_node.protocol.log.chain import (
     SealLog,
     SegmentMismatch,
     TrimLog,
-    Unchanged,
     apply_edits,
     edit_chain,
     next_index,
@@ -103,14 +103,14 @@ TWO = [ADD, extend(0, 4)]
         ([], extend(0, 1), LogMissing),
         ([], seal(0, 1), LogMissing),
         ([], trim(1), LogMissing),
-        ([ADD], ADD, Unchanged),
+        ([ADD], ADD, ChainUnchanged),
         (TWO, extend(0, 9), SegmentMismatch),
         (TWO, extend(2, 9), SegmentMismatch),
         (TWO, extend(1, 3), BaseMismatch),
         (TWO, seal(0, 9), SegmentMismatch),
         (TWO, seal(1, 3), BaseMismatch),
-        (TWO, trim(2), Unchanged),
-        ([*TWO, seal(1, 9)], seal(1, 9), Unchanged),
+        (TWO, trim(2), ChainUnchanged),
+        ([*TWO, seal(1, 9)], seal(1, 9), ChainUnchanged),
         ([*TWO, seal(1, 9)], extend(1, 8), BaseMismatch),
         ([*TWO, seal(1, 9)], extend(1, 10), BaseMismatch),
         ([*TWO, seal(1, 9, permanent=True)], extend(1, 9), PermanentlySealed),
@@ -129,7 +129,7 @@ def test_a_batch_is_one_version_and_later_edits_see_earlier_ones() -> None:
     other = AddLog(LogId(2), MemoryParams(5))
     edited = apply_edits(Logs(Version(4)), [ADD, other, extend(0, 4), extend(0, 6)], now_hlc=11)
     kinds = [type(outcome) for outcome in edited.outcomes]
-    assert kinds == [Edited, Edited, Edited, SegmentMismatch]
+    assert kinds == [ChainEdited, ChainEdited, ChainEdited, SegmentMismatch]
     assert (edited.logs.version, edited.logs.modified_at) == (5, 11)
     assert set(edited.logs.chains) == {1, 2}
 
@@ -142,7 +142,7 @@ def test_a_loglet_id_must_be_that_of_its_segment() -> None:
 
 def edit_chain_of(edit: Edit) -> Chain:
     outcome = edit_chain(None, edit)
-    assert isinstance(outcome, Edited)
+    assert isinstance(outcome, ChainEdited)
     return outcome.chain
 
 
@@ -161,7 +161,7 @@ def test_any_edits_keep_the_invariants(steps: list[tuple[str, int, int]]) -> Non
     for name, index, lsn in steps:
         before = chain
         outcome = edit_chain(chain, makers[name](index, lsn))
-        if isinstance(outcome, Edited):
+        if isinstance(outcome, ChainEdited):
             chain = outcome.chain
         assert next_index(chain) >= next_index(before)
         assert chain.tail.base_lsn >= before.tail.base_lsn

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.log.placement import Keep, ReconfigureLog, judge_log
+from restate_node.protocol.log.placement import KeepSegment, ReconfigureLog, judge_log
 from restate_node.types.ids import (
     GenerationalNodeId,
     LogId,
@@ -118,13 +118,13 @@ def test_decisions(
     decision = judge_log(LOG, Chain((tail,)), provider, nodes, ME)
     assert reason in decision.reason
     if nodeset is None:
-        assert isinstance(decision, Keep)
+        assert isinstance(decision, KeepSegment)
         return
     assert isinstance(decision, ReconfigureLog)
     assert set(decision.nodeset) == nodeset
     text = "".join(str(n) for n in decision.nodeset)
     after = Chain((segment(text, decision.replication.copies),))
-    assert isinstance(judge_log(LOG, after, provider, nodes, ME), Keep)
+    assert isinstance(judge_log(LOG, after, provider, nodes, ME), KeepSegment)
 
 
 @pytest.mark.parametrize(
@@ -143,8 +143,8 @@ def test_a_log_leaves_full_disks(states: str, full: str, nodeset: set[int] | Non
     nodes, disks = cluster(states), [PlainNodeId(int(n)) for n in full]
     decision = judge_log(LOG, Chain((segment("123"),)), default(), nodes, ME, disks)
     if nodeset is None:
-        assert isinstance(decision, Keep)
+        assert isinstance(decision, KeepSegment)
         return
     assert isinstance(decision, ReconfigureLog) and set(decision.nodeset) == nodeset
     after = Chain((segment("".join(map(str, decision.nodeset))),))
-    assert isinstance(judge_log(LOG, after, default(), nodes, ME, disks), Keep)
+    assert isinstance(judge_log(LOG, after, default(), nodes, ME, disks), KeepSegment)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.log.loglet_runs import (
-    Span,
+    OffsetRange,
     answer,
     clipped,
     digest,
@@ -294,8 +294,8 @@ def test_readable_window(start: int, stop: int, beyond: bool, expected: tuple[in
 # ---------------------------------------------------------------- runs
 
 
-def spans(*pairs: tuple[int, int]) -> list[Span]:
-    return [Span(offset(first), offset(tail)) for first, tail in pairs]
+def spans(*pairs: tuple[int, int]) -> list[OffsetRange]:
+    return [OffsetRange(offset(first), offset(tail)) for first, tail in pairs]
 
 
 STORED = spans((3, 6), (9, 14), (14, 16))

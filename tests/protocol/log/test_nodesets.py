@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restate_node.protocol.log.nodesets import (
-    CannotPlace,
     Nodeset,
+    PlacementFailure,
     nodeset_size,
     select_nodeset,
 )
@@ -66,7 +66,7 @@ def test_only_read_write_log_servers_are_chosen() -> None:
     assert chosen(1, "2", cluster("", "", "", ""), excluded=[PlainNodeId(2)]) == {1, 3, 4}
     workers = cluster("", "", "", role=Role.WORKER)
     refused = select_nodeset(LogId(1), ReplicationProperty.of_nodes(1), workers)
-    assert isinstance(refused, CannotPlace)
+    assert isinstance(refused, PlacementFailure)
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_too_few_candidates() -> None:
         ("{node: 3, zone: 2}", cluster("a.1", "a.2")),
     ):
         refused = select_nodeset(LogId(0), ReplicationProperty.parse(replication), nodes)
-        assert isinstance(refused, CannotPlace)
+        assert isinstance(refused, PlacementFailure)
         assert "add log servers" in refused.reason
     assert chosen(0, "2", cluster("", "")) == {1, 2}
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from restate_node.protocol.cluster_format import binary_version_of
-from restate_node.protocol.log.chain import Edited, MoveSegment, SegmentMismatch, apply_edits
-from restate_node.protocol.log.placement import Keep, judge_log
-from restate_node.protocol.log.segment_moves import next_move
+from restate_node.protocol.log.chain import ChainEdited, MoveSegment, SegmentMismatch, apply_edits
+from restate_node.protocol.log.placement import KeepSegment, judge_log
+from restate_node.protocol.log.rereplication import next_move
 from restate_node.types.ids import SegmentIndex, Version
 from restate_node.types.log.chains import Chain, Logs, ProviderConfiguration, ProviderKind
 from restate_node.types.log.offsets import Lsn
@@ -65,7 +65,7 @@ def test_moves(case: tuple) -> None:
     assert (move.params.replication.copies, move.work.end) == (wanted, 6)
     edit = MoveSegment(LOG, move.work.params, move.params)
     edited = apply_edits(logs, [edit, edit])
-    assert [type(outcome) for outcome in edited.outcomes] == [Edited, SegmentMismatch]
+    assert [type(outcome) for outcome in edited.outcomes] == [ChainEdited, SegmentMismatch]
     assert edited.logs.chains[LOG].head.index == SegmentIndex(1)
     assert next_move(LOG, edited.logs, nodes, dead) is None
 
@@ -92,4 +92,4 @@ def test_an_open_segment_stays_while_it_cannot_be_sealed() -> None:
     """Goal: a change of the replication does not stop a log. How: one copy, a dead node."""
     logs = logs_of("13", 1, 2, ended=False)
     decision = judge_log(LOG, logs.chains[LOG], logs.configuration, cluster("www"), ME, dead=[3])
-    assert decision == Keep("the segment cannot be sealed without [N3]")
+    assert decision == KeepSegment("the segment cannot be sealed without [N3]")

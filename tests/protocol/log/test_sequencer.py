@@ -8,13 +8,13 @@ import pytest
 
 from restate_node.protocol.log.sequencer import (
     AppendRefused,
-    Placed,
+    InDoubtAppends,
+    OffsetAssigned,
     Sequencer,
     SequencerOptions,
     SequencerPhase,
     StoreGroup,
     TailAdvance,
-    Unresolved,
 )
 from restate_node.types.log.offsets import OFFSET_MAX, LogletOffset
 from restate_node.types.log.records import RecordBatch, pack
@@ -43,9 +43,9 @@ def test_waiting_batches_join_into_one_group() -> None:
     one.submit(batch(1), "b")
     one.submit(batch(3), "c")
     second = group_of(one)
-    assert (first.first_offset, first.tail, first.appends) == (1, 3, (Placed("a", 1),))
+    assert (first.first_offset, first.tail, first.appends) == (1, 3, (OffsetAssigned("a", 1),))
     assert (second.first_offset, second.tail) == (3, 7)
-    assert second.appends == (Placed("b", 3), Placed("c", 4))
+    assert second.appends == (OffsetAssigned("b", 3), OffsetAssigned("c", 4))
     assert second.batch == batch(4)
     assert one.next_group() is None
 
@@ -133,12 +133,12 @@ def test_nothing_is_acknowledged_after_a_seal() -> None:
         one.submit(batch(), token)
     first, second = group_of(one), group_of(one)
     one.committed(second)
-    assert one.seal() == Unresolved(sent=("a", "b"), unsent=("c",))
+    assert one.seal() == InDoubtAppends(sent=("a", "b"), unsent=("c",))
     assert one.phase is SequencerPhase.SEALED
     assert one.committed(first) == TailAdvance((), LogletOffset(1))
     assert one.submit(batch(), "d") == AppendRefused(AppendStatus.SEALED)
     assert one.next_group() is None
-    assert one.seal() == Unresolved((), ())
+    assert one.seal() == InDoubtAppends((), ())
 
 
 def test_an_empty_batch_is_malformed() -> None:

@@ -9,8 +9,8 @@ import pytest
 from restate_node.protocol.log.loglet_runs import checksums, joined
 from restate_node.protocol.log.server_repair import (
     CopyStep,
-    Differing,
-    NoCopy,
+    DivergentCopies,
+    MissingRecords,
     RepairWindow,
     WindowVerdict,
     ended_loglets,
@@ -68,12 +68,12 @@ def window(tail: int, *steps: tuple[int, int, tuple[int, ...]], trimmed: int = 0
     return RepairWindow(LogletOffset(tail), made, LogletOffset(trimmed))
 
 
-def no_copy(first: int, tail: int) -> NoCopy:
-    return NoCopy(LogletOffset(first), LogletOffset(tail))
+def no_copy(first: int, tail: int) -> MissingRecords:
+    return MissingRecords(LogletOffset(first), LogletOffset(tail))
 
 
-def differing(offset: int, *nodes: int) -> Differing:
-    return Differing(LogletOffset(offset), tuple(node_id(node) for node in nodes))
+def differing(offset: int, *nodes: int) -> DivergentCopies:
+    return DivergentCopies(LogletOffset(offset), tuple(node_id(node) for node in nodes))
 
 
 # N3 is repaired; the loglet ends at 6; what each node holds, and the verdict from offset 1 on.
@@ -169,7 +169,7 @@ def test_a_repair_ends_whole_or_says_why_not(seed: int) -> None:
         position = verdict.tail
     assert position == min([*bad, end])
     assert "." not in pictures[3][: position - 1]
-    assert isinstance(verdict, NoCopy | Differing) is bool(bad)
+    assert isinstance(verdict, MissingRecords | DivergentCopies) is bool(bad)
 
 
 def segment(log: int, index: int, base: int, *nodes: int) -> ReplicatedSegment:

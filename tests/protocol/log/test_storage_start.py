@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.log.storage_start import (
+from restate_node.protocol.log.startup_check import (
     AwaitRepair,
-    LostData,
     ProvisionStorage,
     RefuseStart,
-    Serve,
+    ReportDataLoss,
     StartDecision,
+    StartNormally,
     data_loss_text,
     decide_start,
 )
@@ -35,10 +35,10 @@ def test_the_marker_of_another_node_is_always_refused(state: StorageState) -> No
     ("state", "without", "with_marker"),
     [
         (StorageState.PROVISIONING, ProvisionStorage(True), ProvisionStorage(False)),
-        (StorageState.READ_WRITE, LostData(data_loss_text(ME)), Serve()),
-        (StorageState.READ_ONLY, LostData(data_loss_text(ME)), Serve()),
-        (StorageState.GONE, Serve(), Serve()),
-        (StorageState.DISABLED, Serve(), Serve()),
+        (StorageState.READ_WRITE, ReportDataLoss(data_loss_text(ME)), StartNormally()),
+        (StorageState.READ_ONLY, ReportDataLoss(data_loss_text(ME)), StartNormally()),
+        (StorageState.GONE, StartNormally(), StartNormally()),
+        (StorageState.DISABLED, StartNormally(), StartNormally()),
         (
             StorageState.DATA_LOSS,
             RefuseStart(data_loss_text(ME)),
@@ -58,8 +58,8 @@ def test_who_wants_a_repair_gets_one_for_lost_data_only(state: StorageState) -> 
     for marker in (None, MINE, THEIRS):
         without = decide_start(ME, "n", state, marker)
         decision = decide_start(ME, "n", state, marker, repairable=True)
-        if isinstance(without, LostData):
-            assert decision == LostData(None)
+        if isinstance(without, ReportDataLoss):
+            assert decision == ReportDataLoss(None)
         elif without == RefuseStart(data_loss_text(ME)):
             assert decision == AwaitRepair()
         else:

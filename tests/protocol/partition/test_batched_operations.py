@@ -41,13 +41,13 @@ def act(
     book: Ledger, call: RawInvocationId, control: ControlAction, batch: int, last: int = 0
 ) -> OperationApplied:
     new = raw_id(partition_key_of_id(call), 900 + batch)
-    kind = wal.Restart if control is ControlAction.RESTART_AS_NEW else wal.OperateAs
-    book.write(7, wal.OperateInBatch(kind(b"t", call, control, "dp", new, last), batch))
+    kind = wal.Restart if control is ControlAction.RESTART_AS_NEW else wal.ApplyControlAs
+    book.write(7, wal.ApplyBatchControl(kind(b"t", call, control, "dp", new, last), batch))
     return book.of(OperationApplied)[-1]
 
 
 def fail(book: Ledger, call: RawInvocationId, code: int = 500, text: str = "no") -> None:
-    pinned = wal.AttemptProgress(call, book.record(call).run, pinned=wal.Pinned("dp", 6))
+    pinned = wal.AttemptProgress(call, book.record(call).run, pinned=wal.PinnedDeployment("dp", 6))
     book.write(7, pinned)
     book.report(call, sdk.failure(code, text), end=wal.Completed())
 
@@ -113,7 +113,7 @@ def test_a_stop_is_a_fact(
     book = ledger(written)
     call = book.call(sdk.service(), retention=Retention(DAY_MS, journal_ms))
     if control is not None:
-        book.write(7, wal.Operate(b"t", call, control))
+        book.write(7, wal.ApplyControl(b"t", call, control))
     if error is not None:
         fail(book, call, *error)
     assert stop_of(book.rows, call, book.record(call)) is expected
@@ -122,7 +122,7 @@ def test_a_stop_is_a_fact(
 @pytest.mark.parametrize(("known", "expected"), [(Format.FOURTH, 1), (Format.FIFTH, 5)])
 def test_a_stop_raises_the_format_once_all_know_it(known: Format, expected: int) -> None:
     """Goal: no node of 0.4.0 applies a record differently from its peers."""
-    cancel = wal.Operate(b"t", CALLEE, ControlAction.CANCEL)
+    cancel = wal.ApplyControl(b"t", CALLEE, ControlAction.CANCEL)
     for command in (cancel, wal.Terminate(CALLEE), wal.Notify(CALLEE, CANCELLATION)):
         assert format_of_record(encode_record(wal.Envelope(None, 1, command), known)) == expected
 

@@ -40,7 +40,7 @@ class Scope(Ledger):
         return identity
 
     def order(self, control: ControlAction, invocation: RawInvocationId) -> None:
-        self.write(KEY, wal.Operate(b"", invocation, control))
+        self.write(KEY, wal.ApplyControl(b"", invocation, control))
 
     def wait(self, ms: int = 0) -> None:
         self.now_ms += ms

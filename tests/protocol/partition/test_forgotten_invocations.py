@@ -30,7 +30,7 @@ from restate_node.types.execution.invocations import (
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
-from restate_node.types.wal import AttachTo, Operate
+from restate_node.types.wal import ApplyControl, AttachTo
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.wal import encode_record, format_of_record
@@ -43,7 +43,7 @@ HOUR_MS = 60 * 60 * 1000
 
 
 def operate(book: Ledger, invocation: RawInvocationId, control: ControlAction) -> None:
-    command = Operate(b"t", invocation, control)
+    command = ApplyControl(b"t", invocation, control)
     book.write(partition_key_of_id(invocation), command)
 
 

@@ -54,7 +54,7 @@ def operate(
     book: Ledger, invocation: RawInvocationId, control: ControlAction, ticket: bytes = b"t"
 ) -> ControlStatus:
     """Apply an operator's action to the invocation and return the resulting status."""
-    command = wal.Operate(ticket, invocation, control, None, raw_id(7, 999))
+    command = wal.ApplyControl(ticket, invocation, control, None, raw_id(7, 999))
     book.write(partition_key_of_id(invocation), command)
     return book.of(OperationApplied)[-1].status
 
@@ -413,7 +413,7 @@ def test_going_on_elsewhere() -> None:
     """
     book = Ledger()
     call = book.call(sdk.service())
-    elsewhere = wal.Operate(b"t", call, ControlAction.RESUME, "dp_2")
+    elsewhere = wal.ApplyControl(b"t", call, ControlAction.RESUME, "dp_2")
 
     def resume() -> ControlStatus:
         book.write(7, elsewhere)
@@ -423,12 +423,14 @@ def test_going_on_elsewhere() -> None:
     assert resume() is ControlStatus.PIN_FIXED
     assert book.stage(call) is Stage.PAUSED
     operate(book, call, ControlAction.RESUME)
-    book.write(7, wal.AttemptProgress(call, book.record(call).run, (), wal.Pinned("dp_1", 6)))
+    book.write(
+        7, wal.AttemptProgress(call, book.record(call).run, (), wal.PinnedDeployment("dp_1", 6))
+    )
     assert resume() is ControlStatus.PIN_FIXED
-    assert book.record(call).pinned == wal.Pinned("dp_1", 6)
+    assert book.record(call).pinned == wal.PinnedDeployment("dp_1", 6)
     operate(book, call, ControlAction.PAUSE)
     assert resume() is ControlStatus.DONE
-    assert book.record(call).pinned == wal.Pinned("dp_2", 6)
+    assert book.record(call).pinned == wal.PinnedDeployment("dp_2", 6)
 
 
 # ---------------------------------------------------------------- workflows

@@ -28,7 +28,7 @@ def failed(book: Ledger, call: RawInvocationId, end: wal.RunEnd | None = None) -
 
 
 def pause(book: Ledger, call: RawInvocationId) -> None:
-    book.write(7, wal.Operate(b"t", call, ControlAction.PAUSE))
+    book.write(7, wal.ApplyControl(b"t", call, ControlAction.PAUSE))
 
 
 def last_failure(book: Ledger, call: RawInvocationId) -> object:
@@ -58,7 +58,7 @@ def test_what_was_overcome_is_not_reported() -> None:
     failed(book, overcome)
     book.report(overcome, sdk.run(1))
     failed(book, resumed, wal.Paused())
-    book.write(7, wal.Operate(b"t", resumed, ControlAction.RESUME))
+    book.write(7, wal.ApplyControl(b"t", resumed, ControlAction.RESUME))
     for call in (fine, overcome, resumed):
         pause(book, call)
         assert last_failure(book, call) is None

@@ -32,12 +32,12 @@ def clear_state(book: Ledger, invocation: RawInvocationId) -> wal.Command:
 
 def purge_journal(book: Ledger, invocation: RawInvocationId) -> wal.Command:
     book.finish(invocation)
-    return wal.Operate(b"t", invocation, ControlAction.PURGE_JOURNAL)
+    return wal.ApplyControl(b"t", invocation, ControlAction.PURGE_JOURNAL)
 
 
 def purge(book: Ledger, invocation: RawInvocationId) -> wal.Command:
     book.finish(invocation)
-    return wal.Operate(b"t", invocation, ControlAction.PURGE)
+    return wal.ApplyControl(b"t", invocation, ControlAction.PURGE)
 
 
 def steps() -> list[Entry]:
@@ -58,7 +58,7 @@ def test_a_deletion_writes_few_rows(
     book = Ledger(rows=Rows(scan_max=1024))
     invocation, other = book.call(sdk.workflow("k")), book.call(sdk.workflow("k1"))
     key = partition_key_of_id(invocation)
-    book.write(key, wal.KeepPiece(Piece(LARGE, 0, b"large"), wal.ValueSender(invocation, 1)))
+    book.write(key, wal.StorePiece(Piece(LARGE, 0, b"large"), wal.ValueSender(invocation, 1)))
     book.report(invocation, *steps(), sdk.set_state("z", LARGE))
     book.report(other, sdk.set_state("k1", b"x"))
     envelope = wal.Envelope(None, key, deletion(book, invocation), book.now_ms)

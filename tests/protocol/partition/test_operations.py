@@ -8,7 +8,7 @@ from restate_node.protocol.partition.invocations.operations import OPERATIONS_MA
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION, InvocationRecord
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.messages.invocations import ControlAction
-from restate_node.types.wal import Operate, OperateAs
+from restate_node.types.wal import ApplyControl, ApplyControlAs
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 
@@ -16,7 +16,7 @@ NEW = raw_id(7, 999)
 
 
 def act(book: Ledger, invocation: RawInvocationId, control: ControlAction, by: str) -> None:
-    book.write(7, OperateAs(b"t", invocation, control, new_invocation=NEW, by=by))
+    book.write(7, ApplyControlAs(b"t", invocation, control, new_invocation=NEW, by=by))
 
 
 def noted(book: Ledger, invocation: RawInvocationId) -> list[str]:
@@ -60,6 +60,6 @@ def test_other_rows_keep_their_form() -> None:
     """Goal: release 0.2.0 reads what a command without a name writes. How: count the fields."""
     book = Ledger()
     call = book.call(sdk.service())
-    book.write(7, Operate(b"t", call, ControlAction.PAUSE))
+    book.write(7, ApplyControl(b"t", call, ControlAction.PAUSE))
     row = msgspec.msgpack.decode(book.rows.get(INVOCATION + call) or b"")
     assert len(row) == len(InvocationRecord.__struct_fields__) == 27

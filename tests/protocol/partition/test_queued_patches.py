@@ -29,12 +29,12 @@ def patch(
     book: Ledger, value: bytes, expected: str | None = None, target: Target | None = None
 ) -> None:
     target = target or sdk.exclusive()
-    command = wal.PatchStateInTurn(target.service, target.key, {"x": value}, expected)
+    command = wal.EnqueueStatePatch(target.service, target.key, {"x": value}, expected)
     book.write(partition_key_of_key(target.key), command)
 
 
 def operate(book: Ledger, invocation: RawInvocationId, control: ControlAction) -> None:
-    command = wal.Operate(b"t", invocation, control, None, raw_id(7, 999))
+    command = wal.ApplyControl(b"t", invocation, control, None, raw_id(7, 999))
     book.write(partition_key_of_id(invocation), command)
 
 

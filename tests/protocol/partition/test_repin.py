@@ -21,20 +21,20 @@ from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 from tests.protocol.partition.test_batched_operations import ledger
 
-OLD, NEW = wal.Pinned("dp_old", 6), wal.Pinned("dp_new", 6)
+OLD, NEW = wal.PinnedDeployment("dp_old", 6), wal.PinnedDeployment("dp_new", 6)
 WAITING = wal.Suspended(AwaitPoint((1,)))
 
 
-def begun(book: Ledger, end: wal.RunEnd | None) -> wal.Repinning:
+def begun(book: Ledger, end: wal.RunEnd | None) -> wal.RepinTarget:
     """An invocation that sleeps on the old deployment, as a check has read it."""
     call = book.call(sdk.service(), seed=5)
     sleep = sdk.sleep(book.now_ms + 10, 1)
     entries = (wal.ProposedEntry(sleep.kind, sleep.payload),)
     book.write(7, wal.AttemptProgress(call, book.record(call).run, entries, OLD, end))
-    return wal.Repinning(call, 5, 2, NEW.deployment)
+    return wal.RepinTarget(call, 5, 2, NEW.deployment)
 
 
-def repin(book: Ledger, change: wal.Repinning) -> ControlStatus:
+def repin(book: Ledger, change: wal.RepinTarget) -> ControlStatus:
     book.write(7, wal.Repin(b"t", change))
     return book.of(OperationApplied)[-1].status
 
@@ -85,8 +85,10 @@ def test_the_record_has_format_4() -> None:
     assert (format_of_record(record), decode_record(record)) == (Format.FOURTH, envelope)
 
 
-def strand(book: Ledger, invocation: RawInvocationId, pinned: wal.Pinned = OLD) -> ControlStatus:
-    command = wal.Strand(
+def strand(
+    book: Ledger, invocation: RawInvocationId, pinned: wal.PinnedDeployment = OLD
+) -> ControlStatus:
+    command = wal.PauseStranded(
         b"t", StrandedReason(invocation, pinned.deployment, "it differs"), None, None
     )
     envelope = wal.Envelope(None, 7, command)

@@ -60,7 +60,7 @@ class Past:
         version: int | None = None,
         new: RawInvocationId = NEW,
     ) -> ControlStatus:
-        command = wal.Operate(
+        command = wal.ApplyControl(
             b"t", self.call, ControlAction.RESTART_AS_NEW, deployment, new, length, version
         )
         self.book.write(7, command)
@@ -71,7 +71,7 @@ class Past:
 
 
 def pin(book: Ledger, call: RawInvocationId) -> None:
-    pinned = wal.Pinned(FIRST, 6)
+    pinned = wal.PinnedDeployment(FIRST, 6)
     book.write(7, wal.AttemptProgress(call, book.record(call).run, (), pinned))
 
 
@@ -173,9 +173,9 @@ def test_it_is_another_invocation_of_the_same(past: Past) -> None:
     ("length", "deployment", "version", "expected"),
     [
         (0, None, None, None),
-        (0, FIRST, 7, wal.Pinned(FIRST, 7)),
-        (3, SECOND, None, wal.Pinned(SECOND, 6)),
-        (3, SECOND, 7, wal.Pinned(SECOND, 6)),
+        (0, FIRST, 7, wal.PinnedDeployment(FIRST, 7)),
+        (3, SECOND, None, wal.PinnedDeployment(SECOND, 6)),
+        (3, SECOND, 7, wal.PinnedDeployment(SECOND, 6)),
     ],
 )
 def test_where_it_goes_on(
@@ -183,7 +183,7 @@ def test_where_it_goes_on(
     length: int,
     deployment: str | None,
     version: int | None,
-    expected: wal.Pinned | None,
+    expected: wal.PinnedDeployment | None,
 ) -> None:
     """Goal: at the deployment that is named; a journal keeps the version that wrote it."""
     assert past.restart(length, deployment, version) is ControlStatus.DONE
@@ -223,11 +223,11 @@ def test_what_cannot_be_restarted(past: Past) -> None:
 
     book = past.book
     unpinned = Past(book, book.call(sdk.service()))
-    book.write(7, wal.Operate(b"k", unpinned.call, ControlAction.KILL))
+    book.write(7, wal.ApplyControl(b"k", unpinned.call, ControlAction.KILL))
     assert unpinned.restart(1) is ControlStatus.UNSUPPORTED
     assert unpinned.restart(0, None) is ControlStatus.DONE
 
-    book.write(7, wal.Operate(b"p", past.call, ControlAction.PURGE_JOURNAL))
+    book.write(7, wal.ApplyControl(b"p", past.call, ControlAction.PURGE_JOURNAL))
     assert past.restart(3, new=raw_id(7, 5)) is ControlStatus.JOURNAL_MISSING
 
     flow = book.call(sdk.workflow())

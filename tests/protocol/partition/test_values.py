@@ -48,7 +48,7 @@ def send(
     book: Ledger, *numbers: int, sender: wal.ValueSender | PartitionProducer | None = None
 ) -> None:
     for number in numbers:
-        book.write(7, wal.KeepPiece(Piece(LARGE, number, PIECES[number]), sender))
+        book.write(7, wal.StorePiece(Piece(LARGE, number, PIECES[number]), sender))
 
 
 def send_from(book: Ledger, invocation: RawInvocationId) -> None:
@@ -85,11 +85,11 @@ def test_journals_hold_an_argument(numbers: tuple[int, ...]) -> None:
     submit(book)
     send(book, 0)
     book.finish(CALL)
-    book.write(7, wal.Operate(b"t", CALL, ControlAction.RESTART_AS_NEW, None, new))
-    book.write(7, wal.Operate(b"t", CALL, ControlAction.PURGE))
+    book.write(7, wal.ApplyControl(b"t", CALL, ControlAction.RESTART_AS_NEW, None, new))
+    book.write(7, wal.ApplyControl(b"t", CALL, ControlAction.PURGE))
     assert outlasts_timers(book)
     book.finish(new)
-    book.write(7, wal.Operate(b"t", new, ControlAction.PURGE))
+    book.write(7, wal.ApplyControl(b"t", new, ControlAction.PURGE))
     assert not outlasts_timers(book)
 
 
@@ -136,7 +136,7 @@ def test_state_holds_a_value_and_has_the_version_of_its_content() -> None:
     book.finish(call)
     assert outlasts_timers(book)
     version = state_version([StateEntry(StateOwner(key, "Counter", "k"), "a", CONTENT)])
-    book.write(key, wal.PatchStateInTurn("Counter", "k", {"a": b"small"}, version))
+    book.write(key, wal.EnqueueStatePatch("Counter", "k", {"a": b"small"}, version))
     assert not outlasts_timers(book)
 
 
@@ -149,7 +149,7 @@ def test_a_workflow_holds_a_value_without_its_journal(holder: str) -> None:
     book.report(call, sdk.complete_promise("p", LARGE if holder == "promise" else b"", 1))
     book.finish(call, LARGE if holder == "outcome" else b"")
     assert outlasts_timers(book)
-    book.write(7, wal.Operate(b"t", call, ControlAction.PURGE))
+    book.write(7, wal.ApplyControl(b"t", call, ControlAction.PURGE))
     assert not outlasts_timers(book)
 
 
@@ -159,7 +159,7 @@ def test_a_run_holds_what_it_sends() -> None:
     call = book.call(sdk.service())
     send_from(book, call)
     assert outlasts_timers(book)
-    book.write(7, wal.Operate(b"t", call, ControlAction.KILL))
+    book.write(7, wal.ApplyControl(b"t", call, ControlAction.KILL))
     assert not outlasts_timers(book)
     send(book, 0, sender=wal.ValueSender(call, 1))
     assert_no_value(book)

@@ -55,7 +55,7 @@ class Two:
     def __post_init__(self) -> None:
         book = self.old
         book.call(sdk.workflow(), invocation=OLD)
-        pinned = wal.AttemptProgress(OLD, 1, pinned=wal.Pinned("dp_1old", 6))
+        pinned = wal.AttemptProgress(OLD, 1, pinned=wal.PinnedDeployment("dp_1old", 6))
         book.write(partition_key_of_key("k"), pinned)
         book.report(OLD, sdk.set_state("a", b"1"))
         self._complete("early")
@@ -117,7 +117,7 @@ def test_all_is_as_at_that_entry(
     assert (two.new.state("Flow", "new"), two.promises()) == (state, set(promises.split()))
     record = two.new.record(NEW)
     assert (record.stage, record.target) == (Stage.INVOKED, sdk.workflow("new"))
-    assert record.pinned == wal.Pinned("dp_1new", 6 if last else 7)
+    assert record.pinned == wal.PinnedDeployment("dp_1new", 6 if last else 7)
     assert not any(key.startswith(CARRIED) for key in two.new.rows.rows)
     assert two.old.state("Flow", "k") == {"a": b"2", "b": b"3"}
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 import xxhash
 
-from restate_node.protocol.log.loglet_runs import Span
+from restate_node.protocol.log.loglet_runs import OffsetRange
 from restate_node.roles.log_server.log_store import CorruptStore, LogStore, run_row
 from restate_node.roles.log_server.loglet_worker import (
     CHECKED_BYTES_MAX,
@@ -109,7 +109,7 @@ class Server:
         return answered
 
     def stored(self) -> list[tuple[int, int]]:
-        window = Span(LogletOffset(1), LogletOffset(1000))
+        window = OffsetRange(LogletOffset(1), LogletOffset(1000))
         return [(run.first_offset, run.count) for run in self.log_store.runs(LOGLET, window)]
 
     def digest(self, tail: int) -> list[DigestEntry]:

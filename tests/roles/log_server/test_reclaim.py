@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from restate_node.roles.log_server.log_store import DATA, DeleteRange
-from restate_node.roles.log_server.reclaim import PAUSE_S, RANGES_MAX, Reclaim
+from restate_node.roles.log_server.reclaim import PAUSE_S, RANGES_MAX, SpaceReclaimer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 
@@ -29,9 +29,9 @@ class Merging:
         self.merged.append((start, end))
 
 
-def run(main: Callable[[Reclaim, Merging], Awaitable[None]]) -> None:
+def run(main: Callable[[SpaceReclaimer, Merging], Awaitable[None]]) -> None:
     async def build(_: SimLoop) -> None:
-        reclaim, store = Reclaim(), Merging()
+        reclaim, store = SpaceReclaimer(), Merging()
         running = asyncio.create_task(reclaim.run(store))
         await main(reclaim, store)
         running.cancel()
@@ -43,7 +43,7 @@ def test_trims_of_the_same_moment_are_merged_once() -> None:
     """Goal: the last range of each loglet, after the pause, and later ones again. How: two
     loglets, one trimmed twice, on simulated time."""
 
-    async def main(reclaim: Reclaim, store: Merging) -> None:
+    async def main(reclaim: SpaceReclaimer, store: Merging) -> None:
         reclaim.note(DeleteRange(DATA, b"a0", b"a1"))
         reclaim.note(DeleteRange(DATA, b"b0", b"b0"))
         reclaim.note(DeleteRange(DATA, b"a0", b"a2"))
@@ -63,7 +63,7 @@ def test_trims_of_the_same_moment_are_merged_once() -> None:
 def test_a_store_that_refuses_is_asked_again_after_the_next_trim() -> None:
     """Goal: the task survives. How: refuse, then not; and more loglets than are kept."""
 
-    async def main(reclaim: Reclaim, store: Merging) -> None:
+    async def main(reclaim: SpaceReclaimer, store: Merging) -> None:
         store.refuses = True
         reclaim.note(DeleteRange(DATA, b"a0", b"a1"))
         await asyncio.sleep(PAUSE_S * 2)

@@ -11,7 +11,7 @@ from typing import Final
 from restate_node.protocol.partition.apply_context import ApplyContext, Commands
 from restate_node.protocol.partition.effects import ComparisonReached
 from restate_node.protocol.partition.rows.tables import LastComparison, write_comparison
-from restate_node.types.wal import CompareRows, NoteComparison
+from restate_node.types.wal import CompareRows, RecordComparison
 
 
 def compare_rows(context: ApplyContext, _: CompareRows) -> None:
@@ -19,10 +19,10 @@ def compare_rows(context: ApplyContext, _: CompareRows) -> None:
     context.effects.append(ComparisonReached())
 
 
-def note_comparison(context: ApplyContext, command: NoteComparison) -> None:
+def note_comparison(context: ApplyContext, command: RecordComparison) -> None:
     """Store the result. Records of former leaders are dropped, so it is the newest one."""
     result = LastComparison(command.lsn, context.now_ms, command.is_equal)
     context.put(write_comparison(context.partition.id, result))
 
 
-COMMANDS: Final[Commands] = {CompareRows: compare_rows, NoteComparison: note_comparison}
+COMMANDS: Final[Commands] = {CompareRows: compare_rows, RecordComparison: note_comparison}

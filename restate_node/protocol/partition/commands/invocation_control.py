@@ -56,17 +56,24 @@ from restate_node.types.execution.journal import (
 )
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
-from restate_node.types.wal import Operate, OperateAs, OperateInBatch, Pinned, Restart, Terminate
+from restate_node.types.wal import (
+    ApplyBatchControl,
+    ApplyControl,
+    ApplyControlAs,
+    PinnedDeployment,
+    Restart,
+    Terminate,
+)
 
 _CHANGED: Final = (ControlStatus.DONE, ControlStatus.ACCEPTED)
 
 
-def operate(context: ApplyContext, command: Operate) -> None:
+def operate(context: ApplyContext, command: ApplyControl) -> None:
     """Execute or refuse the operation, and send the result to the caller."""
     _execute(context, command)
 
 
-def operate_in_batch(context: ApplyContext, command: OperateInBatch) -> None:
+def operate_in_batch(context: ApplyContext, command: ApplyBatchControl) -> None:
     """The same, unless this batch or another one has done it."""
     request, invocation = command.request, command.request.invocation
     record = find_invocation(context.rows, invocation)
@@ -83,7 +90,7 @@ def operate_in_batch(context: ApplyContext, command: OperateInBatch) -> None:
 
 
 def _repetition(
-    context: ApplyContext, command: OperateInBatch, record: InvocationRecord
+    context: ApplyContext, command: ApplyBatchControl, record: InvocationRecord
 ) -> ControlStatus | None:
     """DONE if this batch has changed the invocation, ALREADY if that is not needed, else None."""
     is_own = isinstance(record, ExtendedRecord) and record.batch == command.batch
@@ -99,7 +106,7 @@ def _repetition(
     return ControlStatus.DONE if is_own else ControlStatus.ALREADY
 
 
-def _execute(context: ApplyContext, command: Operate) -> ControlStatus:
+def _execute(context: ApplyContext, command: ApplyControl) -> ControlStatus:
     record = find_invocation(context.rows, command.invocation)
     wanted = command.new_invocation if command.control is ControlAction.RESTART_AS_NEW else None
     is_repeated = wanted is not None and read_invocation(context.rows, wanted) is not None
@@ -107,7 +114,7 @@ def _execute(context: ApplyContext, command: Operate) -> ControlStatus:
     if isinstance(command, Restart) and status is ControlStatus.ACCEPTED:
         return status  # The partition of the workflow's new key decides.
     new = wanted if status is ControlStatus.DONE else None
-    if isinstance(command, OperateAs) and status in _CHANGED and not is_repeated:
+    if isinstance(command, ApplyControlAs) and status in _CHANGED and not is_repeated:
         for invocation in filter(None, (command.invocation, new)):
             note_operation(context, invocation, command.control, command.by)
         if isinstance(command, Restart) and new is not None:
@@ -154,7 +161,9 @@ def cancel(
     return ControlStatus.ACCEPTED
 
 
-def _operate(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _operate(
+    context: ApplyContext, command: ApplyControl, record: InvocationRecord
+) -> ControlStatus:
     invocation, has_ended = command.invocation, record.stage is Stage.COMPLETED
     match command.control:
         case ControlAction.PURGE | ControlAction.PURGE_JOURNAL:
@@ -183,7 +192,9 @@ def _operate(context: ApplyContext, command: Operate, record: InvocationRecord) 
             assert_never(command.control)
 
 
-def _restart(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _restart(
+    context: ApplyContext, command: ApplyControl, record: InvocationRecord
+) -> ControlStatus:
     if isinstance(command, Restart) and command.key is not None:
         return send_workflow(context, command, command.key, record)
     return restart(context, command, record)
@@ -205,7 +216,9 @@ def _pause(
             return ControlStatus.NOT_RUNNING
 
 
-def _resume(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _resume(
+    context: ApplyContext, command: ApplyControl, record: InvocationRecord
+) -> ControlStatus:
     """Run it again. The deployment can change only while no attempt runs, because a running attempt
     continues where it is."""
     invocation, elsewhere = command.invocation, command.deployment
@@ -217,12 +230,12 @@ def _resume(context: ApplyContext, command: Operate, record: InvocationRecord) -
     if elsewhere is not None:
         if record.pinned is None:
             return ControlStatus.PIN_FIXED
-        record = record.with_(pinned=Pinned(elsewhere, record.pinned.protocol_version))
+        record = record.with_(pinned=PinnedDeployment(elsewhere, record.pinned.protocol_version))
     run(context, invocation, record)
     return ControlStatus.DONE
 
 
-def _purge(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def _purge(context: ApplyContext, command: ApplyControl, record: InvocationRecord) -> ControlStatus:
     if command.control is ControlAction.PURGE:
         forget(context, command.invocation, record)
     else:
@@ -254,9 +267,9 @@ def _open_calls(context: ApplyContext, invocation: RawInvocationId) -> list[RawI
 
 
 COMMANDS: Final[Commands] = {
-    Operate: operate,
-    OperateAs: operate,
+    ApplyControl: operate,
+    ApplyControlAs: operate,
     Restart: operate,
-    OperateInBatch: operate_in_batch,
+    ApplyBatchControl: operate_in_batch,
     Terminate: terminated,
 }

@@ -32,7 +32,7 @@ from restate_node.types.execution.journal import MessageType, is_command, is_not
 from restate_node.types.execution.journal_commands import Output
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
-from restate_node.types.wal import Invoke, Pinned
+from restate_node.types.wal import Invoke, PinnedDeployment
 
 
 def invoke(context: ApplyContext, command: Invoke) -> None:
@@ -52,7 +52,10 @@ def invoke(context: ApplyContext, command: Invoke) -> None:
 
 
 def begin(
-    context: ApplyContext, call: Invocation, journal: list[JournalRow], pinned: Pinned | None = None
+    context: ApplyContext,
+    call: Invocation,
+    journal: list[JournalRow],
+    pinned: PinnedDeployment | None = None,
 ) -> None:
     """Create an invocation with the beginning of its journal: only the input, or more."""
     commands, outcome = _write_journal(context, call, journal)

@@ -17,7 +17,7 @@ from restate_node.protocol.partition.object_state import replace_state
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.queue_table import StatePatch, read_lock, write_patch
 from restate_node.protocol.partition.rows.tables import StateOwner
-from restate_node.types.wal import PatchState, PatchStateInTurn
+from restate_node.types.wal import EnqueueStatePatch, PatchState
 
 
 def patch_state(context: ApplyContext, command: PatchState) -> None:
@@ -26,7 +26,7 @@ def patch_state(context: ApplyContext, command: PatchState) -> None:
     replace_state(context, owner, command.new_state, command.expected_version)
 
 
-def patch_state_in_turn(context: ApplyContext, command: PatchStateInTurn) -> None:
+def patch_state_in_turn(context: ApplyContext, command: EnqueueStatePatch) -> None:
     """Replace the state now if the key is free. Otherwise queue the patch."""
     owner = StateOwner(context.partition_key, command.service, command.key, command.scope)
     if read_lock(context.rows, owner) is None:
@@ -40,4 +40,4 @@ def patch_state_in_turn(context: ApplyContext, command: PatchStateInTurn) -> Non
     )
 
 
-COMMANDS: Final[Commands] = {PatchStateInTurn: patch_state_in_turn, PatchState: patch_state}
+COMMANDS: Final[Commands] = {EnqueueStatePatch: patch_state_in_turn, PatchState: patch_state}

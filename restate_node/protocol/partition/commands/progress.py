@@ -57,8 +57,8 @@ from restate_node.types.wal import (
     BackingOff,
     Completed,
     Failed,
-    PassEvent,
     Paused,
+    PropagateEvent,
     ProposedEntry,
     RunEnd,
     Suspended,
@@ -179,5 +179,5 @@ COMMANDS: Final[Commands] = {
     AttemptProgress: progress,
     AttemptProgressWithHook: progress,
     AnnounceTimeout: announce_timeout,
-    PassEvent: take_passed_event,
+    PropagateEvent: take_passed_event,
 }

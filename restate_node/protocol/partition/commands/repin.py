@@ -28,11 +28,11 @@ from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import (
     AttemptProgressWithHook,
     Paused,
-    Pinned,
+    PauseIncompatible,
+    PauseStranded,
+    PinnedDeployment,
     Repin,
-    Repinning,
-    Strand,
-    StrandAs,
+    RepinTarget,
 )
 
 
@@ -41,12 +41,12 @@ def repin(context: ApplyContext, command: Repin) -> None:
     context.effects.append(OperationApplied(command.ticket, _repin(context, command.change), None))
 
 
-def is_as_checked(record: InvocationRecord, change: Repinning) -> bool:
+def is_as_checked(record: InvocationRecord, change: RepinTarget) -> bool:
     """Journals only grow. The seed tells a later invocation with the same id apart."""
     return (record.random_seed, record.entries) == (change.random_seed, change.entries)
 
 
-def _repin(context: ApplyContext, change: Repinning) -> ControlStatus:
+def _repin(context: ApplyContext, change: RepinTarget) -> ControlStatus:
     record = find_invocation(context.rows, change.invocation)
     if record is None:
         return ControlStatus.NOT_FOUND
@@ -56,7 +56,7 @@ def _repin(context: ApplyContext, change: Repinning) -> ControlStatus:
         return ControlStatus.NOT_RUNNING
     if record.pinned is None or not is_as_checked(record, change):
         return ControlStatus.CHANGED
-    moved = record.with_(pinned=Pinned(change.deployment, record.pinned.protocol_version))
+    moved = record.with_(pinned=PinnedDeployment(change.deployment, record.pinned.protocol_version))
     if moved.stage is Stage.INVOKED:
         run(context, change.invocation, moved)  # Replicas drop the reports of the former run.
     else:
@@ -64,17 +64,17 @@ def _repin(context: ApplyContext, change: Repinning) -> ControlStatus:
     return ControlStatus.DONE
 
 
-def strand(context: ApplyContext, command: Strand) -> None:
+def strand(context: ApplyContext, command: PauseStranded) -> None:
     """Pause and announce the invocation or refuse, and send the result to the caller."""
     context.effects.append(OperationApplied(command.ticket, _strand(context, command), None))
 
 
-def _strand(context: ApplyContext, command: Strand) -> ControlStatus:
+def _strand(context: ApplyContext, command: PauseStranded) -> ControlStatus:
     change, invocation = command.change, command.change.invocation
     record = find_invocation(context.rows, invocation)
     if record is None:
         return ControlStatus.NOT_FOUND
-    by = command.by if isinstance(command, StrandAs) else RECONCILER
+    by = command.by if isinstance(command, PauseIncompatible) else RECONCILER
     if record.pinned.deployment != change.deployment if record.pinned else by == RECONCILER:
         return ControlStatus.CHANGED
     if record.stage is Stage.PAUSED:
@@ -94,4 +94,4 @@ def _strand(context: ApplyContext, command: Strand) -> ControlStatus:
     return ControlStatus.DONE
 
 
-COMMANDS: Final[Commands] = {Repin: repin, Strand: strand, StrandAs: strand}
+COMMANDS: Final[Commands] = {Repin: repin, PauseStranded: strand, PauseIncompatible: strand}

@@ -34,10 +34,12 @@ from restate_node.types.execution.invocations import (
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.messages.invocations import ControlStatus
-from restate_node.types.wal import JoinCall, Operate, Pinned
+from restate_node.types.wal import ApplyControl, JoinCall, PinnedDeployment
 
 
-def restart(context: ApplyContext, command: Operate, record: InvocationRecord) -> ControlStatus:
+def restart(
+    context: ApplyContext, command: ApplyControl, record: InvocationRecord
+) -> ControlStatus:
     """Make the same call again, with a new id in the same partition. `record` has ended."""
     new = command.new_invocation
     if new is None or not _may_restart(command.invocation, record, new):
@@ -53,7 +55,7 @@ def restart(context: ApplyContext, command: Operate, record: InvocationRecord) -
 
 
 def kept_journal(
-    context: ApplyContext, command: Operate, record: InvocationRecord
+    context: ApplyContext, command: ApplyControl, record: InvocationRecord
 ) -> list[JournalRow] | ControlStatus:
     """The entries with which the new invocation begins, or why the restart is refused."""
     rows, codec, invocation = context.rows, context.codec, command.invocation
@@ -69,7 +71,7 @@ def kept_journal(
 
 
 def begin_again(
-    context: ApplyContext, call: Invocation, kept: list[JournalRow], pinned: Pinned | None
+    context: ApplyContext, call: Invocation, kept: list[JournalRow], pinned: PinnedDeployment | None
 ) -> None:
     """Create the new invocation, which waits for the timers, promises and calls that were open."""
     begin(context, call, kept, pinned)
@@ -98,7 +100,7 @@ def _may_restart(
 
 
 def call_again(
-    context: ApplyContext, command: Operate, record: InvocationRecord, new: RawInvocationId
+    context: ApplyContext, command: ApplyControl, record: InvocationRecord, new: RawInvocationId
 ) -> Invocation:
     """The call of the new invocation. Its argument and headers are in the kept journal."""
     seed = record.random_seed if command.copy_entries else int.from_bytes(new[-8:], "big")
@@ -115,11 +117,11 @@ def call_again(
     )
 
 
-def pin_of(command: Operate, record: InvocationRecord) -> Pinned | None:
+def pin_of(command: ApplyControl, record: InvocationRecord) -> PinnedDeployment | None:
     """Only a deployment with the same protocol version can read the journal."""
     version = command.protocol_version
     if command.copy_entries and record.pinned is not None:
         version = record.pinned.protocol_version
     if command.deployment is None or version is None:
         return None
-    return Pinned(command.deployment, version)
+    return PinnedDeployment(command.deployment, version)

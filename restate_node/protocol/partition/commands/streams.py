@@ -10,7 +10,7 @@ from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.types.execution.streams import Amendment
-from restate_node.types.wal import AmendStream, DropDrafts, WriteStream
+from restate_node.types.wal import AmendStream, DiscardUncommitted, WriteStream
 
 
 def write_stream(context: ApplyContext, command: WriteStream) -> None:
@@ -50,14 +50,16 @@ def _named_drafts(context: ApplyContext, command: AmendStream) -> dict[bytes, st
     return {key: draft for key, draft in drafts.items() if (draft.part, draft.step) == name}
 
 
-def drop_drafts(context: ApplyContext, command: DropDrafts) -> None:
+def drop_drafts(context: ApplyContext, command: DiscardUncommitted) -> None:
     """Take back what earlier attempts have left."""
     if _is_current(context, command):
         invocation = command.invocation
         stream_commits.take_back(context, invocation, stream_table.drafts(context.rows, invocation))
 
 
-def _is_current(context: ApplyContext, command: WriteStream | AmendStream | DropDrafts) -> bool:
+def _is_current(
+    context: ApplyContext, command: WriteStream | AmendStream | DiscardUncommitted
+) -> bool:
     record = read_invocation(context.rows, command.invocation)
     return record is not None and record.stage is Stage.INVOKED and record.run == command.run
 
@@ -65,5 +67,5 @@ def _is_current(context: ApplyContext, command: WriteStream | AmendStream | Drop
 COMMANDS: Final[Commands] = {
     WriteStream: write_stream,
     AmendStream: amend_stream,
-    DropDrafts: drop_drafts,
+    DiscardUncommitted: drop_drafts,
 }

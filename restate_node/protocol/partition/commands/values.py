@@ -28,10 +28,10 @@ from restate_node.protocol.partition.rows.value_table import (
 )
 from restate_node.types.execution.large_values import Piece, Reference, ValueSender
 from restate_node.types.producers import PartitionProducer
-from restate_node.types.wal import Dedup, KeepPiece
+from restate_node.types.wal import Dedup, StorePiece
 
 
-def keep_piece(context: ApplyContext, command: KeepPiece) -> None:
+def keep_piece(context: ApplyContext, command: StorePiece) -> None:
     """Keep a piece, unless the record that refers to it will be dropped."""
     piece = command.piece
     match command.sender:
@@ -81,4 +81,4 @@ def _add(context: ApplyContext, piece: Piece) -> bool:
     return record is not None
 
 
-COMMANDS: Final[Commands] = {KeepPiece: keep_piece}
+COMMANDS: Final[Commands] = {StorePiece: keep_piece}

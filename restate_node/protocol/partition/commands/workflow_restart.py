@@ -1,6 +1,6 @@
 """Continues a workflow that has ended under a new key, which may belong to another partition.
 
-    former key    Restart ─▶ CarryOver … CarryOver, ContinueWorkflow ─┐
+    former key    Restart ─▶ TransferWorkflowPart … TransferWorkflowPart, ContinueWorkflow ─┐
     new key                   ┌─ begins, unless the key is taken ◀────┘
     former key                └▶ WorkflowContinued ─▶ the link, and the operator's answer
 
@@ -58,9 +58,9 @@ from restate_node.types.execution.workflow_transfer import (
 )
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.types.wal import (
-    CarryOver,
     ContinueWorkflow,
     Restart,
+    TransferWorkflowPart,
     WorkflowContinued,
 )
 
@@ -80,7 +80,9 @@ def send_workflow(
     parts += _kept_promises(context, request, record, kept)
     parts += kept_text(context.rows, request.invocation, kept)
     for number, part in enumerate(parts):
-        context.send(partition_key_of_id(new), CarryOver(request.invocation, new, number, part))
+        context.send(
+            partition_key_of_id(new), TransferWorkflowPart(request.invocation, new, number, part)
+        )
     call = replace(
         call_again(context, request, record, request.new_invocation), id=new, target=target
     )
@@ -101,7 +103,7 @@ def _kept_promises(
             yield KeptPromise(name, promise.outcome, entries)
 
 
-def keep_part(context: ApplyContext, message: CarryOver) -> None:
+def keep_part(context: ApplyContext, message: TransferWorkflowPart) -> None:
     """Keep a part until the last message of its restart."""
     context.put(write_part(message))
 
@@ -153,7 +155,7 @@ def workflow_continued(context: ApplyContext, answer: WorkflowContinued) -> None
 
 
 COMMANDS: Final[Commands] = {
-    CarryOver: keep_part,
+    TransferWorkflowPart: keep_part,
     ContinueWorkflow: continue_workflow,
     WorkflowContinued: workflow_continued,
 }

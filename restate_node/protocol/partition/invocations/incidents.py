@@ -68,8 +68,8 @@ from restate_node.types.wal import (
     Failed,
     Hook,
     Invoke,
-    PassEvent,
     Paused,
+    PropagateEvent,
 )
 
 ENTRIES_SEARCHED_MAX: Final = 64
@@ -98,7 +98,7 @@ def announce(context: ApplyContext, report: AttemptProgress, record: InvocationR
     if is_paused or (caller := _receiver_of_failure(record)) is None:
         _send(context, event)
     elif read_format(context.rows, context.partition.id) >= Feature.PASSED_EVENTS.since:
-        passed = PassEvent(caller.invocation, caller.waiter_seed, event)
+        passed = PropagateEvent(caller.invocation, caller.waiter_seed, event)
         context.send(partition_key_of_id(caller.invocation), passed)
 
 
@@ -112,7 +112,7 @@ def announce_timeout(context: ApplyContext, command: AnnounceTimeout) -> None:
         _send(context, _call_of(context, command.hook, invocation, record, incident))
 
 
-def take_passed_event(context: ApplyContext, command: PassEvent) -> None:
+def take_passed_event(context: ApplyContext, command: PropagateEvent) -> None:
     """Keep the event until the caller ends. If it has ended already, send the event now."""
     record = read_invocation(context.rows, command.caller)
     if (

@@ -33,7 +33,7 @@ from restate_node.types.execution.targets import Target
 from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.decoding import UNDECODABLE, is_newer
-from restate_node.types.wal import Pinned
+from restate_node.types.wal import PinnedDeployment
 
 INVOCATION: Final = b"iv"
 RUNNING: Final = b"ru"
@@ -76,7 +76,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     commands: int = 0
     """How many of these are commands."""
     events: int = 0
-    pinned: Pinned | None = None
+    pinned: PinnedDeployment | None = None
     awaiting: AwaitPoint | None = None
     """What it waits for while it is suspended, and `entries_read` as in `wal.Suspended`. Since
     format 5, it stays in later stages until the handler adds an entry.

@@ -16,7 +16,7 @@ from restate_node.protocol.partition.rows.tables import CorruptTable, Mutation, 
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.workflow_transfer import KeptPart
 from restate_node.types.texts.decoding import UNDECODABLE
-from restate_node.types.wal import CarryOver
+from restate_node.types.wal import TransferWorkflowPart
 
 CARRIED: Final = b"co"
 
@@ -30,7 +30,7 @@ def parts_prefix(former: RawInvocationId, new: RawInvocationId) -> bytes:
     return CARRIED + new + former
 
 
-def write_part(message: CarryOver) -> Mutation:
+def write_part(message: TransferWorkflowPart) -> Mutation:
     """Keep a part."""
     prefix = parts_prefix(message.invocation, message.new_invocation)
     return Mutation(prefix + _NUMBER.pack(message.number), _encode(message.part))

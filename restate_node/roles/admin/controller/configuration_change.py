@@ -26,7 +26,7 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataRejected, MetadataUnavailable
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.placement import unplaceable
-from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
+from restate_node.protocol.log.nodesets import PlacementFailure, select_nodeset
 from restate_node.roles.admin.controller.liveness import dead_in
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
@@ -138,7 +138,7 @@ def infeasible_log_replication(
         nodes,
         size_target=wanted.provider.target_nodeset_size,
     )
-    return f"log {choice.reason}" if isinstance(choice, CannotPlace) else None
+    return f"log {choice.reason}" if isinstance(choice, PlacementFailure) else None
 
 
 def infeasible_partition_replication(

@@ -15,7 +15,7 @@ import msgspec
 
 from restate_node.protocol.controller.cluster_view import ClusterView
 from restate_node.protocol.controller.replica_sets import DesiredReplicas, wanted_replica_sets
-from restate_node.protocol.log.placement import Keep, judge_log
+from restate_node.protocol.log.placement import KeepSegment, judge_log
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId, nodes_text
 from restate_node.types.log.chains import Chain, Logs, ReplicatedSegment, SealMarker
 from restate_node.types.log.replication import ReplicationProperty
@@ -59,7 +59,7 @@ def copies_text(replication: ReplicationProperty, nodes: Collection[PlainNodeId]
 def _plan_log(log: LogId, logs: Logs, chain: Chain, nodes: NodesConfiguration) -> PlannedPlacement:
     writer = chain.replicated[-1].params.sequencer if chain.replicated else _NO_NODE
     decision = judge_log(log, chain, logs.configuration, nodes, writer)
-    if isinstance(decision, Keep):
+    if isinstance(decision, KeepSegment):
         return PlannedPlacement(_segment_text(chain), None, decision.reason)
     following = copies_text(decision.replication, decision.nodeset)
     return PlannedPlacement(_segment_text(chain), following, decision.reason)

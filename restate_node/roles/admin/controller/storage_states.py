@@ -15,7 +15,7 @@ from dataclasses import replace
 
 import msgspec
 
-from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
+from restate_node.protocol.log.nodesets import PlacementFailure, select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.roles.admin.controller.plans import PlannedPlacement, plan_logs
 from restate_node.types.ids import LogId, PlainNodeId, nodes_text
@@ -79,7 +79,7 @@ def _cannot_place(
         size_target=configuration.target_nodeset_size,
         dead=dead,
     )
-    return choice.reason if isinstance(choice, CannotPlace) else None
+    return choice.reason if isinstance(choice, PlacementFailure) else None
 
 
 def _records_lost(before: NodesConfiguration, after: NodesConfiguration, logs: Logs) -> str | None:

@@ -21,7 +21,7 @@ from typing import Final
 
 from google.protobuf.empty_pb2 import Empty
 
-from restate_node.bifrost.errors import CannotReconfigure, LogUnavailable, UnknownLog
+from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError, UnknownLog
 from restate_node.bifrost.log import Bifrost, SegmentRequest
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
@@ -277,7 +277,7 @@ def _log_errors(unknown: GrpcError) -> Generator[None]:
         yield
     except UnknownLog:
         raise unknown from None
-    except CannotReconfigure as error:
+    except ReconfigurationError as error:
         raise GrpcError(StatusCode.FAILED_PRECONDITION, str(error)) from None
     except LogUnavailable as error:
         raise GrpcError(StatusCode.INTERNAL, str(error)) from None

@@ -81,7 +81,7 @@ from restate_node.types.messages.invocations import ControlReply, ControlStatus
 from restate_node.types.messages.journals import MoveInvocation, PauseStrandedInvocation
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.texts.textual_ids import IdKind, parse_id
-from restate_node.types.wal import Repinning
+from restate_node.types.wal import RepinTarget
 from restate_node.wire.journal_files import encode_journal
 
 PAGE_S: Final = 1.0
@@ -296,7 +296,7 @@ class ReplayChecker:
         if verdict is not None and not is_accepted:
             return verdict
         to = scope.code[journal.target.service].id
-        change = Repinning(journal.invocation, journal.random_seed, len(journal.entries), to)
+        change = RepinTarget(journal.invocation, journal.random_seed, len(journal.entries), to)
         done = await self.calls.call(
             partition_key_of_id(journal.invocation),
             lambda partition: MoveInvocation(partition, change),

@@ -42,7 +42,13 @@ from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.comparisons import RowHashes
 from restate_node.types.partitions import FIRST_VERSION, Partition, PartitionTable
-from restate_node.types.wal import AttemptProgress, Envelope, Invoke, Operate, OperateInBatch
+from restate_node.types.wal import (
+    ApplyBatchControl,
+    ApplyControl,
+    AttemptProgress,
+    Envelope,
+    Invoke,
+)
 
 Result = TypeVar("Result")
 
@@ -237,8 +243,8 @@ def _names_in(envelope: Envelope) -> list[str]:
             return [invocation.target.service]
         case AttemptProgress(pinned=pinned) if pinned is not None:
             return [pinned.deployment]
-        case Operate(deployment=str(deployment)) | OperateInBatch(
-            Operate(deployment=str(deployment))
+        case ApplyControl(deployment=str(deployment)) | ApplyBatchControl(
+            ApplyControl(deployment=str(deployment))
         ):
             return [deployment]
         case _:

@@ -22,7 +22,7 @@ from restate_node.types.execution.large_values import Piece
 from restate_node.types.ids import PartitionId
 from restate_node.types.partitions import FIRST_VERSION, PartitionTable
 from restate_node.types.producers import PartitionProducer
-from restate_node.types.wal import Envelope, KeepPiece, TruncateOutbox
+from restate_node.types.wal import Envelope, StorePiece, TruncateOutbox
 from restate_node.wire.wal import encode_record, format_of_record
 
 MESSAGES_AT_ONCE_MAX: Final = STEPS_PER_TURN_MAX
@@ -54,7 +54,7 @@ async def _deliver(
     record = encode_record(envelope, HIGHEST_FORMAT)
     if (value := large_value_in(sender.rows, record)) is not None:
         for index, content in enumerate(pieces_of(sender.rows, value)):
-            piece = KeepPiece(Piece(value.reference, index, content), producer)
+            piece = StorePiece(Piece(value.reference, index, content), producer)
             receiver.apply(
                 Envelope(None, message.partition_key, piece, message.at_ms), Feature.PIECES.since
             )

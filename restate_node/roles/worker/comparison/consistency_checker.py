@@ -1,6 +1,6 @@
 """A leader compares the replicas of its partition: for an operator, and at an interval.
 
-    CompareRows ─▶ sums of all replicas ─▶ verdict ─▶ NoteComparison ─▶ keys, if the sums differ
+    CompareRows ─▶ sums of all replicas ─▶ verdict ─▶ RecordComparison ─▶ keys, if the sums differ
 
 A difference is recorded before its keys are known, because the search for them reads all rows
 again. An unknown result is not recorded, so it ends no difference. A node leads one comparison at a
@@ -134,7 +134,7 @@ class ConsistencyChecker:
         answers, silent = await self._ask_all(replicas, HashRows(self._partition, lsn))
         verdict = judge(lsn, answers, silent)
         if verdict.result is not ComparisonStatus.UNKNOWN:
-            await self._record(wal.NoteComparison(lsn, verdict.result is ComparisonStatus.EQUAL))
+            await self._record(wal.RecordComparison(lsn, verdict.result is ComparisonStatus.EQUAL))
         if verdict.result is ComparisonStatus.DIFFERENT:
             return replace(verdict, keys=await self._find_keys(lsn, answers))
         return verdict
@@ -148,7 +148,7 @@ class ConsistencyChecker:
             found += keys
         return tuple(found[:KEYS_MAX])
 
-    async def _record(self, note: wal.NoteComparison) -> None:
+    async def _record(self, note: wal.RecordComparison) -> None:
         def is_applied() -> bool:
             last = tables.read_comparison(self._store, self._partition)
             return last is not None and last.lsn >= note.lsn

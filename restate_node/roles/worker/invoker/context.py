@@ -42,12 +42,14 @@ from restate_node.types.wal import (
     AmendStream,
     AnnounceTimeout,
     AttemptProgress,
-    DropDrafts,
+    DiscardUncommitted,
     WriteStream,
 )
 from restate_node.workers.pool import WorkerPool
 
-RunReport: TypeAlias = AttemptProgress | WriteStream | AmendStream | DropDrafts | AnnounceTimeout
+RunReport: TypeAlias = (
+    AttemptProgress | WriteStream | AmendStream | DiscardUncommitted | AnnounceTimeout
+)
 
 
 @dataclass(frozen=True, slots=True)

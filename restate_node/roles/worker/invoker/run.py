@@ -87,7 +87,7 @@ from restate_node.types.wal import (
     AttemptProgressWithHook,
     BackingOff,
     Completed,
-    DropDrafts,
+    DiscardUncommitted,
     Failed,
     JournalEvent,
     Paused,
@@ -325,7 +325,7 @@ class InvocationRun:
         """The writes of this run's last attempt may not be applied yet."""
         if self._stream is not None or stream_table.drafts(self._context.store, self.invocation):
             self._stream = None
-            self._context.log.report(DropDrafts(self.invocation, self.number), lambda: None)
+            self._context.log.report(DiscardUncommitted(self.invocation, self.number), lambda: None)
 
     # ------------------------------------------------------------ attempts
 

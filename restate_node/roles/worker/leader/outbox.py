@@ -35,7 +35,7 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
 from restate_node.types.partitions import Partition, PartitionTable
 from restate_node.types.producers import PartitionProducer
-from restate_node.types.wal import Envelope, KeepPiece, TruncateOutbox
+from restate_node.types.wal import Envelope, StorePiece, TruncateOutbox
 
 logger = structlog.get_logger(__name__)
 
@@ -135,7 +135,7 @@ class Outbox:
         """Send pieces one at a time, so that only one is in memory. Raises AppendFailed."""
         sender = PartitionProducer(self._partition.id, number)
         for index, content in enumerate(pieces_of(self._store, value)):
-            command = KeepPiece(Piece(value.reference, index, content), sender)
+            command = StorePiece(Piece(value.reference, index, content), sender)
             envelope = Envelope(None, message.partition_key, command, message.at_ms)
             async with self._window.slot():
                 await appender.room()

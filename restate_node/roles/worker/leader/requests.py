@@ -202,7 +202,7 @@ class LeaderRequests:
         """Write a piece of a large value; reply when it is in the log. Raises RpcFailure."""
         key = partition_key_of_id(request.invocation)
         self._admit(key)
-        self._write(key, wal.KeepPiece(request.piece), reply)
+        self._write(key, wal.StorePiece(request.piece), reply)
 
     def read_piece(self, request: ReadPiece, reply: Reply) -> None:
         """Read a piece of a large value. Raises RpcFailure."""
@@ -343,7 +343,7 @@ class LeaderRequests:
         """
         fields = (request.service, request.key, request.new_state, request.expected_version)
         if request.scope is not None or self._context.cluster_format.has(Feature.QUEUED_PATCHES):
-            return wal.PatchStateInTurn(*fields, request.scope)
+            return wal.EnqueueStatePatch(*fields, request.scope)
         owner = StateOwner(partition_key_of_key(request.key), request.service, request.key)
         holder = read_lock(self._store, owner)
         if holder is not None:
@@ -371,16 +371,16 @@ class LeaderRequests:
             request.protocol_version,
         )
         if not isinstance(request, ControlInvocationAs):
-            self._take(key, wal.Operate(*fields), committed)
+            self._take(key, wal.ApplyControl(*fields), committed)
             return
-        command = wal.OperateAs(*fields, request.by)
+        command = wal.ApplyControlAs(*fields, request.by)
         if (
             isinstance(request, RestartInvocation)
             and request.control is ControlAction.RESTART_AS_NEW
         ):
             command = wal.Restart(*fields, request.by, request.key)
         if isinstance(request, ControlInBatch):
-            command = wal.OperateInBatch(command, request.batch)
+            command = wal.ApplyBatchControl(command, request.batch)
         self._take(key, command, committed)
 
     def preview_restart(self, request: PreviewRestart, reply: Reply) -> None:
@@ -426,7 +426,9 @@ class LeaderRequests:
         ticket, committed = self._ticket(reply)
         fields = ticket, request.change, run and run.last_wait, hook
         is_named = request.by != RECONCILER
-        command = wal.StrandAs(*fields, request.by) if is_named else wal.Strand(*fields)
+        command = (
+            wal.PauseIncompatible(*fields, request.by) if is_named else wal.PauseStranded(*fields)
+        )
         self._take(key, command, committed)
 
     def write_stream(self, request: SubmitWrite, reply: Reply) -> None:

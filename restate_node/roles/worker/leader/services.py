@@ -256,7 +256,7 @@ class LeaderServices:
         await self.room()
         if not self._term.over.is_set():
             key, written = partition_key_of_id(run.invocation), asyncio.Event()
-            self._term.propose(key, wal.KeepPiece(piece, run), written.set)
+            self._term.propose(key, wal.StorePiece(piece, run), written.set)
             await written.wait()
 
     # ------------------------------------------------------------ queries

@@ -43,7 +43,7 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.processors import ReplayStatus
 from restate_node.types.monitoring import metrics
 from restate_node.types.partitions import Partition
-from restate_node.types.wal import Envelope, Unreadable
+from restate_node.types.wal import Envelope, UndecodableRecord
 from restate_node.wire import journal_codec
 from restate_node.wire.wal import decode_record, format_of_record
 
@@ -218,7 +218,7 @@ class LogApplier:
                 break
         return count, effects
 
-    def _unreadable(self, lsn: Lsn, found: Unreadable) -> Exception:
+    def _unreadable(self, lsn: Lsn, found: UndecodableRecord) -> Exception:
         if found.is_newer:
             return UnsupportedFormat(f"partition {self._partition.id}, LSN {lsn}: {found.reason}")
         return UnreadableRecord(lsn, found.reason)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from restate_node.bifrost.chain_keeper import ChainKeeper
+from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.log import Bifrost
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
@@ -74,7 +74,7 @@ def bench(
         store.values[PARTITION_TABLE_KEY] = VersionedValue(table.version, blob)
         host.cache.install(MetadataKind.LOGS, logs)
         host.cache.install(MetadataKind.PARTITION_TABLE, table)
-        keeper = ChainKeeper(host.cache, store)
+        keeper = ChainWriter(host.cache, store)
         host.tasks.spawn(TaskKind.BIFROST, "chain keeper", keeper.run())
         bifrost = Bifrost(
             host.cache, keeper, None, world.clock, random.Random(0), Backoff(0.01, 1.0)

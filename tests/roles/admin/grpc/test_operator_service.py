@@ -14,7 +14,7 @@ from restate_node.protocol.controller.cluster_view import (
     ProcessorMode,
     ProcessorReport,
 )
-from restate_node.protocol.log.reasons import log_alternatives, log_inputs
+from restate_node.protocol.log.placement_reasons import log_alternatives, log_inputs
 from restate_node.roles.admin.controller.decision_log import (
     partition_alternatives,
     partition_inputs,

@@ -33,7 +33,7 @@ from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.messages.invocations import Rows as Page
 from restate_node.types.partitions import PartitionTable
 from restate_node.types.sql_table import Source, SqlTable
-from restate_node.types.wal import Pinned
+from restate_node.types.wal import PinnedDeployment
 from tests.protocol.partition.ledger import Rows
 
 P = PartitionId(3)
@@ -76,7 +76,7 @@ def some_record(rng: Random) -> InvocationRecord:
     outcome = rng.choice([Success(b"1"), Failure(500, "no")]) if stage is Stage.COMPLETED else None
     retention = Retention(rng.choice([0, 1000, 1000]), 0)
     times = (rng.randrange(5), rng.randrange(5))  # few, so that many are equal
-    pinned = rng.choice([None, Pinned("dp_1", 5), Pinned("dp_2", 5)])
+    pinned = rng.choice([None, PinnedDeployment("dp_1", 5), PinnedDeployment("dp_2", 5)])
     record = InvocationRecord(
         stage, rng.choice(TARGETS), *times, 1, retention, outcome=outcome, pinned=pinned
     )

@@ -20,7 +20,7 @@ from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import PARTITION_TABLES
 from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.wal import Pinned
+from restate_node.types.wal import PinnedDeployment
 from tests.protocol.partition.ledger import Rows as Tables
 
 P0 = PartitionId(0)
@@ -60,7 +60,7 @@ def test_a_column_is_the_same_alone_and_with_all_others(table: str) -> None:
         record(Stage.COMPLETED, outcome=Failure(500, "no"), origin=Origin.SERVICE, caller=caller),
         record(Stage.SUSPENDED, counter("a"), awaiting=AwaitPoint((1,), (17,)), entries=2),
         record(Stage.INBOXED, origin=Origin.RESTART_AS_NEW, restarted_from=raw_id(8, 8)),
-        record(Stage.INVOKED, pinned=Pinned("dp_1", 6), idempotency_key="once"),
+        record(Stage.INVOKED, pinned=PinnedDeployment("dp_1", 6), idempotency_key="once"),
     ]
     for number, one in enumerate(records):
         tables.write([write_invocation(raw_id(number, number), one)])

@@ -67,7 +67,7 @@ def test_locks_and_patches_belong_to_a_scope() -> None:
     ledger = Ledger()
     holders = {scope: call(ledger, scope) for scope in SCOPES}
     assert {ledger.stage(holder) for holder in holders.values()} == {Stage.INVOKED}
-    patch = wal.PatchStateInTurn("Counter", "k", {"x": b"1"}, scope="k")
+    patch = wal.EnqueueStatePatch("Counter", "k", {"x": b"1"}, scope="k")
     ledger.write(partition_key_of_key("k", "k"), patch)
     ledger.finish(holders[None])
     assert column(ledger, "sys_inbox", "scope", key="k") == ["k"]

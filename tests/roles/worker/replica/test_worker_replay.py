@@ -19,7 +19,7 @@ from restate_node.types.log.records import pack
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processors import ReplayStatus
 from restate_node.types.options.worker import WorkerOptions
-from restate_node.types.wal import Envelope, PatchState, PatchStateInTurn
+from restate_node.types.wal import EnqueueStatePatch, Envelope, PatchState
 from restate_node.wire.wal import encode_record
 from tests.roles.worker.worker_world import P0, Worker, World, run
 
@@ -164,7 +164,7 @@ def test_a_store_of_a_newer_format_stops_the_node() -> None:
 
     async def main(world: World) -> None:
         (one,) = await world.add_workers(1)
-        patch = PatchStateInTurn("Box", "k", {"value": b"1"})
+        patch = EnqueueStatePatch("Box", "k", {"value": b"1"})
         world.log.append(pack([record("k", 0), encode_record(Envelope(None, 1, patch))]))
         await world.order(None)
         await world.caught_up(one)

@@ -16,7 +16,7 @@ from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.processors import ReplayStatus
 from restate_node.types.options.snapshots import SnapshotOptions
 from restate_node.types.options.worker import WorkerOptions
-from restate_node.types.wal import Envelope, NoteComparison
+from restate_node.types.wal import Envelope, RecordComparison
 from restate_node.wire.wal import encode_record
 from tests.roles.worker.worker_world import P0, Worker, World, run
 
@@ -268,17 +268,17 @@ def test_replicas_that_differ_take_no_snapshots() -> None:
     async def main(world: World) -> None:
         one = await leader_with_records(world)
 
-        async def archived_after(note: NoteComparison) -> int | None:
+        async def archived_after(note: RecordComparison) -> int | None:
             world.log.append(pack([encode_record(Envelope(None, 0, note))]))
             for number in range(30):
                 await one.patch("k", value=str(number))
             await asyncio.sleep(5)
             return (await one.status()).archived_lsn
 
-        assert await archived_after(NoteComparison(5, is_equal=False)) is None
+        assert await archived_after(RecordComparison(5, is_equal=False)) is None
         with pytest.raises(RpcFailure, match="differ"):
             await one.snapshot()
-        assert await archived_after(NoteComparison(40, is_equal=True)) > 40
+        assert await archived_after(RecordComparison(40, is_equal=True)) > 40
 
     options = SnapshotOptions(snapshot_interval_num_records=20)
     run(main, options=WorkerOptions(snapshots=options))

@@ -214,8 +214,8 @@ async def test_a_first_request_is_not_repeated() -> None:
 
 @limited
 async def test_connections_are_closed_before_the_service_does() -> None:
-    """Goal: `Keep-Alive` is heeded. How: a server that waits for a second, which is the margin;
-    the client's own limit is far away.
+    """Goal: `KeepSegment-Alive` is heeded. How: a server that waits for a second, which is the
+    margin; the client's own limit is far away.
     """
     client = RealServiceTransport()
     answer = b"HTTP/1.1 200 OK\r\nkeep-alive: timeout=1, max=9\r\ncontent-length: 0\r\n\r\n"

@@ -24,7 +24,7 @@ GATHERED_S_MAX: Final = 0.025
 """Long turns bring large batches anyway, and a call waits for several appends in a row."""
 
 
-class Gathering:
+class AppendCoalescer:
     """One per node."""
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ from restate_node.types.messages.log import AppendStatus, LogletHeader, Status, 
 from restate_node.types.monitoring import metrics
 
 
-class OwnStore:
+class LocalStore:
     """One for each such sequencer."""
 
     def __init__(self, context: SequencerContext, on_ended: OnEnded) -> None:

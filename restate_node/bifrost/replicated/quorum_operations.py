@@ -7,7 +7,7 @@ several nodes at once. If a round cannot decide, it raises an exception, and the
 later.
 
     seal      Seal to all ─▶ f-majority sealed ─▶ find_tail
-    find_tail GetLogletInfo to all ─▶ Open | Sealed | repair, then Sealed | seal first | wait
+    find_tail GetLogletInfo to all ─▶ OpenTail | Sealed | repair, then SealedTail | seal first | wait
     repair    GetDigest to all ─▶ plan ─▶ per step: GetRecords from one, Store to others
 
 The nodes configuration determines which log servers count, and it may change meanwhile. A round and
@@ -27,7 +27,7 @@ import structlog
 
 from restate_node.bifrost.loglet import LogletUnavailable
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
-from restate_node.bifrost.replicated.transfer_time import ReadPatience, transfer_s
+from restate_node.bifrost.replicated.transfer_timeouts import AdaptiveReadTimeout, transfer_s
 from restate_node.fabric.fabric import Fabric, ReplyType
 from restate_node.fabric.fanout import ResponseIterator, ask_each
 from restate_node.protocol.log.loglet_runs import span
@@ -40,16 +40,16 @@ from restate_node.protocol.log.repair import (
     TooFewTargets,
     plan_repair,
 )
-from restate_node.protocol.log.seal import SealDone, SealImpossible, SealTally
+from restate_node.protocol.log.seal import SealDone, SealImpossible, SealQuorumTracker
 from restate_node.protocol.log.tail import (
     NeedsRepair,
-    Open,
-    Sealed,
-    SealFirst,
+    NeedsSeal,
+    OpenTail,
+    SealedTail,
     TailDecision,
-    TailTally,
-    Undecided,
-    WaitFor,
+    TailPending,
+    TailQuorumTracker,
+    WaitForQuorum,
 )
 from restate_node.types.ids import PlainNodeId, loglet_text
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
@@ -81,7 +81,7 @@ WAIT_ROUNDS_MAX: Final = 2
 REPAIR_READ_BYTES: Final = 1024 * 1024
 
 
-class Procedures:
+class QuorumOperations:
     """The quorum procedures on one loglet."""
 
     def __init__(self, nodes: LogletNodes, fabric: Fabric, rng: random.Random) -> None:
@@ -89,7 +89,7 @@ class Procedures:
         self._fabric = fabric
         self._rng = rng
         self._loglet = nodes.params.loglet_id
-        self._patience = ReadPatience(ROUND_TIMEOUT_S)
+        self._patience = AdaptiveReadTimeout(ROUND_TIMEOUT_S)
         self._failed_targets: set[PlainNodeId] = set()
         """Log servers that did not store a repair. A disk that hangs still answers questions."""
 
@@ -100,23 +100,23 @@ class Procedures:
             checker = self._nodes.checker
             decision = await self._tail_round(checker)
             match decision:
-                case Open(tail):
+                case OpenTail(tail):
                     return LogletTail(TailState.OPEN, tail)
-                case Sealed(tail):
+                case SealedTail(tail):
                     return LogletTail(TailState.SEALED, tail)
                 case NeedsRepair():
                     await self._repair(checker, decision)
                     if self._nodes.checker is checker:
                         return LogletTail(TailState.SEALED, decision.tail)
-                case SealFirst():
+                case NeedsSeal():
                     await self.seal()
-                case WaitFor(tail):
+                case WaitForQuorum(tail):
                     waited += 1
                     if sequencer_is_gone or waited > WAIT_ROUNDS_MAX:
                         await self.seal()
                     else:
                         await self._wait_for(tail)
-                case Undecided():
+                case TailPending():
                     raise LogletUnavailable(
                         f"too few log servers of loglet {self._name} answered to find its tail; "
                         "start more of them, or lower the log replication of the cluster"
@@ -132,7 +132,7 @@ class Procedures:
         request = Seal(self._loglet, self._nodes.params.sequencer)
         reason = "no answer"
         for _ in range(SEAL_ATTEMPTS_MAX):
-            tally = SealTally(self._nodes.checker, self._nodes.effective)
+            tally = SealQuorumTracker(self._nodes.checker, self._nodes.effective)
             async for node, answer in self._ask_all(request, LogletHeader):
                 if isinstance(answer, RpcFailure):
                     progress = tally.failed(node, str(answer.code.name.lower()))
@@ -183,14 +183,16 @@ class Procedures:
     async def _tail_round(self, checker: NodesetChecker) -> TailDecision:
         """Run one round. Returns early when further answers cannot change the decision."""
         nodes = self._nodes
-        tally = TailTally(checker, nodes.all_provisioning, nodes.under_repair, nodes.lowered)
+        tally = TailQuorumTracker(
+            checker, nodes.all_provisioning, nodes.under_repair, nodes.lowered
+        )
         decision = tally.decide()
-        if isinstance(decision, Open):
+        if isinstance(decision, OpenTail):
             return decision
         async for node, answer in self._ask_all(GetLogletInfo(self._loglet), LogletInfo):
             if isinstance(answer, LogletInfo):
                 decision = tally.add(node, answer)
-            if isinstance(decision, Open | Sealed):
+            if isinstance(decision, OpenTail | SealedTail):
                 return decision
         return decision
 

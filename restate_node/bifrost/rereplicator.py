@@ -1,7 +1,7 @@
-"""Moves the ended segments of the logs that this node writes. `protocol.log.segment_moves` decides,
+"""Moves the ended segments of the logs that this node writes. `protocol.log.rereplication` decides,
 and explains why that is safe.
 
-    for each target: seal, copy and compare (`replicated.loglet_restoration`)
+    for each target: seal, copy and compare (`replicated.loglet_repair`)
         ─▶ give all targets the trim point ─▶ compare-and-swap of the chain
 
 A move changes the chain only at its end. So it can be interrupted at any point, and run by two
@@ -18,21 +18,21 @@ from typing import Final
 
 import structlog
 
-from restate_node.bifrost.auto_improvement import AutoImprovement
-from restate_node.bifrost.chain_keeper import ChainKeeper
+from restate_node.bifrost.auto_reconfiguration import AutoReconfigurer
+from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.errors import LogUnavailable
 from restate_node.bifrost.repair_progress import RepairProgress, RepairRefused
-from restate_node.bifrost.replicated.loglet_restoration import (
+from restate_node.bifrost.replicated.loglet_repair import (
     ANSWER_TIMEOUT_S,
-    LogletRestoration,
+    LogletRepair,
     TargetFailed,
 )
 from restate_node.cluster.membership import Membership
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
-from restate_node.protocol.log.chain import Edited, MoveSegment, TrimLog
-from restate_node.protocol.log.segment_moves import SegmentMove, next_move
+from restate_node.protocol.log.chain import ChainEdited, MoveSegment, TrimLog
+from restate_node.protocol.log.rereplication import RereplicationPlan, next_move
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import first_change, revisions
 from restate_node.types.cluster.decision_events import DecisionEvent
@@ -49,15 +49,15 @@ SETTLE_S: Final = 0.5
 """The pause after a change of metadata, in which the open segments move first."""
 
 
-class SegmentMover:
+class Rereplicator:
     """Serves the logs of `improvement`, and adds to its events. `run` is a task of the node."""
 
     def __init__(
         self,
         metadata: MetadataCache,
-        keeper: ChainKeeper,
+        keeper: ChainWriter,
         fabric: Fabric,
-        improvement: AutoImprovement,
+        improvement: AutoReconfigurer,
         membership: Membership,
         rng: Random,
     ) -> None:
@@ -95,7 +95,7 @@ class SegmentMover:
 
     def _next(
         self, log: LogId, before: Lsn | None, follows_replication: bool
-    ) -> SegmentMove | None:
+    ) -> RereplicationPlan | None:
         if log not in self._improvement.logs:
             return None
         states = self._membership.states.value
@@ -109,7 +109,7 @@ class SegmentMover:
             follows_replication=follows_replication,
         )
 
-    async def _move(self, move: SegmentMove) -> None:
+    async def _move(self, move: RereplicationPlan) -> None:
         """Seal, copy and switch a segment. Raises RepairRefused, TargetFailed, LogUnavailable."""
         work, generations = move.work, self._generations(move)
         await self._seal(move)
@@ -128,7 +128,7 @@ class SegmentMover:
         if chain is not None and chain.head.base_lsn > work.base_lsn:
             await self._trim(move, last)  # the log was trimmed meanwhile, without the new copies
 
-    async def _seal(self, move: SegmentMove) -> None:
+    async def _seal(self, move: RereplicationPlan) -> None:
         """Seal the loglet on its new nodes, so that they reject its sequencer as the former ones
         do.
         """
@@ -139,16 +139,16 @@ class SegmentMover:
             if not (isinstance(answer, LogletHeader) and answer.sealed):
                 raise LogUnavailable(f"N{node} did not confirm the seal")
 
-    async def _copy(self, move: SegmentMove) -> LogletOffset:
+    async def _copy(self, move: RereplicationPlan) -> LogletOffset:
         """Returns the highest trim point of the segment."""
         nodes, trim_point = self._metadata.nodes.value, LogletOffset(0)
         for target in move.targets:
             progress = RepairProgress(dry_run=False, before=StorageState.READ_WRITE)
-            copy = LogletRestoration(move.work, target, nodes, self._fabric, self._rng, progress)
+            copy = LogletRepair(move.work, target, nodes, self._fabric, self._rng, progress)
             trim_point = max(trim_point, await copy.run())
         return trim_point
 
-    async def _trim(self, move: SegmentMove, point: LogletOffset) -> bool:
+    async def _trim(self, move: RereplicationPlan, point: LogletOffset) -> bool:
         """Whether all targets have the trim point."""
         request = TrimLoglet(move.params.loglet_id, point, move.work.end)
         answers = ask_each(self._fabric, move.targets, request, Trimmed, timeout_s=ANSWER_TIMEOUT_S)
@@ -156,14 +156,16 @@ class SegmentMover:
             [isinstance(one, Trimmed) and one.trim_point >= point async for _, one in answers]
         )
 
-    async def _commit(self, move: SegmentMove) -> None:
+    async def _commit(self, move: RereplicationPlan) -> None:
         log, params = move.work.log, move.params
-        if isinstance(await self._keeper.edit(MoveSegment(log, move.work.params, params)), Edited):
+        if isinstance(
+            await self._keeper.edit(MoveSegment(log, move.work.params, params)), ChainEdited
+        ):
             copies = f"{params.replication} on {nodes_text(params.nodeset)}"
             logger.info("segment moved", loglet=_name(move), to=copies, reason=move.reason)
             self._record(log, f"loglet {_name(move)} moves to {copies}", move.reason)
 
-    def _generations(self, move: SegmentMove) -> list[GenerationalNodeId]:
+    def _generations(self, move: RereplicationPlan) -> list[GenerationalNodeId]:
         nodes = self._metadata.nodes.value.all_nodes()
         return [node.current_generation for node in nodes if node.id in move.targets]
 
@@ -172,5 +174,5 @@ class SegmentMover:
         self._improvement.events.append((log, event))
 
 
-def _name(move: SegmentMove) -> str:
+def _name(move: RereplicationPlan) -> str:
     return loglet_text(move.params.loglet_id)

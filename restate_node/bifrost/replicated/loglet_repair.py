@@ -18,16 +18,16 @@ from random import Random
 from typing import Final, assert_never
 
 from restate_node.bifrost.repair_progress import PlannedCopy, RepairProgress, RepairRefused
-from restate_node.bifrost.replicated.procedures import contiguous
-from restate_node.bifrost.replicated.transfer_time import LARGEST_TRANSFER_S, transfer_s
+from restate_node.bifrost.replicated.quorum_operations import contiguous
+from restate_node.bifrost.replicated.transfer_timeouts import LARGEST_TRANSFER_S, transfer_s
 from restate_node.fabric.fabric import Fabric
 from restate_node.fabric.fanout import ask_each
 from restate_node.protocol.log.loglet_runs import joined, span
 from restate_node.protocol.log.server_repair import (
     CopyStep,
-    Differing,
-    LogletWork,
-    NoCopy,
+    DivergentCopies,
+    MissingRecords,
+    RepairTask,
     RepairWindow,
     WindowVerdict,
     judge_window,
@@ -61,16 +61,16 @@ class TargetFailed(Exception):
     """The repaired log server accepts no more records of any loglet."""
 
 
-class _Later(Exception):
+class _TransientError(Exception):
     """A temporary problem; the message says which."""
 
 
-class LogletRestoration:
+class LogletRepair:
     """Restores one loglet in one repair."""
 
     def __init__(
         self,
-        work: LogletWork,
+        work: RepairTask,
         target: PlainNodeId,
         nodes: NodesConfiguration,
         fabric: Fabric,
@@ -89,7 +89,7 @@ class LogletRestoration:
         self._trim_point = LogletOffset(0)
         self._copied = 0
 
-    async def to_known_tail(self) -> LogletWork:
+    async def to_known_tail(self) -> RepairTask:
         """The same work for a loglet that stays open, up to its committed tail."""
         tail = OLDEST_OFFSET
         request = GetLogletInfo(self._work.params.loglet_id)
@@ -99,7 +99,7 @@ class LogletRestoration:
             if isinstance(answer, LogletInfo):
                 tail = max(tail, answer.header.known_global_tail)
         work = self._work
-        return LogletWork(work.log, work.base_lsn, work.params, tail)
+        return RepairTask(work.log, work.base_lsn, work.params, tail)
 
     async def run(self) -> LogletOffset:
         """Restore the loglet. Returns the highest trim point of its peers. Raises IngressError,
@@ -110,7 +110,7 @@ class LogletRestoration:
             copied = self._copied
             try:
                 tail = await self._advance(position)
-            except _Later as later:
+            except _TransientError as later:
                 attempts = 1 if self._copied > copied else attempts + 1
                 if attempts >= ATTEMPTS_MAX:
                     raise RepairRefused(str(later)) from None
@@ -122,8 +122,8 @@ class LogletRestoration:
         return self._trim_point
 
     async def _advance(self, position: LogletOffset) -> LogletOffset:
-        """Restore the window at `position`, and return where the next begins. Raises _Later,
-        IngressError, TargetFailed.
+        """Restore the window at `position`, and return where the next begins. Raises
+        _TransientError, IngressError, TargetFailed.
         """
         for _ in range(2):
             verdict = await self._judge(position)
@@ -135,9 +135,9 @@ class LogletRestoration:
                         return tail
                     for step in steps:
                         await self._copy(step)
-                case NoCopy(first, tail):
+                case MissingRecords(first, tail):
                     self._no_server_has(first, tail)
-                case Differing(offset, nodes):
+                case DivergentCopies(offset, nodes):
                     names = ", ".join(plain_text(node) for node in nodes)
                     where = self._where(offset, LogletOffset(offset + 1))
                     raise RepairRefused(
@@ -147,15 +147,15 @@ class LogletRestoration:
                 case _:
                     assert_never(verdict)
         where = self._where(position, position)
-        raise _Later(f"{where}: copied records are missing again; repeat the repair")
+        raise _TransientError(f"{where}: copied records are missing again; repeat the repair")
 
     def _plan(self, steps: tuple[CopyStep, ...]) -> None:
         for step in steps:
             self._progress.plan(PlannedCopy(self._work.log, self._work.params.loglet_id, step))
 
     def _no_server_has(self, first: LogletOffset, tail: LogletOffset) -> None:
-        """Raise IngressError if all peers have answered. Otherwise raise _Later, and ask all peers
-        again.
+        """Raise IngressError if all peers have answered. Otherwise raise _TransientError, and ask
+        all peers again.
         """
         where = self._where(first, tail)
         if not self._silent:
@@ -166,7 +166,7 @@ class LogletRestoration:
         silent = sorted(self._silent.items())
         names = ", ".join(f"{plain_text(node)} ({reason})" for node, reason in silent)
         self._silent.clear()
-        raise _Later(
+        raise _TransientError(
             f"{where}: no reachable log server has a copy; unreachable: {names}. Start it "
             "again, then repeat the repair"
         )
@@ -192,7 +192,7 @@ class LogletRestoration:
     def _target_unreadable(self, position: LogletOffset, failure: RpcFailure) -> None:
         name = plain_text(self._target)
         if failure.code is not RpcCode.FAILED:
-            raise _Later(f"the log server of {name} does not answer: {failure}")
+            raise _TransientError(f"the log server of {name} does not answer: {failure}")
         raise RepairRefused(
             f"{self._where(position, position)}: {name} cannot read its own copy "
             f"({failure.message}); delete its log-store directory and repair it from its peers"
@@ -229,7 +229,7 @@ class LogletRestoration:
                 return runs
         names = ", ".join(plain_text(node) for node in step.sources)
         where = self._where(position, step.tail)
-        raise _Later(f"{where}: cannot be read from {names} now; repeat the repair")
+        raise _TransientError(f"{where}: cannot be read from {names} now; repeat the repair")
 
     async def _store(self, run: StoredRun) -> None:
         params, name = self._work.params, plain_text(self._target)
@@ -250,14 +250,14 @@ class LogletRestoration:
                 timeout_s=ANSWER_TIMEOUT_S + transfer_s(len(run.body)),
             )
         except RpcFailure as failure:
-            raise _Later(f"the log server of {name} does not answer: {failure}") from None
+            raise _TransientError(f"the log server of {name} does not answer: {failure}") from None
         match answer.status:
             case Status.OK:
                 self._copied += run.count
                 self._progress.records_copied += run.count
                 self._progress.bytes_copied += len(run.body)
             case Status.DROPPED | Status.SEALING:
-                raise _Later(
+                raise _TransientError(
                     f"the log server of {name} accepts no records now: it is busy, or its disk is "
                     "full; repeat the repair when there is space"
                 )

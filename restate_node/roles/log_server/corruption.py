@@ -1,4 +1,5 @@
-"""The known damage of a log store. Every read reports here, and `healing` removes what it repairs.
+"""The known damage of a log store. Every read reports here, and `self_healing` removes what it
+repairs.
 
 None of this is stored: after a restart, the scrubber finds the damage again.
 """
@@ -18,11 +19,11 @@ ROWS_MAX: Final = 1024
 ADVICE: Final = "the node restores the records from other log servers; check its disk"
 
 
-class Unrepaired(Exception):
+class CorruptionRepairError(Exception):
     """Damage cannot be repaired now. The message tells the operator what to do."""
 
 
-class LogDamage:
+class CorruptionTracker:
     """The damage of one log store."""
 
     def __init__(self) -> None:
@@ -60,7 +61,7 @@ class LogDamage:
         self.files = None
         self.changes.touch()
 
-    def note_repair(self, obstacle: Unrepaired | None) -> None:
+    def note_repair(self, obstacle: CorruptionRepairError | None) -> None:
         """A round of repairs has ended. `obstacle` is the first reason why damage remains."""
         text = None if obstacle is None else str(obstacle)
         if text is not None and text != self._obstacle:

@@ -28,7 +28,7 @@ def transfer_s(size_bytes: int) -> float:
 LARGEST_TRANSFER_S: Final = transfer_s(RECORD_BYTES_MAX)
 
 
-class ReadPatience:
+class AdaptiveReadTimeout:
     """The timeout of the next read. It grows after timeouts, and an answer resets it."""
 
     def __init__(self, first_s: float) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.roles.log_server.damage import Unrepaired
+from restate_node.roles.log_server.corruption import CorruptionRepairError
 from restate_node.roles.log_server.log_store import CorruptStore, LogStore
 from restate_node.roles.log_server.rewrite import DAMAGED, rewrite
 from restate_node.roles.log_server.row_repair import RowRepair
@@ -73,11 +73,11 @@ async def keep_repaired(
             await asyncio.sleep(pause_s)
 
 
-async def _obstacle_of(repair: Awaitable[None]) -> Unrepaired | None:
+async def _obstacle_of(repair: Awaitable[None]) -> CorruptionRepairError | None:
     try:
         await repair
-    except Unrepaired as obstacle:
+    except CorruptionRepairError as obstacle:
         return obstacle
     except (StoreError, CorruptStore) as error:
-        return Unrepaired(f"the repair has failed ({error}): check the disk")
+        return CorruptionRepairError(f"the repair has failed ({error}): check the disk")
     return None

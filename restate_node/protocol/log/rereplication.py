@@ -19,7 +19,7 @@ alone satisfy the new replication. A move deletes no record: nodes with an older
 from the former nodeset, and would take a trim there for a trim of the log. So nodes that will
 serve again stay in the nodeset, where later trims reach them.
 
-Driven by `bifrost.segment_mover`.
+Driven by `bifrost.rereplicator`.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from typing import Final
 import msgspec
 
 from restate_node.protocol.cluster_format import cluster_format
-from restate_node.protocol.log.nodesets import CannotPlace, select_nodeset
+from restate_node.protocol.log.nodesets import PlacementFailure, select_nodeset
 from restate_node.protocol.log.quorum import NodesetChecker
-from restate_node.protocol.log.server_repair import LogletWork
+from restate_node.protocol.log.server_repair import RepairTask
 from restate_node.types.data_format import Feature
 from restate_node.types.ids import LogId, PlainNodeId, nodes_text
 from restate_node.types.log.chains import Logs, ProviderKind, ReplicatedParams
@@ -45,10 +45,10 @@ LEFT: Final = frozenset((StorageState.GONE, StorageState.DISABLED))
 """The states of log servers that will not serve again. Removed nodes count as disabled."""
 
 
-class SegmentMove(msgspec.Struct, frozen=True):
+class RereplicationPlan(msgspec.Struct, frozen=True):
     """Give each target all records of `work`, then write `params` to the chain."""
 
-    work: LogletWork
+    work: RepairTask
     targets: tuple[PlainNodeId, ...]
     params: ReplicatedParams
     reason: str
@@ -73,7 +73,7 @@ def next_move(
     *,
     before: Lsn | None = None,
     follows_replication: bool = True,
-) -> SegmentMove | None:
+) -> RereplicationPlan | None:
     """The move of the newest segment that needs one and begins before that LSN. Older segments can
     wait, because they are trimmed first.
 
@@ -96,11 +96,11 @@ def next_move(
         targets = select_nodeset(
             log, wanted, nodes, size_target=size, previous=params.nodeset, excluded={*dead, *full}
         )
-        if isinstance(targets, CannotPlace) or not can_move_segments(nodes):
+        if isinstance(targets, PlacementFailure) or not can_move_segments(nodes):
             return None
-        work = LogletWork(log, segment.base_lsn, params, to_offset(segment.base_lsn, end))
+        work = RepairTask(log, segment.base_lsn, params, to_offset(segment.base_lsn, end))
         moved = _moved(params, wanted, targets.nodes, nodes, dead)
-        return SegmentMove(work, targets.nodes, moved, reason)
+        return RereplicationPlan(work, targets.nodes, moved, reason)
     return None
 
 

@@ -20,12 +20,12 @@ from typing import Final
 
 import structlog
 
-from restate_node.bifrost.errors import CannotReconfigure, LogUnavailable, UnknownLog
+from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError, UnknownLog
 from restate_node.bifrost.log import Bifrost, SegmentRequest
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.protocol.log.balance import next_move, writer_count
 from restate_node.protocol.log.placement import ReconfigureLog, judge_log
-from restate_node.protocol.log.reasons import log_alternatives, log_inputs
+from restate_node.protocol.log.placement_reasons import log_alternatives, log_inputs
 from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.cluster.decision_events import DECISION_EVENTS_MAX, DecisionEvent
 from restate_node.types.ids import LogId, PlainNodeId, plain_text
@@ -38,7 +38,7 @@ SETTLE_S: Final = 0.3
 SHARE_OF_LOGS: Final = 3
 
 
-class AutoImprovement:
+class AutoReconfigurer:
     """Improves the logs that this node writes. `run` is a task of the node."""
 
     def __init__(
@@ -147,7 +147,7 @@ class AutoImprovement:
         event = self._event(log, chain, decision)
         try:
             await self._bifrost.reconfigure(log, chain.tail.index, request)
-        except (LogUnavailable, CannotReconfigure, UnknownLog) as error:
+        except (LogUnavailable, ReconfigurationError, UnknownLog) as error:
             logger.info("log improvement postponed", log=log, reason=str(error))
             return False
         logger.info("log improved", log=log, reason=decision.reason)

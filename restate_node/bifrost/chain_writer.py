@@ -39,7 +39,7 @@ QUEUED_EDITS_MAX: Final = 100_000
 _Queued: TypeAlias = "tuple[Edit, asyncio.Future[EditOutcome]]"
 
 
-class ChainKeeper:
+class ChainWriter:
     """Edits chains; `run` is one task of the node."""
 
     def __init__(

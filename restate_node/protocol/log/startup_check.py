@@ -29,7 +29,7 @@ from restate_node.types.log.storage_marker import RESTORE_ADVICE, StorageMarker
 from restate_node.types.nodes import StorageState
 
 
-class Serve(msgspec.Struct, frozen=True):
+class StartNormally(msgspec.Struct, frozen=True):
     """Start normally."""
 
 
@@ -39,7 +39,7 @@ class ProvisionStorage(msgspec.Struct, frozen=True):
     write_marker: bool
 
 
-class LostData(msgspec.Struct, frozen=True):
+class ReportDataLoss(msgspec.Struct, frozen=True):
     """Change the state to data-loss. Then stop with this error; if None, wait for a repair."""
 
     error: str | None
@@ -55,7 +55,9 @@ class RefuseStart(msgspec.Struct, frozen=True):
     error: str
 
 
-StartDecision: TypeAlias = Serve | ProvisionStorage | LostData | AwaitRepair | RefuseStart
+StartDecision: TypeAlias = (
+    StartNormally | ProvisionStorage | ReportDataLoss | AwaitRepair | RefuseStart
+)
 
 
 def decide_start(
@@ -80,9 +82,9 @@ def decide_start(
         case StorageState.DATA_LOSS:
             return AwaitRepair() if repairable else RefuseStart(data_loss_text(me))
         case StorageState.READ_WRITE | StorageState.READ_ONLY if marker is None:
-            return LostData(None if repairable else data_loss_text(me))
+            return ReportDataLoss(None if repairable else data_loss_text(me))
         case _:
-            return Serve()
+            return StartNormally()
 
 
 def data_loss_text(me: PlainNodeId) -> str:
