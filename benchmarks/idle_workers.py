@@ -34,7 +34,7 @@ from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.real.loop import run
-from restate_node.types.workers.link import JOIN, MAGIC, PING_S, SERVE, Joining, Offer
+from restate_node.types.workers.link import JOIN, MAGIC, PING_S, SERVE, JoinRequest, ServeRequest
 
 PARTITIONS: Final = 4
 MANIFEST: Final = {
@@ -74,7 +74,10 @@ async def _link(url: str, _: str) -> AsyncIterator[None]:
 
     with closing(link):
         transport.write(MAGIC)
-        for path, document in ((JOIN, Joining(__version__, "idle")), (SERVE, Offer("v1"))):
+        for path, document in (
+            (JOIN, JoinRequest(__version__, "idle")),
+            (SERVE, ServeRequest("v1")),
+        ):
             answer = await ask(link, "POST", path, (), msgspec.json.encode(document))
             if answer.status != 200:
                 raise WorldFailed(answer.text)

@@ -23,7 +23,7 @@ from typer.main import get_command
 
 from restate_node.ctl.app import build_app
 from restate_node.node.config.values import render
-from restate_node.protocol.diagnosis.catalog import Code
+from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.runtime.log_buffer import LINES_MAX
 from restate_node.runtime.meters import NAMES_MAX, OTHER
 from restate_node.runtime.summary import PENDING_MAX, STRIDE, WINDOW_S
@@ -191,7 +191,7 @@ def _tables() -> Iterator[str]:
 
 def _findings() -> Iterator[str]:
     yield FINDINGS_HEAD
-    for code in Code:
+    for code in FindingCode:
         yield f"\n## {code.text}\n\n{code.meaning}\n\n{code.advice}"
 
 

@@ -82,9 +82,21 @@ _TO_OTHER_PACKAGE: Final = {
     "node.config_sources": "node.config.sources",
     "node.config_text": "node.config.toml_dump",
     "node.config_values": "node.config.values",
+    "node.diagnosing.details": "node.diagnostics.bundle_details",
+    "node.diagnosing.doctor": "node.diagnostics.doctor",
+    "node.diagnosing.own_facts": "node.diagnostics.local_facts",
+    "node.diagnosing.service": "node.diagnostics.service",
     "node.edges": "node.serving.control_endpoints",
     "node.http_ports": "node.serving.http_ports",
     "node.ingress.server": "node.serving.ingress_api",
+    "node.linking.admission": "node.worker_gateway.admission",
+    "node.linking.apis": "node.worker_gateway.apis",
+    "node.linking.discovering": "node.worker_gateway.direct_transport",
+    "node.linking.first_check": "node.worker_gateway.compatibility_check",
+    "node.linking.link_guest": "node.worker_gateway.link_handler",
+    "node.linking.port": "node.worker_gateway.port",
+    "node.linking.session": "node.worker_gateway.session",
+    "node.linking.tunnel_guest": "node.worker_gateway.tunnel_handler",
     "node.metrics": "node.serving.metrics",
     "node.node_ctl": "node.serving.node_ctl",
     "node.node_rows": "node.serving.node_rows",
@@ -147,6 +159,13 @@ _TO_OTHER_PACKAGE: Final = {
     "roles.admin.invocation_reasons": "roles.admin.grpc.invocation_explainer",
     "roles.admin.liveness": "roles.admin.controller.liveness",
     "roles.admin.operator_service": "roles.admin.grpc.operator_service",
+    "roles.admin.page.activity": "roles.admin.ui.activity",
+    "roles.admin.page.application": "roles.admin.ui.application",
+    "roles.admin.page.cluster_map": "roles.admin.ui.cluster_map",
+    "roles.admin.page.files": "roles.admin.ui.static_files",
+    "roles.admin.page.login": "roles.admin.ui.login",
+    "roles.admin.page.peers": "roles.admin.ui.peers",
+    "roles.admin.page.stream_events": "roles.admin.ui.stream_events",
     "roles.admin.plans": "roles.admin.controller.plans",
     "roles.admin.repair_service": "roles.admin.grpc.repair_service",
     "roles.admin.schedule_service": "roles.admin.grpc.schedule_service",
@@ -349,10 +368,12 @@ _WITHIN_PACKAGE: Final = {
         "saves=file_watcher",
     "fabric": "sweep=deadline_timer",
     "ingest": "feed=partition_consumer opening=resume_points series=producer_epochs",
-    "node": "bare_node=base_node disk_watch=disk_space_monitor failing_disk=disk_failover "
-        "hash_child=job_child ingress=serving restoring=restore stop_times=shutdown_deadlines",
+    "node": "bare_node=base_node diagnosing=diagnostics disk_watch=disk_space_monitor "
+        "failing_disk=disk_failover hash_child=job_child ingress=serving linking=worker_gateway "
+        "restoring=restore stop_times=shutdown_deadlines",
     "node.config": "text=toml_dump variables=environment",
-    "node.embedded": "code=running_code",
+    "node.embedded": "code=version_manager ending=shutdown idleness=quiescence "
+        "running_code=version_manager",
     "node.members": "first=launcher leaving=retirement program=child_process",
     "node.reloading": "changes=config_diff hangups=sighup provider_keys=jwks_refresher",
     "node.serving": "edges=control_endpoints",
@@ -365,6 +386,8 @@ _WITHIN_PACKAGE: Final = {
         "series=log_continuity shares=upload_assignment window=cut_bounds",
     "protocol.comparison": "key_texts=key_formatting",
     "protocol.controller": "founding=initial_placement turn=election",
+    "protocol.diagnosis": "absences=availability judge=evaluation situation=cluster_analysis "
+        "upkeep=maintenance words=formatting work=workload",
     "protocol.gossip": "contact=isolation",
     "protocol.invocation": "awaiting=await_points chains=call_chains endings=replay_continuation "
         "failure_tally=failure_counter headway=retry_progress own_steps=run_steps "
@@ -378,7 +401,8 @@ _WITHIN_PACKAGE: Final = {
         "stops=termination",
     "protocol.partition.rows": "carried_table=workflow_transfer_table",
     "protocol.schedules": "spellings=cron_dialects timetable=recurrence",
-    "protocol.workers": "attendance=rollout code_versions=versions",
+    "protocol.workers": "attendance=rollout code_versions=versions spreading=load_balancing",
+    "roles.admin": "page=ui",
     "roles.admin.controller": "instructions=assignments why=decision_log",
     "roles.admin.grpc": "admin_relay=admin_proxy invocation_reasons=invocation_explainer "
         "log_reading=log_read_service",
@@ -457,7 +481,9 @@ _WITHIN_PACKAGE: Final = {
         "selections=invocation_filters",
     "types.messages": "forming=formation",
     "types.texts": "moments=time_parsing",
+    "types.workers": "worker_documents=worker_models",
     "wire": "journal_texts=journal_rendering service_pieces=value_splitter",
+    "workers": "waiting_line=wait_queue",
 }  # fmt: skip
 """For each package, `former=current`."""
 

@@ -94,7 +94,11 @@ RENAMED: Final = {
     "node.base_node": "BareNode=BaseNode",
     "node.boot": "become_member=enter_cluster",
     "node.config.restate_keys": "Refusal=UnsupportedKey",
+    "node.diagnostics.local_facts": "OwnFacts=LocalFactCollector",
     "node.disk_space_monitor": "DiskWatch=DiskSpaceMonitor",
+    "node.embedded.links": "Serving=NodeComponents Links=LinkServer",
+    "node.embedded.shutdown": "Ending=ShutdownMonitor",
+    "node.embedded.version_manager": "RunningCode=VersionManager",
     "node.local_cluster": "Member=LocalNode members=local_nodes NodeProcess.member=node "
         "Child=NodeProcess",
     "node.marker": "MarkerOfMember=NodeMarker MarkerOfNode=NodeMarker",
@@ -107,6 +111,12 @@ RENAMED: Final = {
         "WorkerParts=WorkerComponents AdminParts=AdminComponents",
     "node.serving.node_rows": "OwnRows=LocalRowReader",
     "node.shutdown_deadlines": "StopTimes=ShutdownDeadlines",
+    "node.worker_gateway.admission": "Candidate=AdmissionRequest Admission=AdmissionController",
+    "node.worker_gateway.compatibility_check": "FirstChecks=CompatibilityChecker",
+    "node.worker_gateway.link_handler": "LinkGuest=LinkHandler",
+    "node.worker_gateway.port": "Guest=ConnectionHandler",
+    "node.worker_gateway.session": "NotAdmitted=AdmissionError Employer=WorkerRegistrar",
+    "node.worker_gateway.tunnel_handler": "TunnelGuest=TunnelHandler Tunnels=TunnelContext",
     "protocol.access.denial_sampling": "RefusalLines=DenialLogSampler",
     "protocol.access.principals": "Stranger=Unauthenticated",
     "protocol.backup.clock_steps": "Stamp=IncrementTimes Span=RestorableSpan",
@@ -124,8 +134,11 @@ RENAMED: Final = {
     "protocol.controller.replica_sets": "WantedReplicas=DesiredReplicas",
     "protocol.controller.retirement": "Step=RetirementStep",
     "protocol.dedup": "Self=SelfProducer",
+    "protocol.diagnosis.catalog": "Code=FindingCode",
+    "protocol.diagnosis.changes": "Changes=FindingChanges",
+    "protocol.diagnosis.cluster_analysis": "ClusterAnalysis.members=nodes "
+        "Situation=ClusterAnalysis",
     "protocol.diagnosis.redundancy": "members_without_vote=voters_without_vote",
-    "protocol.diagnosis.situation": "Situation.members=nodes",
     "protocol.disk_health": "DiskJudge=DiskFailureDetector",
     "protocol.formation": "AskedAddress=ProbedAddress Poll=PollResult Join=JoinCluster "
         "Claim=ClaimBootstrap Found=BootstrapCluster",
@@ -199,6 +212,11 @@ RENAMED: Final = {
     "protocol.schema_registration": "RefusalKind=RejectionKind "
         "RegistrationRefusal=RegistrationRejection Registered=RegistrationResult",
     "protocol.sticky_keys": "Distance=Locality",
+    "protocol.workers.draining": "Draining=DrainState",
+    "protocol.workers.load_balancing": "Source=CandidateNode",
+    "protocol.workers.releases": "Applicant=WorkerRegistration",
+    "protocol.workers.slots": "Load=WorkerLoad",
+    "protocol.workers.versions": "History=VersionHistory Status=VersionStatus",
     "roles.admin.controller.assignments": "Instructions=AssignmentSender",
     "roles.admin.controller.configuration_change": "ChangeRefusal=ChangeRejection",
     "roles.admin.controller.epochs": "EpochKeeper=EpochCache KnownEpoch=CachedEpoch",
@@ -209,9 +227,8 @@ RENAMED: Final = {
     "roles.admin.grpc.invocation_waits": "OpenSteps=PendingSteps",
     "roles.admin.grpc.log_read_service": "LogReading=LogReadService",
     "roles.admin.grpc.operator_service": "OperatorSources=OperatorContext",
-    "roles.admin.page.application": "PageSources.gates=authenticators",
     "roles.admin.registry": "RegistryRefused=RegistryError",
-    "roles.admin.releases.drain": "KeeperMeans=ReleaseContext",
+    "roles.admin.releases.drain": "KeeperMeans=ReleaseContext Drain=VersionDrainer",
     "roles.admin.releases.reconciler": "ReleaseKeeper=Reconciler",
     "roles.admin.replay.checks": "Follower=MigrationCallbacks CheckRefused=ReplayCheckError "
         "Position=CheckCursor Checks=ReplayChecker",
@@ -238,6 +255,11 @@ RENAMED: Final = {
     "roles.admin.sql.planning.limit_pushdown": "First=TopN",
     "roles.admin.sql.sources": "Missing=MissingNode KnownRows=InMemoryScan",
     "roles.admin.state_patch": "PATIENCE=TIMEOUTS",
+    "roles.admin.ui.activity": "Activity=ActivitySummary",
+    "roles.admin.ui.application": "UiContext.gates=authenticators PageSources=UiContext "
+        "PageApplication=UiApplication",
+    "roles.admin.ui.login": "Logins=LoginRoutes",
+    "roles.admin.ui.stream_events": "StreamEvents=StreamEventRoute",
     "roles.http_ingress.paths": "NamedInBodyPath=LookupPath StreamAddressPath=SignedStreamPath",
     "roles.http_ingress.pending_requests": "WaitingClients=PendingRequests",
     "roles.http_ingress.requests": "ClientLeft=ClientDisconnected",
@@ -476,7 +498,11 @@ RENAMED: Final = {
     "types.archives.backups": "DamagedBackup=CorruptBackup Claim=OwnershipClaim "
         "Position=LogPosition StoreCopy=StoreCheckpoint",
     "types.data_format": "NewerFormat=UnsupportedFormat",
-    "types.diagnosis.facts": "Progress=ReplicaPosition",
+    "types.diagnosis.facts": "Progress=ReplicaPosition Obstacle=BlockedReason Blame=FailureSource "
+        "Failing=FailureGroup HeldKey=LockedKey Undelivered=UndeliveredMessage "
+        "BackupProof=VerificationFacts Details=BundleDetails Silence=UnresponsiveNode "
+        "Copies=ReplicationGroup Layout=Topology ProviderFacts=JwksFacts",
+    "types.diagnosis.findings": "Verdict=HealthStatus Remedy=Remediation",
     "types.execution.attempts": "SessionBegin=SessionStart",
     "types.execution.batches": "Subject=BatchItem Refusal=ItemRejection",
     "types.execution.incidents": "KEEPER=RECONCILER Stranding=StrandedReason",
@@ -512,6 +538,7 @@ RENAMED: Final = {
         "ChangeVerdict=VoterChangeStatus",
     "types.messages.processes": "EndRequests=DrainRequests RequestsEnded=RequestsDrained",
     "types.messages.streams": "WriteAnswer=WriteReply",
+    "types.messages.workers": "WorkersHere=WorkerReport Noted=Ack",
     "types.monitoring.metric": "Topic=MetricGroup",
     "types.nodes": "NodesConfiguration.members=all_nodes "
         "NodesConfiguration.members_by_host=nodes_by_host",
@@ -523,8 +550,16 @@ RENAMED: Final = {
         "DropDrafts=DiscardUncommitted PassEvent=PropagateEvent Operate=ApplyControl "
         "OperateAs=ApplyControlAs OperateInBatch=ApplyBatchControl Repinning=RepinTarget "
         "Strand=PauseStranded CarryOver=TransferWorkflowPart Unreadable=UndecodableRecord",
+    "types.workers.embedding": "LocalJoining=LocalJoinRequest",
+    "types.workers.link": "Joining=JoinRequest Joined=JoinResponse Offer=ServeRequest "
+        "Accepted=ServeResponse",
+    "types.workers.worker_models": "UsedVersion=UseVersionResponse",
     "wire.journal_rendering": "Called=CalleeInfo EntryText=RenderedEntry",
     "wire.schema": "KnownServices=ServiceCache",
     "wire.value_splitter": "ValueCutter=ValueSplitter",
+    "workers.claims": "SlotHolder=SlotProvider Claim=SlotClaim",
+    "workers.stalls": "StallWatch=StallDetector",
+    "workers.wait_queue": "WaitingLine=WaitQueue",
+    "workers.worker": "Wanted=SlotRequest GiveWay=PreemptionReason WorkerOrigin=WorkerInfo",
 }  # fmt: skip
 """For each module, `former=current` or `Class.former=current`."""

@@ -8,8 +8,9 @@
     host/        web servers, signals, logging and tracing of the program
     errors       the exceptions of all these
 
-`node.linking` is the other side, and `runtime.link` is between them. This package imports only the
-standard library, the SDK and light modules of ours. `restate_node.embedding` has its public names.
+`node.worker_gateway` is the other side, and `runtime.link` is between them. This package imports
+only the standard library, the SDK and light modules of ours. `restate_node.embedding` has its
+public names.
 """
 
 from restate_node.application.api.entry_points import connect, embedded

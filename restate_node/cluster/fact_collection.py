@@ -13,7 +13,7 @@ from typing import Final
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.diagnosis.documents import replica_of, vote_of
 from restate_node.types.data_format import Feature, format_of
-from restate_node.types.diagnosis.facts import DiskFacts, GetFacts, NodeFacts, Silence
+from restate_node.types.diagnosis.facts import DiskFacts, GetFacts, NodeFacts, UnresponsiveNode
 from restate_node.types.messages.fabric import NodeDown, RpcFailure
 from restate_node.types.messages.metadata import MetadataServerStatus, MetadataServerStatusRequest
 from restate_node.types.messages.processors import GetNodeState, NodeState
@@ -25,12 +25,12 @@ DETAILS_TIMEOUT_S: Final = 5.0
 
 async def ask_nodes(
     fabric: Fabric, nodes: Iterable[Node], request: GetFacts
-) -> list[NodeFacts | Silence]:
+) -> list[NodeFacts | UnresponsiveNode]:
     """One answer or silence for each node. Cancellation-safe."""
     return await asyncio.gather(*(_ask(fabric, node, request) for node in nodes))
 
 
-async def _ask(fabric: Fabric, node: Node, request: GetFacts) -> NodeFacts | Silence:
+async def _ask(fabric: Fabric, node: Node, request: GetFacts) -> NodeFacts | UnresponsiveNode:
     timeout_s = DETAILS_TIMEOUT_S if request.with_details else TIMEOUT_S
     try:
         async with asyncio.timeout(timeout_s):
@@ -38,11 +38,11 @@ async def _ask(fabric: Fabric, node: Node, request: GetFacts) -> NodeFacts | Sil
                 return await _ask_earlier_release(fabric, node)
             return await fabric.call(node.id, request, NodeFacts, timeout_s=2 * timeout_s)
     except TimeoutError:
-        return Silence(node.name, f"no answer within {timeout_s:g} s")
+        return UnresponsiveNode(node.name, f"no answer within {timeout_s:g} s")
     except NodeDown:
-        return Silence(node.name, "connection refused", is_refused=True)
+        return UnresponsiveNode(node.name, "connection refused", is_refused=True)
     except RpcFailure as failure:
-        return Silence(node.name, failure.message)
+        return UnresponsiveNode(node.name, failure.message)
 
 
 async def _ask_earlier_release(fabric: Fabric, node: Node) -> NodeFacts:

@@ -12,7 +12,7 @@ import msgspec
 
 from restate_node.ctl.errors import CtlError
 from restate_node.protocol.diagnosis.documents import without_users_text
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.diagnosis.findings import Diagnosis
 from restate_node.version import __version__

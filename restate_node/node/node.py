@@ -14,7 +14,7 @@ import structlog
 
 from restate_node.node.composed_node import ComposedNode
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
-from restate_node.node.diagnosing.doctor import Doctor
+from restate_node.node.diagnostics.doctor import Doctor
 from restate_node.node.ports import Ports
 from restate_node.node.restore import Restorer
 from restate_node.node.start import boot

@@ -32,7 +32,7 @@ from restate_node.installation import Extra
 from restate_node.node.boot import BootError
 from restate_node.node.config.errors import ConfigError
 from restate_node.node.config.resolution import NOTHING_INFERRED, InferredOptions
-from restate_node.node.diagnosing.details import read_details
+from restate_node.node.diagnostics.bundle_details import read_details
 from restate_node.node.job_child import start_job_process
 from restate_node.node.log_setup import print_failure
 from restate_node.node.marker import MarkerError
@@ -116,7 +116,7 @@ LATE_IMPORTS_AFTER_S: Final = 0.5
 LATE_MODULES: Final = (
     "restate_node.node.replays",
     "restate_node.roles.admin.releases.blocked_schedules",
-    "restate_node.protocol.diagnosis.judge",
+    "restate_node.protocol.diagnosis.evaluation",
 )
 """Code that the simulator runs imports these on the loop, unless a thread has done so before."""
 EXPECTED: Final = (

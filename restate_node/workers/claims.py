@@ -12,8 +12,8 @@ from typing import Protocol, TypeAlias
 
 from restate_node.runtime.services import EndpointAddress, RequestHead
 from restate_node.workers.link_exchange import ProcessId
+from restate_node.workers.worker import SlotRequest as SlotRequest
 from restate_node.workers.worker import SlottedExchange
-from restate_node.workers.worker import Wanted as Wanted
 
 
 class ClaimState(Enum):
@@ -23,7 +23,7 @@ class ClaimState(Enum):
     LOST = auto()
 
 
-class Claim(Protocol):
+class SlotClaim(Protocol):
     """Its owner MUST end it with `open` or `cancel`."""
 
     state: ClaimState
@@ -40,12 +40,12 @@ class Claim(Protocol):
     def cancel(self) -> None: ...
 
 
-OnChange: TypeAlias = Callable[[Claim], None]
+OnChange: TypeAlias = Callable[[SlotClaim], None]
 
 
-class SlotHolder(Protocol):
+class SlotProvider(Protocol):
     """A node that has workers."""
 
-    def claim(self, wanted: Wanted, on_change: OnChange) -> Claim:
+    def claim(self, wanted: SlotRequest, on_change: OnChange) -> SlotClaim:
         """The claim may be queued or granted already. `on_change` gets all later states."""
         ...

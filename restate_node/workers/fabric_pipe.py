@@ -19,7 +19,7 @@ from restate_node.fabric.router import Reply
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
-from restate_node.types.messages.workers import CheckPipe, ClosePipe, Noted, PipeBytes
+from restate_node.types.messages.workers import Ack, CheckPipe, ClosePipe, PipeBytes
 
 CHECK_PAUSE_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = 10.0
@@ -135,7 +135,7 @@ class FabricPipes:
         if pipe is None and check.is_first and check.pipe > 0 and peer.node is not None:
             pipe = self._add(peer.node, -check.pipe, self._accept())
         if pipe is not None and pipe.received >= check.sent:
-            reply(Noted())
+            reply(Ack())
             return
         if pipe is not None:
             pipe.abort()

@@ -31,7 +31,7 @@ from restate_node.types.messages.workers import (
     HolderState,
     LeaseHolder,
     ReleaseLease,
-    WorkersHere,
+    WorkerReport,
 )
 from restate_node.types.workers.link import RELEASED
 from restate_node.workers.holder_file import HolderFile, Holders
@@ -48,7 +48,7 @@ FENCE_TIMEOUT_S: Final = 1.0
 FENCE_PAUSE_S: Final = 0.1
 
 
-class Leases:
+class LeaseManager:
     """Those of all workers, as one node knows them."""
 
     def __init__(
@@ -137,7 +137,7 @@ class Leases:
             node = min(nodes, key=lambda node: node.id)
             try:
                 report = await self._fabric.call(
-                    node, request, WorkersHere, timeout_s=FENCE_TIMEOUT_S
+                    node, request, WorkerReport, timeout_s=FENCE_TIMEOUT_S
                 )
             except RpcFailure:
                 await asyncio.sleep(FENCE_PAUSE_S)

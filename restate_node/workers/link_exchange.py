@@ -27,7 +27,7 @@ from restate_node.types.workers.link import (
     LEASE_HEADER,
     LEFT,
     RELEASED,
-    Offer,
+    ServeRequest,
 )
 
 _HAS_LEFT: Final = "the worker or its node has left"
@@ -37,7 +37,7 @@ _LOSSES: Final = (FailureCause.DISCONNECTED, FailureCause.DISCONNECTED_SHARED)
 
 
 class ProcessId(NamedTuple):
-    """A worker's process, and one of its connections. See `Offer`."""
+    """A worker's process, and one of its connections. See `ServeRequest`."""
 
     process: str
     connection: int
@@ -64,7 +64,7 @@ class LinkedProcess:
         """By invocation. They stay here when the link closes."""
         self.on_leases: Callable[[], None] = lambda: None
 
-    def use_leases(self, offer: Offer) -> None:
+    def use_leases(self, offer: ServeRequest) -> None:
         """Let the steps of further attempts outlive them."""
         self.id = ProcessId(offer.process, offer.connection)
         self._first_limit = offer.handler_slots or inf

@@ -20,20 +20,20 @@ from restate_node.runtime.services import (
     RequestHead,
     ServiceUnreachable,
 )
-from restate_node.types.messages.workers import Departure, WorkerGroup, WorkerState
-from restate_node.workers.claims import ClaimState, OnChange, Wanted
+from restate_node.types.messages.workers import WorkerDisconnect, WorkerGroup, WorkerState
+from restate_node.workers.claims import ClaimState, OnChange, SlotRequest
 from restate_node.workers.link_exchange import ProcessId, invocation_of
-from restate_node.workers.worker import GiveWay, SlottedExchange, Worker
+from restate_node.workers.worker import PreemptionReason, SlottedExchange, Worker
 
 DEPARTURES_MAX: Final = 32
 
 
 class LocalClaim:
-    """See `Claim`."""
+    """See `SlotClaim`."""
 
     __slots__ = ("_workers", "on_change", "state", "wanted", "worker")
 
-    def __init__(self, workers: LocalWorkers, wanted: Wanted, on_change: OnChange) -> None:
+    def __init__(self, workers: LocalWorkers, wanted: SlotRequest, on_change: OnChange) -> None:
         self._workers = workers
         self.wanted = wanted
         self.on_change = on_change
@@ -51,11 +51,11 @@ class LocalClaim:
         self._workers.cancel(self)
 
 
-_Queue: TypeAlias = SlotQueue[Worker, LocalClaim, Wanted]
+_Queue: TypeAlias = SlotQueue[Worker, LocalClaim, SlotRequest]
 
 
 class LocalWorkers:
-    """The `SlotHolder` for this node."""
+    """The `SlotProvider` for this node."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         """`on_change` runs after each change of `groups` or `departures`."""
@@ -65,8 +65,8 @@ class LocalWorkers:
         """Claims that need no slot, and have arrived between one worker and the next."""
         self._counts = Counter[tuple[str, frozenset[str]]]()
         self.groups: tuple[WorkerGroup, ...] = ()
-        self._departed = deque[Departure](maxlen=DEPARTURES_MAX)
-        self._draining: dict[Worker, Departure] = {}
+        self._departed = deque[WorkerDisconnect](maxlen=DEPARTURES_MAX)
+        self._draining: dict[Worker, WorkerDisconnect] = {}
         self.holders: dict[str, Worker] = {}
         """The workers that can hold leases, by process. Also those that have left the pool."""
         self._epochs: dict[int, int] = {}
@@ -75,8 +75,8 @@ class LocalWorkers:
         return (worker for queue in self._queues.values() for worker in queue.workers)
 
     @property
-    def departures(self) -> tuple[Departure, ...]:
-        """See `WorkersHere`."""
+    def departures(self) -> tuple[WorkerDisconnect, ...]:
+        """See `WorkerReport`."""
         return (*self._departed, *dict.fromkeys(self._draining.values()))
 
     def add(self, worker: Worker) -> None:
@@ -120,8 +120,8 @@ class LocalWorkers:
             return False
         return leader.epoch < self._epochs.get(leader.partition, 0)
 
-    def claim(self, wanted: Wanted, on_change: OnChange) -> LocalClaim:
-        """See `SlotHolder`."""
+    def claim(self, wanted: SlotRequest, on_change: OnChange) -> LocalClaim:
+        """See `SlotProvider`."""
         claim = LocalClaim(self, wanted, on_change)
         if wanted.holder:  # The steps of the lease have a slot already.
             claim.state = ClaimState.GRANTED
@@ -148,7 +148,7 @@ class LocalWorkers:
     def open(
         self, claim: LocalClaim, address: EndpointAddress, head: RequestHead
     ) -> SlottedExchange:
-        """See `Claim`."""
+        """See `SlotClaim`."""
         worker = claim.worker
         try:
             if worker is None or not (worker.is_in_pool or claim.wanted.holder):
@@ -167,15 +167,15 @@ class LocalWorkers:
         if not worker.is_in_pool:
             exchange.ask(worker.give_way)
         elif claim.wanted.holder and worker.slots is not None and worker.taken > worker.slots:
-            worker.ask_all(GiveWay.IF_WAITING)
+            worker.ask_all(PreemptionReason.IF_WAITING)
         elif (claims := self._queues[worker.uri].claims) and any(
             worker.competes(claim.wanted, waiting) for waiting in claims.values()
         ):
-            exchange.ask(GiveWay.IF_WAITING)
+            exchange.ask(PreemptionReason.IF_WAITING)
         return exchange
 
     def cancel(self, claim: LocalClaim) -> None:
-        """See `Claim`."""
+        """See `SlotClaim`."""
         worker, claim.worker, uri = claim.worker, None, claim.wanted.uri
         if worker is not None and claim.wanted.needs_slot:
             worker.vacate(claim.wanted)
@@ -201,7 +201,7 @@ class LocalWorkers:
         for worker in queue.workers if is_first else ():
             for exchange, running in list(worker.exchanges.items()):
                 if worker.competes(running, claim.wanted):
-                    exchange.ask(GiveWay.IF_WAITING)
+                    exchange.ask(PreemptionReason.IF_WAITING)
 
     def _ended(self, claim: LocalClaim, exchange: SlottedExchange) -> None:
         assert claim.worker is not None
@@ -212,13 +212,15 @@ class LocalWorkers:
         self.cancel(claim)
 
     def _note_departure(self, worker: Worker) -> None:
-        departure = Departure(worker.uri, worker.services, worker.departure)
+        departure = WorkerDisconnect(worker.uri, worker.services, worker.departure)
         if departure in self._departed:
             self._departed.remove(departure)
         self._departed.append(departure)
         is_leaving = worker.process is not None and worker.process.is_leaving
         if (is_leaving or worker.departure is WorkerState.LEFT) and worker.exchanges:
-            self._draining[worker] = Departure(worker.uri, worker.services, WorkerState.DRAINING)
+            self._draining[worker] = WorkerDisconnect(
+                worker.uri, worker.services, WorkerState.DRAINING
+            )
 
     def _count(self, worker: Worker, change: int) -> None:
         self._counts[worker.uri, worker.services] += change

@@ -29,15 +29,15 @@ from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import CONNECTED, Schema
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import WorkerGroup
-from restate_node.workers.claims import SlotHolder, Wanted
+from restate_node.workers.claims import SlotProvider, SlotRequest
 from restate_node.workers.fabric_pipe import FabricPipes
-from restate_node.workers.leases import Leases
+from restate_node.workers.leases import LeaseManager
 from restate_node.workers.link_exchange import invocation_of
 from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.presence import Presence
 from restate_node.workers.relay import RelayedRequest, RemoteWorkers
 from restate_node.workers.version_states import VersionStates
-from restate_node.workers.waiting_line import Redirect, WaitingLine
+from restate_node.workers.wait_queue import Redirect, WaitQueue
 
 INVOKE: Final = "/invoke/"
 OVERFLOW_TICK_S: Final = 0.1
@@ -72,16 +72,16 @@ class WorkerPool:
         self.schemes: tuple[str, ...] = (CONNECTED,)
         """The beginnings of the addresses that workers serve. An embedded node adds its own."""
         self.local = LocalWorkers(self._refresh)
-        self.leases: Leases | None = None
+        self.leases: LeaseManager | None = None
         self.versions = VersionStates(schema, may_overflow)
         self._overflow_timer: asyncio.TimerHandle | None = None
         self._presence: Presence | None = None
         self._pipes: FabricPipes | None = None
         self._relays: dict[GenerationalNodeId, RemoteWorkers] = {}
-        self._lines: dict[Wanted, WaitingLine] = {}
+        self._lines: dict[SlotRequest, WaitQueue] = {}
         self._rerouted: dict[str, float] = {}
         """Invocations that the last change of the schema has rerouted keep their waiting time."""
-        self._loads: dict[str, Counter[SlotHolder]] = {}
+        self._loads: dict[str, Counter[SlotProvider]] = {}
         self._following: asyncio.Task[None] | None = None
         self._at_first_worker: Callable[[], None] | None = None
         self._is_closed = False
@@ -96,7 +96,7 @@ class WorkerPool:
         """Share workers with the other nodes."""
         self._presence = Presence(me, fabric, alive, self._tasks, self._refresh)
         self._pipes = FabricPipes(fabric, partial(LinkConnection, self._serve_relay))
-        self.leases = Leases(me, fabric, disk, self.local, self._presence, self._refresh)
+        self.leases = LeaseManager(me, fabric, disk, self.local, self._presence, self._refresh)
         self.leases.refresh()
 
     def at_first_worker(self, action: Callable[[], None]) -> None:
@@ -148,7 +148,7 @@ class WorkerPool:
         return any(group.uri == uri and service in group.services for group in self._all_groups())
 
     def waiting(self) -> Iterator[WaitingAttempts]:
-        by_service: dict[tuple[str, str], list[WaitingLine]] = {}
+        by_service: dict[tuple[str, str], list[WaitQueue]] = {}
         for wanted, line in self._lines.items():
             if wanted.needs_slot and wanted.service is not None and line:
                 by_service.setdefault((wanted.uri, wanted.service), []).append(line)
@@ -189,7 +189,7 @@ class WorkerPool:
         wanted = _wanted_by(address, head)
         line = self._lines.get(wanted)
         if line is None:
-            line = WaitingLine(wanted, self.local, self._loads.setdefault(wanted.uri, Counter()))
+            line = WaitQueue(wanted, self.local, self._loads.setdefault(wanted.uri, Counter()))
             line.use(self._holders(wanted))
         if not line.has_workers and (cause := _cause_without_workers(wanted)):
             raise ServiceUnreachable(address, cause, NO_WORKER)
@@ -222,11 +222,11 @@ class WorkerPool:
             previous = None if uri is None else wanted._replace(uri=uri)
             line.overflow_to(previous, self._holders(previous) if previous else {})
 
-    def _holders(self, wanted: Wanted) -> dict[SlotHolder, int]:
+    def _holders(self, wanted: SlotRequest) -> dict[SlotProvider, int]:
         """The nodes that have workers for it, with their number."""
         if wanted.holder:
             return self._node_of(wanted.holder)
-        holders: dict[SlotHolder, int] = {}
+        holders: dict[SlotProvider, int] = {}
         others = self._presence.others() if self._presence else ()
         for node, groups in ((None, self.local.groups), *others):
             count = sum(
@@ -241,7 +241,7 @@ class WorkerPool:
                 holders[relay] = count
         return holders
 
-    def _node_of(self, process: str) -> dict[SlotHolder, int]:
+    def _node_of(self, process: str) -> dict[SlotProvider, int]:
         assert self.leases is not None, "a lease is known"
         node = self.leases.table.value.nodes.get(process, self.leases.me)
         if node == self.leases.me:
@@ -304,17 +304,17 @@ class WorkerPool:
             before = now
 
 
-def _wanted_by(address: EndpointAddress, head: RequestHead) -> Wanted:
+def _wanted_by(address: EndpointAddress, head: RequestHead) -> SlotRequest:
     service = head.path.split("/")[2] if head.path.startswith(INVOKE) else None
     if service is None or address.is_for_checks:
-        return Wanted(address.uri, service, needs_slot=False)
+        return SlotRequest(address.uri, service, needs_slot=False)
     if (dispatch := head.dispatch) is None:
-        return Wanted(address.uri, service, True, head.path)
+        return SlotRequest(address.uri, service, True, head.path)
     path = "" if dispatch.is_cancelled else head.path
-    return Wanted(address.uri, service, True, path, dispatch.holder, dispatch.is_isolated)
+    return SlotRequest(address.uri, service, True, path, dispatch.holder, dispatch.is_isolated)
 
 
-def _cause_without_workers(wanted: Wanted) -> FailureCause | None:
+def _cause_without_workers(wanted: SlotRequest) -> FailureCause | None:
     """How a request fails that no worker can serve. None if it waits for one."""
     if wanted.holder:
         return FailureCause.LEFT

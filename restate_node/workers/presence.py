@@ -20,17 +20,17 @@ from restate_node.runtime.watch import Watch, first_change, revisions
 from restate_node.types.ids import GenerationalNodeId, PlainNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
 from restate_node.types.messages.workers import (
-    Departure,
+    Ack,
     LeaseHolder,
-    Noted,
+    WorkerDisconnect,
     WorkerGroup,
-    WorkersHere,
+    WorkerReport,
 )
 
 RETRY_S: Final = 0.5
 
 Groups: TypeAlias = tuple[WorkerGroup, ...]
-_NOTHING: Final = WorkersHere(())
+_NOTHING: Final = WorkerReport(())
 
 
 class Presence:
@@ -51,34 +51,37 @@ class Presence:
         self._tasks = tasks
         self._on_change = on_change
         self._own = Watch(_NOTHING)
-        self._heard: dict[PlainNodeId, tuple[GenerationalNodeId, WorkersHere]] = {}
+        self._heard: dict[PlainNodeId, tuple[GenerationalNodeId, WorkerReport]] = {}
         self._confirmed: dict[PlainNodeId, tuple[GenerationalNodeId, int | None]] = {}
         """The version that each node has. None if a message may or may not have arrived."""
         self._sending: set[PlainNodeId] = set()
         self._task: asyncio.Task[None] | None = None
-        fabric.router.on(WorkersHere, self._hear)
+        fabric.router.on(WorkerReport, self._hear)
 
     def others(self) -> Iterator[tuple[GenerationalNodeId, Groups]]:
         """The workers of the other living nodes."""
         return ((node, report.groups) for node, report in self.reports())
 
-    def reports(self) -> Iterator[tuple[GenerationalNodeId, WorkersHere]]:
+    def reports(self) -> Iterator[tuple[GenerationalNodeId, WorkerReport]]:
         """What the other living nodes have said last."""
         return (heard for heard in self._heard.values() if heard[0] in self.alive.value)
 
     @property
-    def own(self) -> WorkersHere:
+    def own(self) -> WorkerReport:
         return self._own.value
 
     def announce(
-        self, groups: Groups, holders: tuple[LeaseHolder, ...], departures: tuple[Departure, ...]
+        self,
+        groups: Groups,
+        holders: tuple[LeaseHolder, ...],
+        departures: tuple[WorkerDisconnect, ...],
     ) -> None:
         """This node now has these workers."""
-        if WorkersHere(groups, holders, self.own.version, departures) != self.own:
-            self._own.set(WorkersHere(groups, holders, self.own.version + 1, departures))
+        if WorkerReport(groups, holders, self.own.version, departures) != self.own:
+            self._own.set(WorkerReport(groups, holders, self.own.version + 1, departures))
             self._start()
 
-    def hear(self, node: GenerationalNodeId, report: WorkersHere) -> None:
+    def hear(self, node: GenerationalNodeId, report: WorkerReport) -> None:
         """Keep the report of another node, unless a later one has overtaken it."""
         sender, known = self._heard.get(node.id, (node, _NOTHING))
         if (node.generation, report.version) >= (sender.generation, known.version):
@@ -120,7 +123,7 @@ class Presence:
         self._sending.discard(node.id)
         self._own.touch()
 
-    def _hear(self, peer: Peer, message: WorkersHere, reply: Reply) -> None:
-        reply(Noted())
+    def _hear(self, peer: Peer, message: WorkerReport, reply: Reply) -> None:
+        reply(Ack())
         if peer.node is not None:
             self.hear(peer.node, message)

@@ -24,21 +24,21 @@ from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.services import EndpointAddress, RequestHead, ServiceError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.workers.link import RELEASED, TIMED_OUT
-from restate_node.workers.claims import Claim, ClaimState, OnChange, SlotHolder, Wanted
+from restate_node.workers.claims import ClaimState, OnChange, SlotClaim, SlotProvider, SlotRequest
 from restate_node.workers.link_exchange import (
     LinkExchange,
     ProcessId,
     relayed_cause,
     relayed_reason,
 )
-from restate_node.workers.worker import GiveWay, SlottedExchange
+from restate_node.workers.worker import PreemptionReason, SlottedExchange
 
 CLAIM_SLOT: Final = "SLOT"
 CLAIM_WORKER: Final = "WORKER"
 """The methods of a claim that needs a slot, and of one that does not."""
 _NOTES: Final = {ClaimState.QUEUED: "queued", ClaimState.GRANTED: "granted"}
 _STATES: Final = {note: state for state, note in _NOTES.items()}
-_WAYS: Final = {way.value: way for way in GiveWay}
+_WAYS: Final = {way.value: way for way in PreemptionReason}
 _HEADERS: Final = ("service", "path", "holder", "isolated")
 _PROCESS: Final = "process "
 """Begins the note that names the worker, just before its slot is granted."""
@@ -47,12 +47,12 @@ _decode_head: Final = msgspec.json.Decoder(RequestHead).decode
 
 
 class RemoteWorkers:
-    """The `SlotHolder` for another node."""
+    """The `SlotProvider` for another node."""
 
     def __init__(self) -> None:
         self.link = LinkConnection(lambda _, stream: stream.abort())
 
-    def claim(self, wanted: Wanted, on_change: OnChange) -> Claim:
+    def claim(self, wanted: SlotRequest, on_change: OnChange) -> SlotClaim:
         method = CLAIM_SLOT if wanted.needs_slot else CLAIM_WORKER
         fields = wanted.service, wanted.path, wanted.holder, "1" * wanted.is_isolated
         headers = [(name, value) for name, value in zip(_HEADERS, fields, strict=True) if value]
@@ -60,7 +60,7 @@ class RemoteWorkers:
 
 
 class _RemoteClaim:
-    """See `Claim`."""
+    """See `SlotClaim`."""
 
     def __init__(self, stream: LinkStream, on_change: OnChange) -> None:
         self._stream = stream
@@ -101,7 +101,7 @@ class _RemoteClaim:
 class RelayedRequest:
     """Serves one stream of another node with a worker of this one."""
 
-    def __init__(self, stream: LinkStream, workers: SlotHolder, tasks: TaskCenter) -> None:
+    def __init__(self, stream: LinkStream, workers: SlotProvider, tasks: TaskCenter) -> None:
         method, self._uri, headers = stream.head
         self._stream = stream
         self._tasks = tasks
@@ -109,12 +109,12 @@ class RelayedRequest:
         given: dict[str, str] = dict(headers)
         service, path, holder, isolated = (given.get(name, "") for name in _HEADERS)
         needs_slot = method == CLAIM_SLOT
-        wanted = Wanted(self._uri, service or None, needs_slot, path, holder, bool(isolated))
+        wanted = SlotRequest(self._uri, service or None, needs_slot, path, holder, bool(isolated))
         self._claim = workers.claim(wanted, self._report)
         stream.on_note, stream.on_end, stream.ends_by_itself = self._open, self._claim.cancel, False
         self._report(self._claim)
 
-    def _report(self, claim: Claim) -> None:
+    def _report(self, claim: SlotClaim) -> None:
         if claim.process is not None:
             self._stream.note(_PROCESS + msgspec.json.encode(claim.process).decode())
         self._stream.note(_NOTES[claim.state])

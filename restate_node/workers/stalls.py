@@ -21,7 +21,7 @@ from restate_node.types.workers.link import BUSY, LEFT, PROBE, TAKE_BACK_S
 from restate_node.workers.worker import Worker
 
 
-class StallWatch:
+class StallDetector:
     """Watches one link."""
 
     def __init__(self, link: LinkConnection, offer: Callable[[Worker], None]) -> None:

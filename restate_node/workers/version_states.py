@@ -15,7 +15,7 @@ from restate_node.protocol.workers.versions import ANY, START_S, Availability, R
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
-from restate_node.types.messages.workers import Departure, HolderState, WorkerState
+from restate_node.types.messages.workers import HolderState, WorkerDisconnect, WorkerState
 from restate_node.workers.presence import Presence
 
 
@@ -40,7 +40,9 @@ class VersionStates:
                 for one in report.holders
                 if one.connection > 1 and one.state is HolderState.CONNECTED
             }
-            present = (Departure(g.uri, g.services, WorkerState.CONNECTED) for g in report.groups)
+            present = (
+                WorkerDisconnect(g.uri, g.services, WorkerState.CONNECTED) for g in report.groups
+            )
             for one in (*report.departures, *present):
                 self._reports |= {
                     (node, (one.uri, name)): one.state for name in (ANY, *one.services)

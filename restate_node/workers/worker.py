@@ -15,7 +15,7 @@ from restate_node.types.workers.link import TIMED_OUT
 from restate_node.workers.link_exchange import LinkedProcess, LinkExchange, ProcessId
 
 
-class Wanted(NamedTuple):
+class SlotRequest(NamedTuple):
     """What a request needs."""
 
     uri: str
@@ -30,7 +30,7 @@ class Wanted(NamedTuple):
     """See `DispatchInfo` for both."""
 
 
-class GiveWay(StrEnum):
+class PreemptionReason(StrEnum):
     """Asks an attempt to suspend, which frees its slot. The values are notes of a relay."""
 
     IF_WAITING = "wanted"
@@ -41,7 +41,7 @@ class GiveWay(StrEnum):
     """The worker or its node stops. Running steps still end."""
 
 
-_URGENCY = (None, *GiveWay)
+_URGENCY = (None, *PreemptionReason)
 
 
 class WorkerConnection(Protocol):
@@ -66,7 +66,7 @@ class SlottedExchange:
         """The worker, if its steps outlive this exchange."""
         self.send, self.drained, self.finish = inner.send, inner.drained, inner.finish
         self.response, self.receive = inner.response, inner.receive
-        self.give_way: GiveWay | None = None
+        self.give_way: PreemptionReason | None = None
         self.on_give_way: Callable[[], None] | None = None
         self.at_end: list[Callable[[], None]] = []
 
@@ -74,7 +74,7 @@ class SlottedExchange:
     def unsent_bytes(self) -> int:
         return self._inner.unsent_bytes
 
-    def ask(self, give_way: GiveWay) -> None:
+    def ask(self, give_way: PreemptionReason) -> None:
         """Pass the request to the attempt, unless it has got this one or a stronger one."""
         if _URGENCY.index(give_way) > _URGENCY.index(self.give_way):
             self.give_way = give_way
@@ -102,7 +102,7 @@ class SlottedExchange:
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerOrigin:
+class WorkerInfo:
     """What operators want to know of a worker."""
 
     kind: str = "link"
@@ -124,16 +124,18 @@ class Worker:
     services: frozenset[str]
     slots: int | None
     """None: any number."""
-    origin: WorkerOrigin = WorkerOrigin()
+    origin: WorkerInfo = WorkerInfo()
     taken: int = 0
     is_stalled: bool = False
     """It has left a request unanswered for a while, and gets no further ones until it answers."""
     is_in_pool: bool = False
-    exchanges: dict[SlottedExchange, Wanted] = field(default_factory=dict[SlottedExchange, Wanted])
+    exchanges: dict[SlottedExchange, SlotRequest] = field(
+        default_factory=dict[SlottedExchange, SlotRequest]
+    )
     ends: Waiters = field(default_factory=Waiters)
     process: LinkedProcess | None = field(init=False)
     """Its connection, if that is the link of a process with a step runner."""
-    give_way: GiveWay = GiveWay.NOW
+    give_way: PreemptionReason = PreemptionReason.NOW
     """What its attempts are asked for once it has left the pool."""
     departure: WorkerState = WorkerState.CRASHED
     """Why it has left the pool. Whoever knows better sets this before the removal."""
@@ -144,26 +146,26 @@ class Worker:
         link = self.connection
         self.process = link if isinstance(link, LinkedProcess) and link.id else None
 
-    def accepts(self, wanted: Wanted) -> bool:
-        """See `protocol.workers.slots.Load`."""
+    def accepts(self, wanted: SlotRequest) -> bool:
+        """See `protocol.workers.slots.WorkerLoad`."""
         if wanted.service not in self.services or (wanted.is_isolated and self._has_isolated):
             return False
         return self.process is None or self._by_handler[wanted.path] < self.process.limit(
             wanted.path
         )
 
-    def competes(self, running: Wanted, waiting: Wanted) -> bool:
+    def competes(self, running: SlotRequest, waiting: SlotRequest) -> bool:
         """Whether an attempt here holds what a waiting claim needs."""
         is_limited = self.slots is not None or (running.is_isolated and waiting.is_isolated)
         return is_limited and waiting.service in self.services
 
-    def occupy(self, wanted: Wanted) -> None:
+    def occupy(self, wanted: SlotRequest) -> None:
         self.taken += 1
         self._by_handler[wanted.path] += 1
         if wanted.is_isolated:
             self._has_isolated = True
 
-    def vacate(self, wanted: Wanted) -> None:
+    def vacate(self, wanted: SlotRequest) -> None:
         self.taken -= 1
         self._by_handler[wanted.path] -= 1
         if wanted.is_isolated:
@@ -182,11 +184,11 @@ class Worker:
     def owes_answer(self) -> bool:
         return self.connection.owes_answer
 
-    def ask_all(self, give_way: GiveWay) -> None:
+    def ask_all(self, give_way: PreemptionReason) -> None:
         for exchange in list(self.exchanges):
             exchange.ask(give_way)
 
-    async def drain(self, give_way: GiveWay = GiveWay.NOW) -> None:
+    async def drain(self, give_way: PreemptionReason = PreemptionReason.NOW) -> None:
         """Ask all attempts to suspend, and wait for their ends. Remove it from the pool first."""
         self.give_way = give_way
         self.ask_all(give_way)

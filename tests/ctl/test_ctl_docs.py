@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.protocol.diagnosis.catalog import Code
-from restate_node.roles.admin.page.files import STATIC
+from restate_node.protocol.diagnosis.catalog import FindingCode
+from restate_node.roles.admin.ui.static_files import STATIC
 from restate_node.runtime.manual import MERGED, MOVED, find, page_files, sections, topics
 from tests.ctl.ctl_operable import Ctl, ctl
 from tests.process.released import unpack_release
@@ -30,7 +30,7 @@ def test_each_named_topic_exists() -> None:
     links = re.findall(r'(?:toManual|manualView)\("([\w-]+)"(?:, "([\w-]+)")?', scripts)
     named |= {"/".join(filter(None, link)) for link in links}
     assert {"README", "troubleshooting", "troubleshooting/no-answer"} <= named
-    named |= {f"troubleshooting/{code.text}" for code in Code}
+    named |= {f"troubleshooting/{code.text}" for code in FindingCode}
     assert sorted(named - topics().keys()) == []
 
 

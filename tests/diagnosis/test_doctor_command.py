@@ -11,7 +11,7 @@ import pytest
 import restate
 
 from restate_node.ctl.__main__ import run as run_here
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from tests.diagnosis.doctor_calls import WITHIN_S, be_healthy, diagnose, first_finding
 from tests.page.shop import cluster
 from tests.process.node_processes import NodeProcess, eventually, http, run

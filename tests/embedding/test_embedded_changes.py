@@ -13,7 +13,7 @@ import pytest
 import restate
 
 import restate_node
-from restate_node.node.embedded.running_code import read_code_file
+from restate_node.node.embedded.version_manager import read_code_file
 from tests.embedding.embedded_nodes import END_S_MAX, output_of
 from tests.process.node_processes import ctl
 from tests.waiting import until

@@ -10,7 +10,7 @@ from math import inf
 
 import pytest
 
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.roles.worker.backup import record_files
 from restate_node.roles.worker.backup.archive import ClusterArchive
 from restate_node.roles.worker.backup.catalog import find_catalog

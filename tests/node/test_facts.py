@@ -8,7 +8,7 @@ from datetime import timedelta
 import restate
 
 from restate_node import testing
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.types.diagnosis.findings import Finding
 
 job = restate.VirtualObject("Job")

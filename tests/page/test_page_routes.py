@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from restate_node.roles.admin.page import activity
-from restate_node.roles.admin.page.files import STATIC, security_policy
+from restate_node.roles.admin.ui import activity
+from restate_node.roles.admin.ui.static_files import STATIC, security_policy
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocation_filters import Selection, Status
 from tests.page.shop import JSON, WITHIN_S, cluster
@@ -94,7 +94,7 @@ def test_options(tmp_path: Path) -> None:
 def test_the_page_is_small_and_packaged() -> None:
     """Goal: each file is package data, and all of them stay below 200 kB."""
     data = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
-    patterns = data["package-data"]["restate_node.roles.admin.page"]
+    patterns = data["package-data"]["restate_node.roles.admin.ui"]
     files = {path for path in STATIC.rglob("*") if path.is_file()}
     assert files == {path for pattern in patterns for path in STATIC.parent.glob(pattern)}
     assert sum(path.stat().st_size for path in files) < 220_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.diagnosis import judge
+from restate_node.protocol.diagnosis import evaluation
 from restate_node.sim.diagnosis.__main__ import main
 from restate_node.sim.diagnosis.causes import CAUSES
 
@@ -15,7 +15,7 @@ def test_a_blind_judge_is_noticed(
     """Goal: the figures have teeth. How: a lost vote, with all rules and with none."""
     seed = str(next(n for n, cause in enumerate(CAUSES) if "metadata store" in cause.name))
     assert main(["--seeds", "1", "--first", seed]) == 0
-    monkeypatch.setattr(judge, "RULES", ())
+    monkeypatch.setattr(evaluation, "RULES", ())
     assert main(["--seeds", "1", "--first", seed]) == 1
     assert "wrong cause: no finding" in capsys.readouterr().out
 

@@ -34,7 +34,7 @@ LIVE_READERS = {
     "types/execution/schema.py": ("default-", "worker.invoker.inactivity", "worker.invoker.abort"),
     # They read the live value at each use, and their waits end when it changes, or within seconds.
     "node/base_node.py": ("workers.overflow",),
-    "node/linking/apis.py": ("ingress.concurrent-api-requests-limit",),
+    "node/worker_gateway/apis.py": ("ingress.concurrent-api-requests-limit",),
     "node/releases.py": ("workers.move-after",),
     "roles/admin/rest/views.py": ("default-retry-policy.",),
     "roles/http_ingress/ingestion.py": ("ingress.ingestion-api.",),

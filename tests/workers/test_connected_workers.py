@@ -17,8 +17,8 @@ from restate_node.embedding import (
     NotSentError,
     OutcomeUnknownError,
 )
-from restate_node.node.linking.link_guest import LinkGuest
 from restate_node.node.reloading.live_settings import Settings
+from restate_node.node.worker_gateway.link_handler import LinkHandler
 from restate_node.protocol.cluster_format import ClusterFormat
 from restate_node.runtime.link.connection import FRAME_HEAD
 from restate_node.types.options.auth import AuthOptions
@@ -293,8 +293,8 @@ def test_strangers_are_closed(sent: bytes) -> None:
     async def story(world: WorkerWorld) -> None:
         await world.cluster()
 
-        async def receive() -> LinkGuest:
-            guest = LinkGuest(world.ports["node-1"], "10.0.0.2")
+        async def receive() -> LinkHandler:
+            guest = LinkHandler(world.ports["node-1"], "10.0.0.2")
             guest.link.data_received(sent)
             return guest
 

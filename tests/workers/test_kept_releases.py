@@ -14,7 +14,7 @@ import restate
 from structlog.testing import capture_logs
 
 from restate_node.node.serving.metrics import _NodeCollector
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.protocol.schema_registration import RegistrationResult, with_deployment
 from restate_node.protocol.workers.releases import application_named, unchecked_services
 from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer

@@ -10,7 +10,7 @@ from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import WINDOW_BYTES, LinkStream
 from restate_node.types.workers import link as format
-from restate_node.types.workers.link import Joining, Offer
+from restate_node.types.workers.link import JoinRequest, ServeRequest
 
 
 class Recorded(list[bytes]):
@@ -51,9 +51,9 @@ def test_words_of_release_0_5_0() -> None:
     assert (format.PING_S, format.SILENT_S_MAX, WINDOW_BYTES) == (3, 12, 262144)
     assert (format.PROBE, format.TAKE_BACK_S) == ("link:probe", 2)
     joining = {"release": "0.5.0", "application": "shop", "host": "web-1", "pid": 7}
-    assert joining.items() <= json.loads(encoded(Joining("0.5.0", "shop", "web-1", 7))).items()
+    assert joining.items() <= json.loads(encoded(JoinRequest("0.5.0", "shop", "web-1", 7))).items()
     offer = {"version": "v1", "slots": 2, "stop_timeout_s": 5}
-    assert offer.items() <= json.loads(encoded(Offer("v1", 2))).items()
+    assert offer.items() <= json.loads(encoded(ServeRequest("v1", 2))).items()
 
 
 async def test_frames_of_release_0_5_0() -> None:

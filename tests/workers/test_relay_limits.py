@@ -6,8 +6,8 @@ import asyncio
 from typing import Any
 
 from restate_node.runtime.link.connection import LinkConnection
-from restate_node.types.messages.workers import Noted
-from restate_node.workers.claims import ClaimState, Wanted
+from restate_node.types.messages.workers import Ack
+from restate_node.workers.claims import ClaimState, SlotRequest
 from restate_node.workers.fabric_pipe import WINDOW_BYTES, FabricPipe
 from restate_node.workers.local_workers import LocalWorkers
 from restate_node.workers.worker import Worker
@@ -31,7 +31,7 @@ async def test_a_pipe_waits_for_its_checks() -> None:
     pipe.write(bytes(2 * WINDOW_BYTES + 1))
     for expected in (0, WINDOW_BYTES, 2 * WINDOW_BYTES):
         assert fabric.sent_bytes == expected
-        fabric.checks.pop()(Noted())
+        fabric.checks.pop()(Ack())
     assert (fabric.sent_bytes, fabric.checks) == (2 * WINDOW_BYTES + 1, [])
     pipe.abort()
     await asyncio.sleep(0)
@@ -40,6 +40,6 @@ async def test_a_pipe_waits_for_its_checks() -> None:
 def test_a_discovery_between_two_workers() -> None:
     """Goal: the next worker answers it. How: the claim arrives while the node has none."""
     workers, changes = LocalWorkers(lambda: None), list[Any]()
-    claim = workers.claim(Wanted("connect://shop/v1", None, needs_slot=False), changes.append)
+    claim = workers.claim(SlotRequest("connect://shop/v1", None, needs_slot=False), changes.append)
     workers.add(worker := Worker(Any, "connect://shop/v1", frozenset(), 1))
     assert (changes, claim.state, worker.taken) == ([claim], ClaimState.GRANTED, 0)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from restate_node.application.steps.stale_attempts import StaleAttemptFilter
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.runtime.link.connection import PING_FRAME
 from restate_node.runtime.link.requests import answer_with
 from restate_node.runtime.simulated.loop import simulate

@@ -13,8 +13,8 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.settings import SettingCodes, Settings
 
-from restate_node.node.linking.tunnel_guest import TunnelGuest, Tunnels
 from restate_node.node.reloading.live_settings import Settings as NodeSettings
+from restate_node.node.worker_gateway.tunnel_handler import TunnelContext, TunnelHandler
 from restate_node.runtime.real.services.identity import Ed25519Signer
 from restate_node.runtime.services import EndpointAddress, FailureCause, RequestHead, ServiceError
 from restate_node.types.options.auth import AuthOptions
@@ -34,7 +34,7 @@ ENTRIES = (entry("shop", "serve"), entry("mail", "serve", services=("Mail",)))
 class ScriptedWorker:
     """The transport of a tunnel. It answers handshake and discovery, and a test does the rest."""
 
-    def __init__(self, tunnels: Tunnels, streams_max: int = 100, **said: str) -> None:
+    def __init__(self, tunnels: TunnelContext, streams_max: int = 100, **said: str) -> None:
         usual = {"authorization": f"Bearer {token('shop')}", "environment-id": "env_shop"}
         self._said = usual | {"tunnel-name": "shop-v1"} | said
         self.server = H2Connection(H2Configuration(client_side=False, header_encoding="utf-8"))
@@ -45,7 +45,7 @@ class ScriptedWorker:
         self.attempts: list[int] = []
         self.is_silent = False
         self.is_draining = False
-        self.tunnel = TunnelGuest(tunnels, "10.0.0.1").tunnel
+        self.tunnel = TunnelHandler(tunnels, "10.0.0.1").tunnel
         self.tunnel.connection_made(self)
         self.server.initiate_connection()
         self.flush()
@@ -98,7 +98,7 @@ def with_tunnels(story: Any) -> None:
         node.live.apply(NodeSettings(replace(node.options, **guarded), ENTRIES))
         signer = Ed25519Signer(Ed25519PrivateKey.from_private_bytes(bytes(32)), node.clock)
         node.ports = replace(node.ports, signer=signer)
-        steps = story(world, Tunnels(world.ports["node-1"]))
+        steps = story(world, TunnelContext(world.ports["node-1"]))
         await world.run("node-1", asyncio.wait_for(steps, 60))
 
     run(outside)
@@ -116,7 +116,7 @@ def test_verdicts() -> None:
     sent, too. How: a table of introductions, each for two handshakes.
     """
 
-    async def story(world: WorkerWorld, tunnels: Tunnels) -> None:
+    async def story(world: WorkerWorld, tunnels: TunnelContext) -> None:
         await world.connect(Steps().app("link"), token=token("shop"))
         for said, *expected in (
             ({}, "ok", "ok"),
@@ -143,7 +143,7 @@ def test_the_limit_of_streams_is_the_capacity() -> None:
     that the worker has not begun uses no retry. How: one stream, which h2 enforces.
     """
 
-    async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
+    async def story(_: WorkerWorld, tunnels: TunnelContext) -> None:
         worker, pool = ScriptedWorker(tunnels, streams_max=1), tunnels.port.node.workers
         await until(pool.worker_counts)
         first = await pool.open(ADDRESS, ATTEMPT)
@@ -177,7 +177,7 @@ def test_silence() -> None:
     further attempts. How: it stops reading.
     """
 
-    async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
+    async def story(_: WorkerWorld, tunnels: TunnelContext) -> None:
         worker, pool = ScriptedWorker(tunnels), tunnels.port.node.workers
         await asyncio.sleep(20)
         worker.is_silent = True
@@ -196,7 +196,7 @@ def test_strangers_are_closed() -> None:
     one sends pings without end.
     """
 
-    async def story(_: WorkerWorld, tunnels: Tunnels) -> None:
+    async def story(_: WorkerWorld, tunnels: TunnelContext) -> None:
         silent, talking = ScriptedWorker(tunnels), ScriptedWorker(tunnels)
         silent.is_silent = talking.is_silent = True
         for _ in range(4000):
@@ -212,7 +212,7 @@ def test_strangers_are_closed() -> None:
 def test_a_tunnel_drains_before_its_token_expires(step_ends: bool) -> None:
     """Goal: running steps end in order, but none outlasts the token. How: a token for 30 s."""
 
-    async def story(world: WorkerWorld, tunnels: Tunnels) -> None:
+    async def story(world: WorkerWorld, tunnels: TunnelContext) -> None:
         node = tunnels.port.node
         expiry_ms = node.clock.unix_ms() + 30_000
         guarded = {"workers": WorkersOptions(bind_port=1), "auth": AuthOptions(tokens_file="t")}

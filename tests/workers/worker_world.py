@@ -11,12 +11,12 @@ from restate_node.application.api.client import IngressClient, sdk_client
 from restate_node.application.api.node import EmbeddedNode
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.steps.attempt_runner import HandlerConfig
-from restate_node.node.linking.port import WorkersPort
+from restate_node.node.worker_gateway.port import WorkersPort
 from restate_node.runtime.simulated.hosts import CrashKind, Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sim.workers.dialer import SimDialer, open_port
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.workers.link import Offer
+from restate_node.types.workers.link import ServeRequest
 from tests.node.node_world import NodeWorld
 from tests.waiting import until
 
@@ -92,7 +92,10 @@ class WorkerWorld(NodeWorld):
         async def start() -> WorkerProcess:
             link = ReconnectingClient(
                 dialer,
-                app and HandlerConfig(app, Offer(version, slots, digest=digest, process=life.host)),
+                app
+                and HandlerConfig(
+                    app, ServeRequest(version, slots, digest=digest, process=life.host)
+                ),
                 request_timeout_s,
             )
             ingress = IngressClient(link, self.loop.streams.stream(life.host).randbytes)

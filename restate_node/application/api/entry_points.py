@@ -35,7 +35,7 @@ from restate_node.application.versions.code_version import CodeVersion, read_ver
 from restate_node.installation import Extra
 from restate_node.runtime.asgi_calls import why_no_application
 from restate_node.types.workers.embedding import EmbeddedOptions
-from restate_node.types.workers.link import Offer, why_no_name, why_no_version
+from restate_node.types.workers.link import ServeRequest, why_no_name, why_no_version
 
 PORTS: Final = range(1, 65536)
 STOP_TIMEOUT_S: Final = 5.0
@@ -171,7 +171,7 @@ def connect(
     )
 
 
-def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) -> Offer:
+def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) -> ServeRequest:
     """Check the arguments that both functions have."""
     if app is not None and (reason := why_no_application(app)) is not None:
         raise ConfigurationError(reason)
@@ -184,10 +184,10 @@ def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) 
         )
     if type(stop_timeout_s) not in (int, float) or not 0 <= stop_timeout_s < math.inf:
         raise ConfigurationError(f"stop_timeout_s={stop_timeout_s!r} is not a time: give seconds")
-    return Offer(None if version is None else str(version), concurrency, stop_timeout_s)
+    return ServeRequest(None if version is None else str(version), concurrency, stop_timeout_s)
 
 
-def _code_version(offer: Offer, app: object, *, lists_sources: bool = False) -> CodeVersion:
+def _code_version(offer: ServeRequest, app: object, *, lists_sources: bool = False) -> CodeVersion:
     """Only `embedded` and `connect` may call this."""
     caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
     return CodeVersion(app, offer.version, caller, lists_sources=lists_sources)

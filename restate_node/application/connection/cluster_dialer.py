@@ -36,7 +36,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
 from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
-from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, TOKEN, Joining
+from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, TOKEN, JoinRequest
 from restate_node.version import __version__
 
 RESOLUTION_DELAY_S: Final = 0.05
@@ -148,7 +148,7 @@ class ClusterDialer:
         link = owner.new_link()
         pipe = SocketPipe(connected, link, websocket)
         headers = [] if self._sent is None else [("authorization", self._sent)]
-        joining = Joining(__version__, self._application, socket.gethostname(), os.getpid())
+        joining = JoinRequest(__version__, self._application, socket.gethostname(), os.getpid())
         try:
             async with asyncio.timeout(JOIN_S_MAX):
                 accepted(await ask(link, "POST", JOIN, headers, encoded(joining)))

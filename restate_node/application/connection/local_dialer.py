@@ -33,7 +33,7 @@ from restate_node.types.workers.embedding import (
     NODE_NAME,
     START_LOCK,
     EmbeddedOptions,
-    LocalJoining,
+    LocalJoinRequest,
 )
 from restate_node.types.workers.link import JOIN
 from restate_node.version import __version__
@@ -71,7 +71,7 @@ class LocalDialer:
         link, host, pid = owner.new_link(), socket.gethostname(), os.getpid()
         SocketPipe(near, link)
         owner.spawn(relay_log(link))
-        joining = LocalJoining(__version__, "", host, pid, self._options, lock_inode)
+        joining = LocalJoinRequest(__version__, "", host, pid, self._options, lock_inode)
         try:
             answer = accepted(await ask(link, "POST", JOIN, (), encoded(joining)))
         except (StreamBroken, TransientConnectError):

@@ -46,7 +46,7 @@ from restate_node.types.workers.link import (
     LEASE_HEADER,
     LEFT,
     WAITING,
-    Offer,
+    ServeRequest,
 )
 
 END_POLL_S: Final = 0.05
@@ -64,7 +64,7 @@ class HandlerConfig:
     """What a process serves, and how."""
 
     application: AsgiApplication
-    offer: Offer
+    offer: ServeRequest
 
 
 class TaskOwner(ResultClient, Protocol):

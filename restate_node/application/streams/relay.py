@@ -32,7 +32,7 @@ UNCOMPRESSED: Final = {"content-encoding": "identity"}
 
 def stream_client() -> str:
     """The source of the browser client, an ES module, for the application to serve."""
-    path = Path(__file__).parents[2] / "roles/admin/page/static/stream_client.js"
+    path = Path(__file__).parents[2] / "roles/admin/ui/static/stream_client.js"
     return path.read_text("utf-8")
 
 

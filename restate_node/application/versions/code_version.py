@@ -15,7 +15,7 @@ from weakref import WeakSet
 
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.versions.source_digest import source_version
-from restate_node.types.workers.link import Offer
+from restate_node.types.workers.link import ServeRequest
 
 
 class CodeVersion:
@@ -38,7 +38,7 @@ class CodeVersion:
         """Read the source tree. Idempotent."""
         self._fields = self._fields or self._offer_fields()
 
-    def added_to(self, offer: Offer) -> Offer:
+    def added_to(self, offer: ServeRequest) -> ServeRequest:
         self.read()
         return replace(offer, **self._fields)
 

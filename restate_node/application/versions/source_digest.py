@@ -48,7 +48,9 @@ class SourceVersion(NamedTuple):
     is_outdated: bool = False
     """The process has loaded older code than the files have."""
     reachable: dict[str, str] | None = None
-    """If asked for: the files that this program has loaded, or may import. See `Offer.sources`."""
+    """If asked for: the files that this program has loaded, or may import. See
+    `ServeRequest.sources`.
+    """
 
 
 def source_version(application: object, caller: str, *, lists_files: bool = False) -> SourceVersion:

@@ -17,7 +17,7 @@ from restate_node.ctl.client.connection import ClusterClient
 from restate_node.ctl.client.node_client import NodeClient
 from restate_node.ctl.errors import CallFailed, CtlError
 from restate_node.protocol.diagnosis.documents import joined
-from restate_node.types.diagnosis.facts import ClusterFacts, Silence
+from restate_node.types.diagnosis.facts import ClusterFacts, UnresponsiveNode
 from restate_node.types.nodes import Node
 from restate_node.wire.pb.diagnosis_pb2 import CollectFactsRequest
 from restate_node.wire.pb.methods import DiagnosisSvc
@@ -78,7 +78,7 @@ async def _ask_each(
             for name, node_client in node_clients.items()
         )
     )
-    silences = tuple(answer for answer in answers if isinstance(answer, Silence))
+    silences = tuple(answer for answer in answers if isinstance(answer, UnresponsiveNode))
     own = ClusterFacts(silences=silences)
     return joined([*(answer for answer in answers if isinstance(answer, ClusterFacts)), own])
 
@@ -89,15 +89,15 @@ async def _ask(
     node_client: NodeClient,
     request: CollectFactsRequest,
     timeout_s: float,
-) -> ClusterFacts | Silence:
+) -> ClusterFacts | UnresponsiveNode:
     try:
         async with asyncio.timeout(timeout_s):
             answer = await cluster.call(node_client, DiagnosisSvc.CollectFacts, request)
         return msgspec.json.decode(answer.document, type=ClusterFacts)
     except TimeoutError:
-        return Silence(name, f"no answer within {timeout_s:g} s")
+        return UnresponsiveNode(name, f"no answer within {timeout_s:g} s")
     except CallFailed as failure:
         reason = UNSUPPORTED if failure.status == "UNIMPLEMENTED" else failure.reason
-        return Silence(name, reason.removeprefix("unavailable: "), failure.refused)
+        return UnresponsiveNode(name, reason.removeprefix("unavailable: "), failure.refused)
     except msgspec.MsgspecError as error:
-        return Silence(name, f"its facts cannot be read ({error}): use a newer restatectl")
+        return UnresponsiveNode(name, f"its facts cannot be read ({error}): use a newer restatectl")

@@ -18,15 +18,15 @@ from restate_node.ctl.output.findings import diagnosis_lines, for_directory
 from restate_node.ctl.output.render import Report
 from restate_node.ctl.support_bundle import read_bundle, write_bundle
 from restate_node.protocol.diagnosis.catalog import PASSING
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.types.diagnosis.facts import ClusterFacts
-from restate_node.types.diagnosis.findings import Severity, Verdict
+from restate_node.types.diagnosis.findings import HealthStatus, Severity
 from restate_node.types.texts.durations import parse_duration_ms
 
 POLL_S: Final = 0.5
 SETTLE_S: Final = 1.5
 """For so long, it looks again at findings that pass by themselves."""
-EXIT_CODES: Final = {verdict: code for code, verdict in enumerate(Verdict)}
+EXIT_CODES: Final = {verdict: code for code, verdict in enumerate(HealthStatus)}
 
 app = single()
 
@@ -77,7 +77,7 @@ async def doctor(
             write_bundle(bundle, facts)
     except CtlError as error:
         sys.stderr.write(f"Error: {one_line(str(error))}\n")
-        raise typer.Exit(EXIT_CODES[Verdict.UNKNOWN]) from None
+        raise typer.Exit(EXIT_CODES[HealthStatus.UNKNOWN]) from None
     diagnosis = for_directory(judge(facts), session.settings.data_dir)
     lines = [*diagnosis_lines(diagnosis, facts), *([f"\nWrote {bundle}"] if bundle else [])]
     document = msgspec.to_builtins(diagnosis)
@@ -93,7 +93,7 @@ async def settled_facts(cluster: ClusterClient, wait_s: float = 0) -> ClusterFac
         diagnosis, waited_s = judge(facts), loop.time() - began_s
         codes = [one.code for one in diagnosis.findings if one.severity is not Severity.NOTE]
         timeout_s = max(wait_s, SETTLE_S if PASSING.issuperset(codes[:1]) else 0)
-        if diagnosis.verdict is Verdict.HEALTHY or waited_s >= timeout_s:
+        if diagnosis.verdict is HealthStatus.HEALTHY or waited_s >= timeout_s:
             return facts
         if wait_s and codes[0] != shown:
             shown = codes[0]

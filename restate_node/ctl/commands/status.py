@@ -25,7 +25,7 @@ from restate_node.ctl.errors import CtlError, NotProvisioned
 from restate_node.ctl.output.findings import for_directory, verdict_lines
 from restate_node.ctl.output.render import Block, Cell, CellLike, Json, Report, Style, Table, notes
 from restate_node.ctl.output.times import compact
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.types.diagnosis.facts import ClusterFacts
 from restate_node.types.diagnosis.findings import Diagnosis
 from restate_node.types.ids import PlainNodeId, plain_text

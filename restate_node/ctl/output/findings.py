@@ -14,8 +14,8 @@ from restate_node.types.diagnosis.findings import (
     NO_RISK,
     Diagnosis,
     Finding,
+    HealthStatus,
     Severity,
-    Verdict,
 )
 from restate_node.types.texts.plurals import counted
 
@@ -37,7 +37,7 @@ def for_directory(diagnosis: Diagnosis, data_dir: str | None) -> Diagnosis:
 
 def diagnosis_lines(diagnosis: Diagnosis, facts: ClusterFacts) -> Iterator[str]:
     """All findings, each with its evidence."""
-    if is_healthy := diagnosis.verdict is Verdict.HEALTHY:
+    if is_healthy := diagnosis.verdict is HealthStatus.HEALTHY:
         yield _healthy(facts)
     for number, finding in enumerate(diagnosis.findings):
         if number or is_healthy:
@@ -61,7 +61,7 @@ def verdict_lines(diagnosis: Diagnosis) -> Iterator[str]:
 
 def headline(diagnosis: Diagnosis, finding: Finding) -> str:
     """One line with the cause, its effect and the remedy."""
-    label = diagnosis.verdict if diagnosis.verdict is Verdict.UNKNOWN else finding.severity
+    label = diagnosis.verdict if diagnosis.verdict is HealthStatus.UNKNOWN else finding.severity
     remedy = finding.remedy
     return one_line(f"{label.value}: {finding.summary} {remedy.action} `{remedy.command}`.")
 

@@ -17,11 +17,11 @@ from dataclasses import dataclass
 import msgspec
 import structlog
 
-from restate_node.node.embedded.idleness import until_idle
 from restate_node.node.embedded.log_relay import LogRelay
-from restate_node.node.embedded.running_code import RunningCode
-from restate_node.node.linking.apis import LinkApis
-from restate_node.node.linking.session import LinkSession, NotAdmitted
+from restate_node.node.embedded.quiescence import until_idle
+from restate_node.node.embedded.version_manager import VersionManager
+from restate_node.node.worker_gateway.apis import LinkApis
+from restate_node.node.worker_gateway.session import AdmissionError, LinkSession
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
@@ -29,47 +29,49 @@ from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
-from restate_node.types.workers.embedding import EmbeddedOptions, LocalJoining
+from restate_node.types.workers.embedding import EmbeddedOptions, LocalJoinRequest
 from restate_node.types.workers.link import (
     JOIN,
     LEFT,
     LOG,
     NOT_NOW,
     REFUSED,
-    Accepted,
-    Joined,
-    Joining,
-    Offer,
+    JoinRequest,
+    JoinResponse,
+    ServeRequest,
+    ServeResponse,
 )
 from restate_node.version import __version__
 from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.worker import Worker, WorkerOrigin
+from restate_node.workers.worker import Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Serving:
+class NodeComponents:
     """The parts of a node that is ready."""
 
     apis: LinkApis
-    code: RunningCode
+    code: VersionManager
     runs_with: Callable[[EmbeddedOptions], bool]
 
 
-class _Employer:
-    """The `Employer` of one process."""
+class _LocalRegistrar:
+    """The `WorkerRegistrar` of one process."""
 
-    def __init__(self, serving: Serving, joining: LocalJoining) -> None:
+    def __init__(self, serving: NodeComponents, joining: LocalJoinRequest) -> None:
         self._node, self._code = serving.apis.node, serving.code
-        self._origin = WorkerOrigin(
+        self._origin = WorkerInfo(
             name=f"{joining.host}:{joining.pid}", since_ms=self._node.clock.unix_ms()
         )
         self.stop_timeout_s = 0.0
         self.worker: Worker | None = None
         """Also after it was withdrawn: its last steps may still run."""
 
-    async def hire(self, process: LinkedProcess, offer: Offer) -> tuple[Worker, Accepted]:
+    async def hire(
+        self, process: LinkedProcess, offer: ServeRequest
+    ) -> tuple[Worker, ServeResponse]:
         self.stop_timeout_s = offer.stop_timeout_s
         self.worker, accepted = await self._code.add(process, offer, self._origin)
         return self.worker, accepted
@@ -82,7 +84,7 @@ class _Employer:
         respond(stream, 200)
 
 
-class Links:
+class LinkServer:
     """All links of the node, from before it is built until it has stopped."""
 
     def __init__(self, log: LogRelay, lock: int, stop: Callable[[str], None]) -> None:
@@ -92,14 +94,14 @@ class Links:
         self._tasks = TaskCenter(tasks_max=1 << 30)
         """Not those of the node: these begin earlier, and end later."""
         self._links: set[LinkConnection] = set()
-        self._users: dict[LinkConnection, LocalJoining] = {}
+        self._users: dict[LinkConnection, LocalJoinRequest] = {}
         """The links whose processes have joined, or wait for that."""
-        self._sessions: dict[LinkConnection, tuple[LinkSession, _Employer]] = {}
+        self._sessions: dict[LinkConnection, tuple[LinkSession, _LocalRegistrar]] = {}
         self._joins: set[LinkStream] = set()
-        self._serving = Watch[Serving | None](None)
+        self._serving = Watch[NodeComponents | None](None)
         self._last_answer: tuple[int, str] | None = None
         self.count = Watch(0)
-        self.first = Watch[LocalJoining | None](None)
+        self.first = Watch[LocalJoinRequest | None](None)
 
     @property
     def has_served(self) -> bool:
@@ -113,7 +115,7 @@ class Links:
         self.count.set(len(self._links))
         return link
 
-    def serve(self, serving: Serving) -> None:
+    def serve(self, serving: NodeComponents) -> None:
         """The node is ready."""
         self._serving.set(serving)
 
@@ -161,8 +163,8 @@ class Links:
         self._joins.add(stream)
         try:
             await self._join(link, await stream.receive_all())
-            respond(stream, 200, msgspec.json.encode(Joined(os.getpid())))
-        except NotAdmitted as refusal:
+            respond(stream, 200, msgspec.json.encode(JoinResponse(os.getpid())))
+        except AdmissionError as refusal:
             respond(stream, refusal.status, str(refusal))
         except StreamBroken:
             pass
@@ -171,20 +173,20 @@ class Links:
             stream.abort()
 
     async def _join(self, link: LinkConnection, body: bytes) -> None:
-        """Raises NotAdmitted, StreamBroken."""
+        """Raises AdmissionError, StreamBroken."""
         if self._last_answer is not None:
-            raise NotAdmitted(*self._last_answer)
-        if (release := msgspec.json.decode(body, type=Joining).release) != __version__:
+            raise AdmissionError(*self._last_answer)
+        if (release := msgspec.json.decode(body, type=JoinRequest).release) != __version__:
             if not self._users:
                 raise self._give_way("an application of another release has started")
-            raise NotAdmitted(
+            raise AdmissionError(
                 REFUSED,
                 f"processes with restate-node {__version__} use this directory, and this one has "
                 f"{release}: stop them first",
             )
-        joining = msgspec.json.decode(body, type=LocalJoining)
+        joining = msgspec.json.decode(body, type=LocalJoinRequest)
         if joining.lock_inode != self._lock_inode:
-            raise NotAdmitted(NOT_NOW, "this is the node of another directory")
+            raise AdmissionError(NOT_NOW, "this is the node of another directory")
         is_in_use = any(user.options is not None for user in self._users.values())
         if link.is_open:
             self._users[link] = joining
@@ -201,10 +203,10 @@ class Links:
                     "the node keeps the options that it was started with",
                     remedy="stop all processes of the application, and start them again",
                 )
-        employer = _Employer(serving, joining)
+        employer = _LocalRegistrar(serving, joining)
         self._sessions[link] = LinkSession(link, serving.apis, employer, self._tasks), employer
 
-    def _give_way(self, reason: str) -> NotAdmitted:
+    def _give_way(self, reason: str) -> AdmissionError:
         self._stop(reason)
         self._last_answer = NOT_NOW, ""
-        return NotAdmitted(*self._last_answer)
+        return AdmissionError(*self._last_answer)

@@ -24,8 +24,7 @@ from restate_node.node.embedded.directory import (
     watch_files,
     why_not_embedded,
 )
-from restate_node.node.embedded.ending import Ending
-from restate_node.node.embedded.links import Links, Serving
+from restate_node.node.embedded.links import LinkServer, NodeComponents
 from restate_node.node.embedded.log_relay import LogRelay
 from restate_node.node.embedded.options import (
     EmbeddedConfig,
@@ -34,8 +33,8 @@ from restate_node.node.embedded.options import (
     remember_run,
     resume_last_run,
 )
-from restate_node.node.embedded.running_code import RunningCode
-from restate_node.node.linking.apis import LinkApis
+from restate_node.node.embedded.shutdown import ShutdownMonitor
+from restate_node.node.embedded.version_manager import VersionManager
 from restate_node.node.node import Node
 from restate_node.node.process import (
     CANNOT_BUILD,
@@ -49,6 +48,7 @@ from restate_node.node.process import (
 from restate_node.node.process_setup import prepare_process
 from restate_node.node.reloading.reloader import first_settings
 from restate_node.node.serving.port_security import PortSecurity
+from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.host.process_locks import is_locked
@@ -76,15 +76,15 @@ PORT_POLLS_MAX: Final = 60
 
 async def run_embedded(home: Path, lock: int) -> None:
     """Run the node of this data directory until it stops. The processes get all errors."""
-    log, ending = LogRelay(), Ending()
-    links = Links(log, lock, ending.stop)
+    log, ending = LogRelay(), ShutdownMonitor()
+    links = LinkServer(log, lock, ending.stop)
     await accept_starter(links.accept)
     while links.count.value and links.first.value is None:
         await first_change(*revisions(links.count, links.first))
     if (first := links.first.value) is not None:
         try:
             with ExitStack() as resources:
-                await _Embedded(home, lock, first.options, log, links, ending).run(resources)
+                await _EmbeddedServer(home, lock, first.options, log, links, ending).run(resources)
             links.refuse(None)
         except (StartError, *CANNOT_BUILD, *EXPECTED) as error:
             links.refuse(str(error))
@@ -94,7 +94,7 @@ async def run_embedded(home: Path, lock: int) -> None:
     await links.close()
 
 
-class _Embedded:
+class _EmbeddedServer:
     """The node with its links."""
 
     def __init__(
@@ -103,8 +103,8 @@ class _Embedded:
         lock: int,
         given: EmbeddedOptions | None,
         log: LogRelay,
-        links: Links,
-        ending: Ending,
+        links: LinkServer,
+        ending: ShutdownMonitor,
     ) -> None:
         """Without options, a process that only calls has started the node."""
         self._home = home
@@ -176,7 +176,7 @@ class _Embedded:
         if given is not None:
             remember_run(node.ports.disk, given)
         apis = LinkApis(node, Authenticator("ingress", node.clock, node.ports.meters))
-        self._links.serve(Serving(apis, RunningCode(node), runs_with))
+        self._links.serve(NodeComponents(apis, VersionManager(node), runs_with))
 
     async def _end(self, node: Node, *, lingers: bool) -> None:
         node.tasks.request_shutdown(await self._ending.wait(self._links, lingers=lingers))

@@ -17,7 +17,7 @@ from restate_node.node.reloading.live_settings import LiveSettings, Settings
 from restate_node.runtime.real.lazy import import_in_thread
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.runtime.waiters import wait_at_most
-from restate_node.types.diagnosis.facts import ProviderFacts
+from restate_node.types.diagnosis.facts import JwksFacts
 from restate_node.types.options.auth import JwtOptions
 from restate_node.types.options.choices import AuthMode
 
@@ -38,7 +38,7 @@ class JwksRefresher:
         self.has_tried = asyncio.Event()
         """The first request has ended, or none is needed."""
 
-    def facts(self) -> ProviderFacts | None:
+    def facts(self) -> JwksFacts | None:
         """What a diagnosis needs to know. None if the keys are current, or not needed."""
         settings, problem = self._live.settings.value, self._failure
         if problem is None and settings.key_set == NO_KEYS:
@@ -46,7 +46,7 @@ class JwksRefresher:
         if problem is None or not _is_wanted(settings):
             return None
         has_keys = settings.key_set not in (b"", NO_KEYS)
-        return ProviderFacts(problem, has_keys, AuthMode.REQUIRE in settings.options.auth_modes)
+        return JwksFacts(problem, has_keys, AuthMode.REQUIRE in settings.options.auth_modes)
 
     async def run(self) -> None:
         """Fetch the keys until cancelled. Without an address, wait for one."""

@@ -20,9 +20,6 @@ from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplain
 from restate_node.roles.admin.grpc.invocation_service import InvocationService
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.invocation_list import InvocationList
-from restate_node.roles.admin.page.activity import Activity
-from restate_node.roles.admin.page.application import PageApplication, PageSources
-from restate_node.roles.admin.page.stream_events import StreamEvents
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.rest.application import AdminApplication, AdminContext
 from restate_node.roles.admin.rest.authorization import RELAYED, ProxiedCaller
@@ -38,6 +35,9 @@ from restate_node.roles.admin.sql.endpoint import query_endpoint
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.engines import user_engine
 from restate_node.roles.admin.state_patch import StatePatcher
+from restate_node.roles.admin.ui.activity import ActivitySummary
+from restate_node.roles.admin.ui.application import UiApplication, UiContext
+from restate_node.roles.admin.ui.stream_events import StreamEventRoute
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.real.control_plane.application import SENDER
 from restate_node.types.cluster.access import AccessRole
@@ -91,20 +91,20 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
         return admin_api(node)
     admin = node.parts.admin
     assert admin is not None, "only an admin node serves this"
-    return PageApplication(
-        PageSources(
+    return UiApplication(
+        UiContext(
             node_name=node.options.node_name or "",
             read_only=node.options.admin.web_ui_read_only,
             rule=_origin_policy(node.options),
             cluster=admin.sources,
             cluster_format=node.cluster_format,
             facts=node.doctor.recent,
-            activity=Activity(
+            activity=ActivitySummary(
                 _query_engine(node), _controls(node), node.cluster_format, node.clock
             ),
             defaults=node.live.handler_defaults,
             reasons=InvocationExplainer(node.parts.calls, node.cache.schema),
-            streams=StreamEvents(
+            streams=StreamEventRoute(
                 node.parts.calls,
                 node.cluster_format,
                 node.cache.fingerprint,

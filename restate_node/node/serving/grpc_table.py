@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
-from restate_node.node.diagnosing.service import DiagnosisService
+from restate_node.node.diagnostics.service import DiagnosisService
 from restate_node.node.node import Node
 from restate_node.node.running_node import AdminComponents, LogServerComponents, RunningNode
 from restate_node.node.schedules import schedule_control

@@ -1,4 +1,4 @@
-"""The sockets of the port at which workers connect. `node.linking` does the rest.
+"""The sockets of the port at which workers connect. `node.worker_gateway` does the rest.
 
 first bytes ─┬─ `MAGIC`               ─▶ a link
              ├─ SETTINGS of HTTP/2    ─▶ a tunnel: the worker is the server, and speaks first
@@ -12,10 +12,10 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from restate_node.node.linking.link_guest import LinkGuest
-from restate_node.node.linking.port import GUESTS_MAX, STRANGERS_MAX, WorkersPort
-from restate_node.node.linking.tunnel_guest import TunnelGuest, Tunnels
 from restate_node.node.node import Node
+from restate_node.node.worker_gateway.link_handler import LinkHandler
+from restate_node.node.worker_gateway.port import GUESTS_MAX, STRANGERS_MAX, WorkersPort
+from restate_node.node.worker_gateway.tunnel_handler import TunnelContext, TunnelHandler
 from restate_node.runtime.link.websocket import WebSocketPipe
 from restate_node.runtime.real.host.open_files import open_files_max
 from restate_node.runtime.real.http.http2_codes import ErrorCode, FrameType
@@ -35,7 +35,7 @@ async def serve_workers(node: Node, address: ListenAddress, tls: ServerTls | Non
     """Open the port of a node that is ready. Returns when it listens."""
     port = WorkersPort(node, min(GUESTS_MAX, open_files_max() // FILES_PART))
     options = MultiplexerOptions(unidentified_max=STRANGERS_MAX)
-    accept_other = partial(_accept_other, Tunnels(port))
+    accept_other = partial(_accept_other, TunnelContext(port))
     multiplexer = PortMultiplexer(
         address, partial(_accept_link, port), accept_other, options, MAGIC, tls=tls
     )
@@ -45,15 +45,17 @@ async def serve_workers(node: Node, address: ListenAddress, tls: ServerTls | Non
 
 
 def _accept_link(port: WorkersPort, transport: asyncio.Transport, head: bytes) -> asyncio.Protocol:
-    link = LinkGuest(port, transport.get_extra_info("peername")[0]).link
+    link = LinkHandler(port, transport.get_extra_info("peername")[0]).link
     link.attach(transport)
     link.data_received(head.removeprefix(MAGIC))
     return link
 
 
-def _accept_other(tunnels: Tunnels, transport: asyncio.Transport, head: bytes) -> asyncio.Protocol:
+def _accept_other(
+    tunnels: TunnelContext, transport: asyncio.Transport, head: bytes
+) -> asyncio.Protocol:
     if head.startswith(b"GET "):
-        link = LinkGuest(tunnels.port, transport.get_extra_info("peername")[0]).link
+        link = LinkHandler(tunnels.port, transport.get_extra_info("peername")[0]).link
         pipe = WebSocketPipe(transport, link, _wrong_port(head))
         pipe.data_received(head)
         return pipe
@@ -61,7 +63,7 @@ def _accept_other(tunnels: Tunnels, transport: asyncio.Transport, head: bytes) -
         transport.write(_wrong_port(head))
         transport.close()
         return asyncio.Protocol()
-    tunnel = TunnelGuest(tunnels, transport.get_extra_info("peername")[0]).tunnel
+    tunnel = TunnelHandler(tunnels, transport.get_extra_info("peername")[0]).tunnel
     tunnel.connection_made(transport)
     tunnel.data_received(head)
     return tunnel

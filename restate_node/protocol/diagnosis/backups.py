@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
-from restate_node.protocol.diagnosis.situation import Situation
-from restate_node.protocol.diagnosis.words import by_number, listed, span
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import by_number, listed, span
 from restate_node.types.diagnosis.facts import BackupFacts, NodeFacts
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 
 UPLOAD_MS_MAX: Final = 5000
 """How much older than the upload interval the newest restorable time may be."""
@@ -31,7 +31,7 @@ def backup_of(nodes: Sequence[NodeFacts]) -> BackupFacts | None:
     return min(views, key=lambda v: (not v.is_uploader, v.age_ms is None, v.age_ms), default=None)
 
 
-def uploads(situation: Situation) -> Iterator[Finding]:
+def uploads(situation: ClusterAnalysis) -> Iterator[Finding]:
     backup = backup_of(list(situation.present.values()))
     if backup is None or situation.outage:
         return
@@ -39,24 +39,24 @@ def uploads(situation: Situation) -> Iterator[Finding]:
         cause = f"The backup waits about {span(backup.claim_wait_ms)} for its destination"
         if situation.layout.held_since_ms is not None:
             cause = "The backup waits for the release of the cluster"
-        remedy = Remedy("Then it begins by itself. To follow it, run", LIST)
-        yield _finding(Code.BACKUP_BEHIND, Severity.NOTE, backup, cause, remedy)
+        remedy = Remediation("Then it begins by itself. To follow it, run", LIST)
+        yield _finding(FindingCode.BACKUP_BEHIND, Severity.NOTE, backup, cause, remedy)
     elif backup.problem is not None:
-        remedy = Remedy("Fix the destination, or the options of [backup]. Then run", WAIT)
+        remedy = Remediation("Fix the destination, or the options of [backup]. Then run", WAIT)
         cause = f"The backup to {backup.destination} fails"
-        yield _finding(Code.BACKUP_FAILS, Severity.WARNING, backup, cause, remedy)
+        yield _finding(FindingCode.BACKUP_FAILS, Severity.WARNING, backup, cause, remedy)
     elif backup.damage is not None:
-        yield Code.BACKUP_DAMAGED.finding(
+        yield FindingCode.BACKUP_DAMAGED.finding(
             Severity.WARNING,
             [backup.destination],
             f"The backup at {backup.destination} is damaged: its newest time may not be "
             "restorable until the next full backup.",
             [backup.damage],
-            Remedy("The cluster takes one by itself. Find the cause, and then run", VERIFY),
+            Remediation("The cluster takes one by itself. Find the cause, and then run", VERIFY),
         )
     elif behind := _why_behind(backup):
-        remedy = Remedy("The cluster catches up by itself. To follow it, run", LIST)
-        yield _finding(Code.BACKUP_BEHIND, behind[0], backup, behind[1], remedy)
+        remedy = Remediation("The cluster catches up by itself. To follow it, run", LIST)
+        yield _finding(FindingCode.BACKUP_BEHIND, behind[0], backup, behind[1], remedy)
 
 
 def _why_behind(backup: BackupFacts) -> tuple[Severity, str] | None:
@@ -75,7 +75,7 @@ def _why_behind(backup: BackupFacts) -> tuple[Severity, str] | None:
 
 
 def _finding(
-    code: Code, severity: Severity, backup: BackupFacts, cause: str, remedy: Remedy
+    code: FindingCode, severity: Severity, backup: BackupFacts, cause: str, remedy: Remediation
 ) -> Finding:
     loss = "everything" if backup.age_ms is None else f"the last {span(backup.age_ms)}"
     summary = f"{cause}: the loss of all machines may cost {loss}."
@@ -98,7 +98,7 @@ def proof_text(backup: BackupFacts) -> str:
     return f"{text} A restore would take about {span(max(1000, backup.restore_ms))}."
 
 
-def verification(situation: Situation) -> Iterator[Finding]:
+def verification(situation: ClusterAnalysis) -> Iterator[Finding]:
     backup = backup_of(list(situation.present.values()))
     if backup is None or backup.age_ms is None or backup.damage is not None:
         return
@@ -115,40 +115,40 @@ def verification(situation: Situation) -> Iterator[Finding]:
         evidence = f"none has ended for {span(age_ms)}, and one is due every {span(interval_ms)}"
     else:
         return
-    yield Code.BACKUP_UNVERIFIED.finding(
+    yield FindingCode.BACKUP_UNVERIFIED.finding(
         severity,
         [backup.destination],
         f"The verification of the backup {summary}.",
         [evidence],
-        Remedy("To verify it now, run", VERIFY),
+        Remediation("To verify it now, run", VERIFY),
     )
 
 
-def restore_time(situation: Situation) -> Iterator[Finding]:
+def restore_time(situation: ClusterAnalysis) -> Iterator[Finding]:
     backup = backup_of(list(situation.present.values()))
     if backup is None or not 0 < backup.replay_ms_max < backup.replay_ms:
         return
-    yield Code.RESTORE_SLOW.finding(
+    yield FindingCode.RESTORE_SLOW.finding(
         Severity.WARNING,
         [backup.destination],
         f"A restore would replay records for about {span(backup.replay_ms)}: full backups do not "
         "keep up with the load.",
         [f"backup.max-replay-time is {span(backup.replay_ms_max)}"],
-        Remedy("Raise that option, or speed up the way to the destination. Then run", LIST),
+        Remediation("Raise that option, or speed up the way to the destination. Then run", LIST),
     )
 
 
-def closed_gap(situation: Situation) -> Iterator[Finding]:
+def closed_gap(situation: ClusterAnalysis) -> Iterator[Finding]:
     backup = backup_of(list(situation.present.values()))
     if backup is None or backup.gap is None or backup.gap.is_open:
         return
     gap = backup.gap
-    yield Code.BACKUP_GAP.finding(
+    yield FindingCode.BACKUP_GAP.finding(
         Severity.NOTE,
         [backup.destination],
         f"The backup has a gap of {span(gap.length_ms)}: a restore needs a time outside of it.",
         [f"the newest gap ended {span(gap.ended_ms)} ago"],
-        Remedy("To see the times that can be restored, run", LIST),
+        Remediation("To see the times that can be restored, run", LIST),
     )
 
 
@@ -160,16 +160,16 @@ def before_restore(nodes: Sequence[NodeFacts]) -> Finding | None:
     names = [name for name, one in waiting.items() if one.is_running]
     if names:
         cause = f"{listed(names)} {by_number(names, 'restores', 'restore')} a backup"
-        remedy = Remedy("Wait for it with", WAIT)
+        remedy = Remediation("Wait for it with", WAIT)
     else:
         source = next(iter(waiting.values())).source
         waits = by_number(waiting, "waits", "wait")
         cause = f"{listed(waiting)} {waits}, because {source} may have a backup of this cluster"
         risk = "Steps since the restored time run again. Stop the former cluster first."
-        remedy = Remedy("Run", f"restatectl restore --from {source}", risk)
+        remedy = Remediation("Run", f"restatectl restore --from {source}", risk)
     evidence = (f"{name}: {one.reason}" for name, one in waiting.items())
     summary = f"{cause}: no call succeeds yet."
-    return Code.AWAITS_RESTORE.finding(Severity.ERROR, waiting, summary, evidence, remedy)
+    return FindingCode.AWAITS_RESTORE.finding(Severity.ERROR, waiting, summary, evidence, remedy)
 
 
 RULES: Final = (uploads, verification, restore_time, closed_gap)

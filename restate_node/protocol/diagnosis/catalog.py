@@ -10,14 +10,14 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Final
 
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 
 EVIDENCE_MAX: Final = 8
 WAIT: Final = "restatectl doctor --wait 2m"
 """The command of a remedy whose action happens outside of the cluster."""
 
 
-class Code(Enum):
+class FindingCode(Enum):
     """The kinds of findings, each with its meaning and with longer advice than a remedy."""
 
     NO_ANSWER = (
@@ -370,7 +370,7 @@ class Code(Enum):
         subjects: Iterable[str],
         summary: str,
         evidence: Iterable[str],
-        remedy: Remedy,
+        remedy: Remediation,
     ) -> Finding:
         """A finding of this kind."""
         lines = list(dict.fromkeys(evidence))
@@ -383,11 +383,11 @@ class Code(Enum):
 PASSING: Final = frozenset(
     code.text
     for code in (
-        Code.NOT_JOINED,
-        Code.NODE_STARTING,
-        Code.METADATA_STOPPED,
-        Code.NO_LEADER,
-        Code.TOO_FEW_REPLICAS,
+        FindingCode.NOT_JOINED,
+        FindingCode.NODE_STARTING,
+        FindingCode.METADATA_STOPPED,
+        FindingCode.NO_LEADER,
+        FindingCode.TOO_FEW_REPLICAS,
     )
 )
 """A sound cluster has these for a moment, at its start or when a leader moves."""

@@ -14,7 +14,7 @@ from restate_node.types.diagnosis.findings import Finding, Severity
 _Key: TypeAlias = tuple[str, Severity, tuple[str, ...]]
 
 
-class Changes(NamedTuple):
+class FindingChanges(NamedTuple):
     """The findings that have begun and ended since the last diagnosis."""
 
     begun: list[Finding]
@@ -28,13 +28,13 @@ class OpenFindings:
         self._seen: set[_Key] = set()
         self._open: dict[_Key, Finding] = {}
 
-    def update(self, findings: Iterable[Finding]) -> Changes:
+    def update(self, findings: Iterable[Finding]) -> FindingChanges:
         """Take the next diagnosis."""
         now = {(one.code, one.severity, one.subjects[:1]): one for one in findings}
         before = self._open
         self._open = {key: one for key, one in now.items() if key in self._seen}
         self._seen = set(now)
-        return Changes(
+        return FindingChanges(
             [one for key, one in self._open.items() if key not in before],
             [one for key, one in before.items() if key not in now],
         )

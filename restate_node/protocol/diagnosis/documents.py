@@ -9,13 +9,13 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from restate_node.types.diagnosis.facts import (
+    BlockedReason,
     ClusterFacts,
-    Copies,
-    Layout,
     NodeFacts,
-    Obstacle,
     ReplicaFacts,
     ReplicaPosition,
+    ReplicationGroup,
+    Topology,
     VoteFacts,
 )
 from restate_node.types.ids import PlainNodeId
@@ -28,7 +28,7 @@ from restate_node.types.partitions import PartitionTable
 _Segments: TypeAlias = dict[tuple[tuple[PlainNodeId, ...], str, PlainNodeId | None], set[int]]
 
 
-def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> Layout:
+def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> Topology:
     """The layout. A sealed log counts as open on all log servers: its next append chooses."""
     wanted = str(logs.configuration.replication)
     servers = tuple(node.id for node in nodes.log_servers() if node.storage_state.in_new_nodesets)
@@ -44,7 +44,7 @@ def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> L
                 key = tuple(sorted(params.nodeset)), str(params.replication), sequencer
                 (open_ if is_open else ended)[key].add(log)
     workers = len(by_host(nodes.with_role(Role.WORKER)))
-    return Layout(
+    return Topology(
         nodes.cluster_name,
         (nodes.version, logs.version, table.version),
         nodes.all_nodes(),
@@ -58,9 +58,9 @@ def layout_of(nodes: NodesConfiguration, logs: Logs, table: PartitionTable) -> L
     )
 
 
-def _copies(segments: _Segments) -> tuple[Copies, ...]:
+def _copies(segments: _Segments) -> tuple[ReplicationGroup, ...]:
     return tuple(
-        Copies(nodeset, replication, tuple(sorted(logs)), sequencer)
+        ReplicationGroup(nodeset, replication, tuple(sorted(logs)), sequencer)
         for (nodeset, replication, sequencer), logs in segments.items()
     )
 
@@ -119,7 +119,7 @@ def _cleaned(node: NodeFacts) -> NodeFacts:
 def _without_exceptions(replicas: Iterable[ReplicaFacts]) -> Iterable[ReplicaFacts]:
     """The problem of a record quotes an exception. The node's log names the record without it."""
     for replica in replicas:
-        if replica.obstacle is Obstacle.RECORD and replica.problem:
+        if replica.obstacle is BlockedReason.RECORD and replica.problem:
             lsn = replica.progress.applied_lsn
             yield replace(replica, problem=f"a record after LSN {lsn} cannot be applied")
         else:

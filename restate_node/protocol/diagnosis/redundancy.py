@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
-from restate_node.protocol.diagnosis.situation import Situation, worst
-from restate_node.protocol.diagnosis.words import (
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis, worst
+from restate_node.protocol.diagnosis.formatting import (
     by_number,
     node_ids,
     nodes_listed,
     numbered,
     some,
 )
-from restate_node.types.diagnosis.facts import Copies
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.diagnosis.facts import ReplicationGroup
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState, Role, StorageState
@@ -25,18 +25,18 @@ NODES_ADVISED: Final = 3
 _LEFT: Final = (StorageState.GONE, StorageState.DISABLED)
 
 
-def metadata_stopped(situation: Situation) -> Iterator[Finding]:
+def metadata_stopped(situation: ClusterAnalysis) -> Iterator[Finding]:
     if situation.outage.metadata and not situation.absent:
-        yield Code.METADATA_STOPPED.finding(
+        yield FindingCode.METADATA_STOPPED.finding(
             Severity.ERROR,
             node_ids(situation.voters),
             f"The metadata store has no leader: {situation.effect}.",
             situation.symptoms(),
-            Remedy("To see its voters, run", "restatectl metadata-server list-servers"),
+            Remediation("To see its voters, run", "restatectl metadata-server list-servers"),
         )
 
 
-def voters_without_vote(situation: Situation) -> Iterator[Finding]:
+def voters_without_vote(situation: ClusterAnalysis) -> Iterator[Finding]:
     """The repair of lost data also restores the vote."""
     wanted = {
         node
@@ -47,29 +47,31 @@ def voters_without_vote(situation: Situation) -> Iterator[Finding]:
     expected = wanted.union(situation.voters).intersection(situation.present)
     voting = situation.voting.intersection(situation.voters)
     if nodes := expected - voting - situation.lost:
-        yield Code.MEMBER_DOES_NOT_VOTE.finding(
+        yield FindingCode.MEMBER_DOES_NOT_VOTE.finding(
             Severity.ERROR if situation.outage.metadata else Severity.WARNING,
             node_ids(nodes),
             f"{situation.named(nodes)} {by_number(nodes, 'does', 'do')} not vote in the metadata "
             f"store: {situation.effect}.",
             (f"{len(voting)} of {counted(len(expected), 'server')} vote", *situation.risks()),
-            Remedy("To add it again, run", f"restatectl metadata-server add-node N{min(nodes)}"),
+            Remediation(
+                "To add it again, run", f"restatectl metadata-server add-node N{min(nodes)}"
+            ),
         )
 
 
-def replication_too_high(situation: Situation) -> Iterator[Finding]:
+def replication_too_high(situation: ClusterAnalysis) -> Iterator[Finding]:
     if not _lowering_helps(situation):
         return
     servers, wanted = _log_servers(situation), situation.layout.log_replication
     missing, hosts = situation.nodes.keys() - situation.storing, situation.host_count(servers)
     able = counted(hosts, "log server" if hosts == len(servers) else "host")
     action = f"Bring {nodes_listed(missing)} back" if missing else "Add a log server"
-    yield Code.REPLICATION_TOO_HIGH.finding(
+    yield FindingCode.REPLICATION_TOO_HIGH.finding(
         Severity.ERROR,
         (*node_ids(missing), *numbered("log", situation.outage.logs)),
         f"The log replication is {wanted}, but only {able} can take records: {situation.effect}.",
         (f"{nodes_listed(servers)} can take records", *situation.symptoms()),
-        Remedy(
+        Remediation(
             f"{action}, or lower the replication with",
             f"restatectl config set --log-replication {min(hosts, _copies(wanted))}",
             "New records get fewer copies, until you raise the replication again.",
@@ -77,13 +79,13 @@ def replication_too_high(situation: Situation) -> Iterator[Finding]:
     )
 
 
-def _lowering_helps(situation: Situation) -> bool:
+def _lowering_helps(situation: ClusterAnalysis) -> bool:
     servers, outage = _log_servers(situation), situation.outage
     is_enough = situation.quorum(servers, situation.layout.log_replication).write_quorum(servers)
     return bool(outage.logs and servers) and not outage.metadata and not is_enough
 
 
-def log_stopped(situation: Situation) -> Iterator[Finding]:
+def log_stopped(situation: ClusterAnalysis) -> Iterator[Finding]:
     waiting = situation.unwritten
     logs = waiting - situation.outage.logs
     if not situation.has_impaired_nodes and not _lowering_helps(situation):
@@ -92,17 +94,17 @@ def log_stopped(situation: Situation) -> Iterator[Finding]:
         stalls = [
             f"the leader of partition {n} has had no record committed" for n in sorted(waiting)
         ]
-        yield Code.LOG_STOPPED.finding(
+        yield FindingCode.LOG_STOPPED.finding(
             Severity.ERROR,
             numbered("log", logs),
             f"{some('log', logs).capitalize()} {by_number(logs, 'takes', 'take')} no records: "
             f"{situation.effect_of(logs)}.",
             (*stalls, *situation.symptoms()),
-            Remedy("To see the log servers, run", f"restatectl logs describe {min(logs)}"),
+            Remediation("To see the log servers, run", f"restatectl logs describe {min(logs)}"),
         )
 
 
-def too_few_copies(situation: Situation) -> Iterator[Finding]:
+def too_few_copies(situation: ClusterAnalysis) -> Iterator[Finding]:
     layout = situation.layout
     segments = [
         segment
@@ -111,7 +113,7 @@ def too_few_copies(situation: Situation) -> Iterator[Finding]:
     ]
     if segments and not _lowering_helps(situation):
         logs = {log for segment in segments for log in segment.logs}
-        yield Code.TOO_FEW_COPIES.finding(
+        yield FindingCode.TOO_FEW_COPIES.finding(
             Severity.WARNING,
             numbered("log", logs),
             f"Records of {some('log', logs)} have fewer copies than the replication "
@@ -122,11 +124,11 @@ def too_few_copies(situation: Situation) -> Iterator[Finding]:
                 f"{nodes_listed(one.nodeset)}"
                 for one in segments
             ),
-            Remedy("Leaders copy them, if there are enough log servers. To wait, run", WAIT),
+            Remediation("Leaders copy them, if there are enough log servers. To wait, run", WAIT),
         )
 
 
-def _lacks_copies(situation: Situation, segment: Copies) -> bool:
+def _lacks_copies(situation: ClusterAnalysis, segment: ReplicationGroup) -> bool:
     wanted = ReplicationProperty.parse(situation.layout.log_replication)
     nodes = [situation.nodes.get(node) for node in segment.nodeset]
     has_left = any(entry is None or entry.storage_state in _LEFT for entry in nodes)
@@ -135,7 +137,7 @@ def _lacks_copies(situation: Situation, segment: Copies) -> bool:
     )
 
 
-def one_more_failure(situation: Situation) -> Iterator[Finding]:
+def one_more_failure(situation: ClusterAnalysis) -> Iterator[Finding]:
     """A single host is a choice. Findings about impaired nodes state this risk themselves."""
     if len(situation.hosts) == 1 or situation.has_impaired_nodes or situation.outage:
         return
@@ -145,8 +147,8 @@ def one_more_failure(situation: Situation) -> Iterator[Finding]:
     has_room = situation.host_count(servers) > copies > 1
     will_widen = has_room and any(outage.logs for outage in weak.values())
     unit = "node" if len(situation.hosts) == len(situation.nodes) else "host"
-    remedy = Remedy("Logs take further log servers by themselves. To wait, run", WAIT)
-    yield Code.ONE_MORE_FAILURE.finding(
+    remedy = Remediation("Logs take further log servers by themselves. To wait, run", WAIT)
+    yield FindingCode.ONE_MORE_FAILURE.finding(
         Severity.WARNING if will_widen else Severity.NOTE,
         node_ids(weak),
         f"Calls continue, but the loss of one {unit} would stop {worst(weak.values())}.",
@@ -155,17 +157,17 @@ def one_more_failure(situation: Situation) -> Iterator[Finding]:
     )
 
 
-def _more_redundancy(situation: Situation) -> Remedy:
+def _more_redundancy(situation: ClusterAnalysis) -> Remediation:
     layout = situation.layout
     if min(layout.replicas, _copies(layout.log_replication)) > 1:
         action = "Add a node with all roles, or restore a drained one. To see their states, run"
-        return Remedy(action, "restatectl nodes list --extra")
+        return Remediation(action, "restatectl nodes list --extra")
     action = "Run" if len(situation.hosts) >= NODES_ADVISED else "Add a third node, and then run"
     risk = "Records and partitions take twice the space."
-    return Remedy(action, "restatectl config set --replication 2", risk)
+    return Remediation(action, "restatectl config set --replication 2", risk)
 
 
-def _log_servers(situation: Situation) -> set[PlainNodeId]:
+def _log_servers(situation: ClusterAnalysis) -> set[PlainNodeId]:
     """The log servers that a new segment could use."""
     return {n for n in situation.storing if situation.nodes[n].storage_state.in_new_nodesets}
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeAlias
 
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
-from restate_node.protocol.diagnosis.situation import Situation
-from restate_node.protocol.diagnosis.words import (
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import (
     by_number,
     node_ids,
     nodes_listed,
@@ -15,8 +15,8 @@ from restate_node.protocol.diagnosis.words import (
     size,
     some,
 )
-from restate_node.types.diagnosis.facts import Obstacle, ReplicaFacts
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.diagnosis.facts import BlockedReason, ReplicaFacts
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.nodes import Role, WorkerState
 from restate_node.types.texts.plurals import counted
@@ -24,14 +24,17 @@ from restate_node.types.texts.plurals import counted
 Replicas: TypeAlias = Sequence[tuple[PlainNodeId, ReplicaFacts]]
 
 _STATES: Final = {
-    Obstacle.RECORD: (Code.RECORD_NOT_APPLIED, "cannot apply a record"),
-    Obstacle.DAMAGE: (Code.REPLICA_DAMAGED, "cannot use a damaged store"),
-    Obstacle.TRIM_GAP: (Code.REPLICA_PARKED, "cannot start behind a trim gap without a snapshot"),
-    Obstacle.OTHER: (Code.REPLICA_PARKED, "cannot start"),
+    BlockedReason.RECORD: (FindingCode.RECORD_NOT_APPLIED, "cannot apply a record"),
+    BlockedReason.DAMAGE: (FindingCode.REPLICA_DAMAGED, "cannot use a damaged store"),
+    BlockedReason.TRIM_GAP: (
+        FindingCode.REPLICA_PARKED,
+        "cannot start behind a trim gap without a snapshot",
+    ),
+    BlockedReason.OTHER: (FindingCode.REPLICA_PARKED, "cannot start"),
 }
 
 
-def obstacles(situation: Situation) -> Iterator[Finding]:
+def obstacles(situation: ClusterAnalysis) -> Iterator[Finding]:
     for obstacle, (code, state) in _STATES.items():
         stuck = [
             (node, replica)
@@ -44,34 +47,38 @@ def obstacles(situation: Situation) -> Iterator[Finding]:
             yield _finding(code, situation, stuck, state, list(problems), remedy)
 
 
-def _way_out(situation: Situation, obstacle: Obstacle, partition: int) -> Remedy:
+def _way_out(situation: ClusterAnalysis, obstacle: BlockedReason, partition: int) -> Remediation:
     hint = "restatectl partitions list"
-    if obstacle is Obstacle.RECORD:
-        return Remedy("Report this defect, with the file from", "restatectl doctor --bundle b.json")
-    if obstacle is Obstacle.OTHER:
-        return Remedy("Fix what the evidence names. To see the replicas, run", hint)
+    if obstacle is BlockedReason.RECORD:
+        return Remediation(
+            "Report this defect, with the file from", "restatectl doctor --bundle b.json"
+        )
+    if obstacle is BlockedReason.OTHER:
+        return Remediation("Fix what the evidence names. To see the replicas, run", hint)
     if not situation.active(partition):
-        return Remedy("Start a node with another replica, or restore a backup. Then run", WAIT)
-    if obstacle is Obstacle.DAMAGE:
-        return Remedy("Check the disk. To wait for the new store, run", WAIT)
+        return Remediation("Start a node with another replica, or restore a backup. Then run", WAIT)
+    if obstacle is BlockedReason.DAMAGE:
+        return Remediation("Check the disk. To wait for the new store, run", WAIT)
     if any(a.options.get("worker.snapshots.destination") for a in situation.present.values()):
-        return Remedy("To give it a source, run", "restatectl snapshots create-snapshot")
+        return Remediation("To give it a source, run", "restatectl snapshots create-snapshot")
     action = "Set worker.snapshots.from-peers = true on all workers, and restart them. Then run"
-    return Remedy(action, WAIT)
+    return Remediation(action, WAIT)
 
 
-def stalled(situation: Situation) -> Iterator[Finding]:
+def stalled(situation: ClusterAnalysis) -> Iterator[Finding]:
     behind = [(node, one) for node, one in situation.all_replicas() if situation.is_stalled(one)]
     if behind and not (situation.has_impaired_nodes and situation.outage):
         positions = [
             f"{_name(n, one)} stays at LSN {one.progress.applied_lsn}" for n, one in behind
         ]
         action = "Read the log of the node, and restart it if needed. To see the replicas, run"
-        remedy = Remedy(action, "restatectl partitions list")
-        yield _finding(Code.REPLICA_STALLED, situation, behind, "cannot advance", positions, remedy)
+        remedy = Remediation(action, "restatectl partitions list")
+        yield _finding(
+            FindingCode.REPLICA_STALLED, situation, behind, "cannot advance", positions, remedy
+        )
 
 
-def transfers(situation: Situation) -> Iterator[Finding]:
+def transfers(situation: ClusterAnalysis) -> Iterator[Finding]:
     moving = [(node, one) for node, one in situation.all_replicas() if one.transfer]
     progress = [
         f"{_name(node, one)} has {size(transfer.received_bytes)} of {size(transfer.size_bytes)} "
@@ -81,17 +88,17 @@ def transfers(situation: Situation) -> Iterator[Finding]:
     ]
     if moving:
         state = f"{by_number(moving, 'is', 'are')} being rebuilt"
-        remedy = Remedy("To wait for the transfer, run", "restatectl doctor --wait 30m")
-        yield _finding(Code.REPLICA_REBUILDING, situation, moving, state, progress, remedy)
+        remedy = Remediation("To wait for the transfer, run", "restatectl doctor --wait 30m")
+        yield _finding(FindingCode.REPLICA_REBUILDING, situation, moving, state, progress, remedy)
 
 
 def _finding(
-    code: Code,
-    situation: Situation,
+    code: FindingCode,
+    situation: ClusterAnalysis,
     replicas: Replicas,
     state: str,
     evidence: Sequence[str],
-    remedy: Remedy,
+    remedy: Remediation,
 ) -> Finding:
     """A finding about replicas that do not work. Its severity depends on the other replicas."""
     nodes, partitions = {node for node, _ in replicas}, {one.partition for _, one in replicas}
@@ -102,7 +109,7 @@ def _finding(
     )
     if stopped:
         severity, effect = Severity.ERROR, situation.effect_of(stopped)
-    elif code is Code.REPLICA_REBUILDING and not partitions & _short_of_replicas(situation):
+    elif code is FindingCode.REPLICA_REBUILDING and not partitions & _short_of_replicas(situation):
         severity = Severity.NOTE
     which = f"The {by_number(replicas, 'replica', 'replicas')} of {some('partition', partitions)}"
     summary = f"{which} on {nodes_listed(nodes)} {state}: {effect}."
@@ -114,34 +121,36 @@ def _name(node: PlainNodeId, replica: ReplicaFacts) -> str:
     return f"partition {replica.partition} on N{node}"
 
 
-def differing(situation: Situation) -> Iterator[Finding]:
+def differing(situation: ClusterAnalysis) -> Iterator[Finding]:
     lsns = {r.partition: r.differs_at_lsn for _, r in situation.all_replicas() if r.differs_at_lsn}
     if lsns:
-        yield Code.REPLICAS_DIFFER.finding(
+        yield FindingCode.REPLICAS_DIFFER.finding(
             Severity.ERROR,
             numbered("partition", lsns),
             f"The replicas of {some('partition', lsns)} differ: "
             f"{situation.despite_calls('handlers may see wrong state')}.",
             (f"those of partition {number} differed at LSN {lsn}" for number, lsn in lsns.items()),
-            Remedy("To see the keys that differ, run", f"restatectl partitions verify {min(lsns)}"),
+            Remediation(
+                "To see the keys that differ, run", f"restatectl partitions verify {min(lsns)}"
+            ),
         )
 
 
-def no_leader(situation: Situation) -> Iterator[Finding]:
+def no_leader(situation: ClusterAnalysis) -> Iterator[Finding]:
     outage = situation.outage
     partitions = {n for n in outage.partitions - outage.logs if not situation.is_blocked(n)}
     if partitions and not situation.has_impaired_nodes and not outage.metadata:
-        yield Code.NO_LEADER.finding(
+        yield FindingCode.NO_LEADER.finding(
             Severity.ERROR,
             numbered("partition", partitions),
             f"{some('partition', partitions).capitalize()} {by_number(partitions, 'has', 'have')} "
             f"no leader: {situation.effect_of(partitions)}.",
             (_replicas_text(situation, number) for number in sorted(partitions)),
-            Remedy("If this lasts, run", f"restatectl why partition {min(partitions)}"),
+            Remediation("If this lasts, run", f"restatectl why partition {min(partitions)}"),
         )
 
 
-def too_few_replicas(situation: Situation) -> Iterator[Finding]:
+def too_few_replicas(situation: ClusterAnalysis) -> Iterator[Finding]:
     hindered = {
         one.partition for _, one in situation.all_replicas() if one.obstacle or one.transfer
     }
@@ -150,11 +159,11 @@ def too_few_replicas(situation: Situation) -> Iterator[Finding]:
         return
     wanted, nodes = situation.layout.replicas, situation.nodes.values()
     workers = sum(m.has_role(Role.WORKER) and m.worker_state is WorkerState.ACTIVE for m in nodes)
-    remedy = Remedy("To wait until they have caught up, run", WAIT)
+    remedy = Remediation("To wait until they have caught up, run", WAIT)
     if 0 < workers < wanted:
         command = f"restatectl config set --partition-replication {workers}"
-        remedy = Remedy("Add a worker, or accept fewer replicas with", command)
-    yield Code.TOO_FEW_REPLICAS.finding(
+        remedy = Remediation("Add a worker, or accept fewer replicas with", command)
+    yield FindingCode.TOO_FEW_REPLICAS.finding(
         Severity.WARNING,
         numbered("partition", partitions),
         f"{some('partition', partitions).capitalize()} {by_number(partitions, 'has', 'have')} "
@@ -165,12 +174,12 @@ def too_few_replicas(situation: Situation) -> Iterator[Finding]:
     )
 
 
-def _short_of_replicas(situation: Situation) -> set[int]:
+def _short_of_replicas(situation: ClusterAnalysis) -> set[int]:
     layout = situation.layout
     return {n for n in range(layout.partitions) if len(situation.active(n)) < layout.replicas}
 
 
-def _replicas_text(situation: Situation, partition: int) -> str:
+def _replicas_text(situation: ClusterAnalysis, partition: int) -> str:
     replicas, active = situation.replicas[partition], situation.active(partition)
     return (
         f"partition {partition} has {counted(len(replicas), 'replica')}, {len(active)} up to date"

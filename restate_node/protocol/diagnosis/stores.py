@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
-from restate_node.protocol.diagnosis.situation import Situation
-from restate_node.protocol.diagnosis.words import node_ids, numbered, size, some, span
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import node_ids, numbered, size, some, span
 from restate_node.protocol.disk_health import SLOW_MS
 from restate_node.types.diagnosis.facts import DiskFacts, LogStoreFacts
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 
@@ -19,12 +19,12 @@ LOW_BYTES: Final = 10 * 1024**3
 """A tenth of a large disk is much."""
 
 
-def data_lost(situation: Situation) -> Iterator[Finding]:
+def data_lost(situation: ClusterAnalysis) -> Iterator[Finding]:
     if not (nodes := situation.lost):
         return
     named, states = situation.named(nodes), [f"N{n} has the storage state data-loss" for n in nodes]
     if logs := _logs_at_risk(situation):
-        yield Code.RECORDS_LOST.finding(
+        yield FindingCode.RECORDS_LOST.finding(
             Severity.ERROR,
             (*node_ids(nodes), *numbered("log", logs)),
             f"{named} lost their data, and may have had the only copies of records of "
@@ -33,7 +33,7 @@ def data_lost(situation: Situation) -> Iterator[Finding]:
             _repair(situation, min(nodes), " --dry-run"),
         )
         return
-    yield Code.LOG_DATA_LOST.finding(
+    yield FindingCode.LOG_DATA_LOST.finding(
         situation.severity,
         node_ids(nodes),
         f"The log server of {named} has lost its data: {situation.effect}.",
@@ -42,7 +42,7 @@ def data_lost(situation: Situation) -> Iterator[Finding]:
     )
 
 
-def _logs_at_risk(situation: Situation) -> set[int]:
+def _logs_at_risk(situation: ClusterAnalysis) -> set[int]:
     layout = situation.layout
     return {
         log
@@ -53,25 +53,25 @@ def _logs_at_risk(situation: Situation) -> set[int]:
     }
 
 
-def _repair(situation: Situation, node: PlainNodeId, flags: str = "") -> Remedy:
+def _repair(situation: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Remediation:
     action = "To copy its records from the other log servers, run"
     if node not in situation.present:
         action = f"Start N{node} with RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS=true, and then run"
     command = f"restatectl replicated-loglet repair --node N{node}{flags}"
-    return Remedy(action, command, "None: a repair overwrites no record.")
+    return Remediation(action, command, "None: a repair overwrites no record.")
 
 
-def disk_full(situation: Situation) -> Iterator[Finding]:
+def disk_full(situation: ClusterAnalysis) -> Iterator[Finding]:
     if nodes := situation.full:
         effect = situation.effect
         if situation.severity is not Severity.ERROR:
             effect = "new calls fail there, and continue through other nodes"
-        yield Code.DISK_FULL.finding(
+        yield FindingCode.DISK_FULL.finding(
             Severity.ERROR,
             node_ids(nodes),
             f"The disk of {situation.named(nodes)} is full: {effect}.",
             (_space(node, situation.present[node].disk) for node in sorted(nodes)),
-            Remedy(
+            Remediation(
                 "Enlarge the disk, or delete other files on it. Then run",
                 WAIT,
                 "Never delete files in the data directory.",
@@ -79,19 +79,19 @@ def disk_full(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def disk_filling(situation: Situation) -> Iterator[Finding]:
+def disk_filling(situation: ClusterAnalysis) -> Iterator[Finding]:
     disks = {node: answer.disk for node, answer in situation.present.items()}
     disks = {node: disk for node, disk in disks.items() if _is_filling(disk)}
     if not disks:
         return
     soonest_ms = min((d.full_in_ms for d in disks.values() if d.full_in_ms is not None), default=0)
     state = f"will be full in about {span(soonest_ms)}" if soonest_ms else "is nearly full"
-    yield Code.DISK_FILLING.finding(
+    yield FindingCode.DISK_FILLING.finding(
         Severity.WARNING,
         node_ids(disks),
         f"The disk of {situation.named(disks)} {state}: on a full disk, a node refuses new calls.",
         (_space(node, disk) for node, disk in disks.items()),
-        Remedy("Enlarge the disk, or delete other files on it. Then run", WAIT),
+        Remediation("Enlarge the disk, or delete other files on it. Then run", WAIT),
     )
 
 
@@ -107,7 +107,7 @@ def _space(node: PlainNodeId, disk: DiskFacts) -> str:
     return f"N{node} has {size(disk.free_bytes)} free: {used} of {size(disk.size_bytes)} are used"
 
 
-def log_store_failed(situation: Situation) -> Iterator[Finding]:
+def log_store_failed(situation: ClusterAnalysis) -> Iterator[Finding]:
     """A full disk and damage also pause a store, and have findings of their own."""
     stores = {
         node: store
@@ -115,12 +115,12 @@ def log_store_failed(situation: Situation) -> Iterator[Finding]:
         if (store := situation.present[node].log_store) and not (store.is_paused and store.damage)
     }
     if stores:
-        yield Code.LOG_STORE_FAILED.finding(
+        yield FindingCode.LOG_STORE_FAILED.finding(
             situation.severity,
             node_ids(stores),
             f"The disk of {situation.named(stores)} does not write: {situation.effect}.",
             (*(_failure(node, store) for node, store in stores.items()), *situation.symptoms()),
-            Remedy("Check the disk and its quota, and restart the node. Then run", WAIT),
+            Remediation("Check the disk and its quota, and restart the node. Then run", WAIT),
         )
 
 
@@ -132,7 +132,7 @@ def _failure(node: PlainNodeId, store: LogStoreFacts) -> str:
     return f"N{node} has waited for an fsync for {span(store.syncing_ms)}"
 
 
-def disk_slow(situation: Situation) -> Iterator[Finding]:
+def disk_slow(situation: ClusterAnalysis) -> Iterator[Finding]:
     """A log server that does not write has a finding of its own."""
     disks = {
         node: answer.disk
@@ -140,12 +140,12 @@ def disk_slow(situation: Situation) -> Iterator[Finding]:
         if answer.disk.is_failing and node not in situation.failed
     }
     if disks:
-        yield Code.DISK_SLOW.finding(
+        yield FindingCode.DISK_SLOW.finding(
             situation.severity,
             node_ids(disks),
             f"The disk of {situation.named(disks)} hangs or is slow: {situation.effect}.",
             (*(_delay(node, disk) for node, disk in disks.items()), *situation.symptoms()),
-            Remedy("Check the disk. To wait until the node serves again, run", WAIT),
+            Remediation("Check the disk. To wait until the node serves again, run", WAIT),
         )
 
 
@@ -155,17 +155,17 @@ def _delay(node: PlainNodeId, disk: DiskFacts) -> str:
     return f"a write on N{node} takes {disk.delay_ms / 1000:.1f} s or more"
 
 
-def log_store_damaged(situation: Situation) -> Iterator[Finding]:
+def log_store_damaged(situation: ClusterAnalysis) -> Iterator[Finding]:
     for node, answer in situation.present.items():
         if answer.log_store is not None and answer.log_store.damage is not None:
             has_copies = ReplicationProperty.parse(situation.layout.log_replication).copies > 1
             effect = "some records lack a copy" if has_copies else "some records have no other copy"
-            yield Code.LOG_STORE_DAMAGED.finding(
+            yield FindingCode.LOG_STORE_DAMAGED.finding(
                 Severity.WARNING if has_copies else Severity.ERROR,
                 node_ids([node]),
                 f"The log store of {situation.named([node])} is damaged: {effect}.",
                 [answer.log_store.damage],
-                Remedy("Check the disk. To wait for the node's own repair, run", WAIT),
+                Remediation("Check the disk. To wait for the node's own repair, run", WAIT),
             )
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from restate_node.types.diagnosis.facts import Blame, Failing
+from restate_node.types.diagnosis.facts import FailureGroup, FailureSource
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
 from restate_node.types.execution.failure_messages import differences
 from restate_node.types.execution.invocations import RawInvocationId, id_text
@@ -22,18 +22,18 @@ MESSAGE_CHARACTERS_MAX: Final = 200
 GRACE_MS: Final = 60_000
 """An invocation whose retry has run for so long no longer counts."""
 
-_BLAMES: Final[dict[str, Blame]] = {
-    ErrorCode.UNREACHABLE: Blame.DEPLOYMENT,
-    ErrorCode.BUSY: Blame.DEPLOYMENT,
-    ErrorCode.PROTOCOL_VIOLATION: Blame.DEPLOYMENT,
-    ErrorCode.VERSION_REFUSED: Blame.DEPLOYMENT,
-    ErrorCode.JOURNAL_MISMATCH: Blame.JOURNAL,
+_BLAMES: Final[dict[str, FailureSource]] = {
+    ErrorCode.UNREACHABLE: FailureSource.DEPLOYMENT,
+    ErrorCode.BUSY: FailureSource.DEPLOYMENT,
+    ErrorCode.PROTOCOL_VIOLATION: FailureSource.DEPLOYMENT,
+    ErrorCode.VERSION_REFUSED: FailureSource.DEPLOYMENT,
+    ErrorCode.JOURNAL_MISMATCH: FailureSource.JOURNAL,
 }
 
 
-def blame_of(error_code: str) -> Blame:
+def blame_of(error_code: str) -> FailureSource:
     """What a failure with this code comes from."""
-    return _BLAMES.get(error_code, Blame.HANDLER)
+    return _BLAMES.get(error_code, FailureSource.HANDLER)
 
 
 def shortened(error_code: str, message: str) -> str:
@@ -44,7 +44,7 @@ def shortened(error_code: str, message: str) -> str:
 
 
 class _CounterKey(NamedTuple):
-    blame: Blame
+    blame: FailureSource
     deployment: str
     handler: str
 
@@ -98,7 +98,7 @@ class FailureCounter:
 
     def reached(self, called: tuple[str, str]) -> None:
         """An attempt has added to the journal, so its deployment works."""
-        if (group := self._groups.get(_CounterKey(Blame.DEPLOYMENT, *called))) is not None:
+        if (group := self._groups.get(_CounterKey(FailureSource.DEPLOYMENT, *called))) is not None:
             group.is_reached = True
 
     def forget(self, invocation: RawInvocationId) -> None:
@@ -108,15 +108,15 @@ class FailureCounter:
             if not self._groups[cause].entries:
                 del self._groups[cause]
 
-    def examples(self, now_ms: int) -> dict[RawInvocationId, Failing]:
+    def examples(self, now_ms: int) -> dict[RawInvocationId, FailureGroup]:
         """Each group, by the invocation that has failed for the longest time."""
         for cause in list(self._groups):
             self._expire(cause, now_ms)
-        found: dict[RawInvocationId, Failing] = {}
+        found: dict[RawInvocationId, FailureGroup] = {}
         for cause, group in self._groups.items():
             oldest, entry = next(iter(group.entries.items()))
-            found[oldest] = Failing(
-                Blame.HANDLER if group.is_reached else cause.blame,
+            found[oldest] = FailureGroup(
+                FailureSource.HANDLER if group.is_reached else cause.blame,
                 cause.handler,
                 len(group.entries),
                 id_text(oldest),

@@ -23,7 +23,7 @@ import msgspec
 
 from restate_node.protocol.invocation.failure_counter import blame_of
 from restate_node.protocol.invocation.retry_progress import ProgressStatus
-from restate_node.types.diagnosis.facts import Blame
+from restate_node.types.diagnosis.facts import FailureSource
 from restate_node.types.execution.attempts import (
     AttemptFailure,
     ErrorCode,
@@ -99,7 +99,7 @@ def recovered(last: AttemptFailure, course: ProgressStatus, *, suspends: bool) -
     before the place where it fails, so its suspension only shows that the deployment works.
     """
     if course is ProgressStatus.STARTS_OVER:
-        return suspends and blame_of(last.error_code) is Blame.DEPLOYMENT
+        return suspends and blame_of(last.error_code) is FailureSource.DEPLOYMENT
     return suspends or course is ProgressStatus.ADVANCES
 
 

@@ -4,8 +4,8 @@
     does not fit, or is not proven   it waits for its version, and later is paused and announced
     no answer                        the next pass tries again
 
-Invariant: an idle invocation with a verdict is replayed again only in another `Handover`, or while
-another idle one of its handler gets no answer.
+Invariant: an idle invocation with a verdict is replayed again only in another `MigrationTarget`, or
+while another idle one of its handler gets no answer.
 
 Driven by `roles.admin.releases.drain`.
 """
@@ -28,7 +28,7 @@ HANDOVER_ROUND_S: Final = 0.5
 """While invocations may wake in a version without workers."""
 
 
-class Handover(NamedTuple):
+class MigrationTarget(NamedTuple):
     """Where the invocations of one service go, and why."""
 
     code: Deployment
@@ -37,10 +37,10 @@ class Handover(NamedTuple):
     pauses: bool = False
 
 
-class Draining:
+class DrainState:
     """The passes of one version. An invocation is *idle* unless it is ready to run."""
 
-    def __init__(self, handovers: Mapping[str, Handover]) -> None:
+    def __init__(self, handovers: Mapping[str, MigrationTarget]) -> None:
         self.handovers = handovers
         self._due_s = 0.0
         self._setbacks = 0

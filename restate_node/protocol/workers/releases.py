@@ -4,10 +4,10 @@
                       └ connect://shop/9c01   revision 2    current: new calls go here
 
 Each version of a connected application is an ordinary deployment. The metadata of the current one
-has the `History`, so a version that was removed long ago is still known as old. An embedded
+has the `VersionHistory`, so a version that was removed long ago is still known as old. An embedded
 application has one deployment, whose code each version replaces.
 
-Driven by `node.linking`, `node.embedded` and `roles.admin.releases`.
+Driven by `node.worker_gateway`, `node.embedded` and `roles.admin.releases`.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from restate_node.protocol.workers.versions import (
     ANY,
     LINK,
     TUNNEL,
-    History,
-    Policy,
     Program,
+    VersionHistory,
+    VersionPolicy,
     unreleased,
 )
 from restate_node.types.execution.schema import CONNECTED, Deployment, Schema, Service
@@ -44,7 +44,7 @@ PROMOTION_KEY: Final = "restate-node.promotion"
 ORDER_KEY: Final = "restate-node.versions"
 OVERRULED_KEY: Final = "restate-node.overruled"
 PINNED_KEY: Final = "restate-node.pinned"
-"""These four have the `History`. Lists are JSON."""
+"""These four have the `VersionHistory`. Lists are JSON."""
 SOURCE_KEY: Final = "restate-node.source"
 """The digest of the source tree, if all workers of the version have had the same."""
 PROGRAMS_KEY: Final = "restate-node.programs"
@@ -57,7 +57,7 @@ PROGRAMS_MAX: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
-class Applicant:
+class WorkerRegistration:
     """A worker that wants to serve."""
 
     application: str
@@ -73,7 +73,7 @@ class Application:
 
     name: str
     versions: Mapping[str, Deployment]
-    history: History
+    history: VersionHistory
     homes: Mapping[str, str]
     """The version that gets the new calls of each service, unless another deployment does."""
 
@@ -82,7 +82,7 @@ class Application:
         return self.history.current
 
     @property
-    def policy(self) -> Policy:
+    def policy(self) -> VersionPolicy:
         return (
             LINK if self.versions[self.current].uri == uri_of(self.name, self.current) else TUNNEL
         )
@@ -134,7 +134,7 @@ def applications(schema: Schema) -> Iterator[Application]:
             if schema.latest_deployment(service) is deployment
         }
         overruled = _listed(current, OVERRULED_KEY)
-        history = History(
+        history = VersionHistory(
             (*unlisted, *listed), promotions, overruled, PINNED_KEY in current.metadata
         )
         yield Application(name, versions, history, homes)
@@ -145,7 +145,7 @@ def application_named(schema: Schema, name: str | None) -> Application | None:
 
 
 def admit(
-    schema: Schema, found: Deployment, applicant: Applicant, *, served: Set[str]
+    schema: Schema, found: Deployment, applicant: WorkerRegistration, *, served: Set[str]
 ) -> RegistrationResult | RegistrationRejection:
     """Register what a worker serves. Only a new version becomes current. `served` has the services
     of the other connected workers of this version.
@@ -164,7 +164,7 @@ def admit(
         # It keeps its id and its other services, so that its open invocations go on.
         found = replace(found, id=embedded.id, services={**embedded.services, **found.services})
         found = _with_unchecked(found, set(embedded.services))
-    former = application.history if application else History()
+    former = application.history if application else VersionHistory()
     history = former.seen(applicant.version, LINK)
     if application is None or not (history is former or history.is_pinned):
         return _promoted(schema, application, found, history.promoted(applicant.version))
@@ -323,7 +323,7 @@ def _promoted(
     schema: Schema,
     application: Application | None,
     deployment: Deployment,
-    history: History,
+    history: VersionHistory,
     staying: Set[str] = frozenset(),
 ) -> RegistrationResult | RegistrationRejection:
     if application is not None:
@@ -340,7 +340,7 @@ def _promoted(
 def _updated(
     schema: Schema,
     application: Application,
-    applicant: Applicant,
+    applicant: WorkerRegistration,
     found: Deployment,
     served: Set[str],
 ) -> RegistrationResult | RegistrationRejection:
@@ -407,7 +407,7 @@ def _has_lost(schema: Schema, version: Deployment, service: str) -> bool:
 
 
 def _why_not_its_own(
-    schema: Schema, found: Deployment, known: Deployment | None, applicant: Applicant
+    schema: Schema, found: Deployment, known: Deployment | None, applicant: WorkerRegistration
 ) -> RegistrationRejection | None:
     if known is not None and known.uri != found.uri:  # A link and a tunnel have chosen one name.
         text = f"the version {applicant.version} is {known.uri}: choose another name"
@@ -465,7 +465,7 @@ def _with_unchecked(deployment: Deployment, services: Set[str]) -> Deployment:
     return _with(deployment, {UNCHECKED_KEY: " ".join(sorted(services))})
 
 
-def _history_texts(history: History) -> dict[str, str]:
+def _history_texts(history: VersionHistory) -> dict[str, str]:
     return {
         PROMOTION_KEY: str(history.epoch),
         ORDER_KEY: json.dumps(history.order),

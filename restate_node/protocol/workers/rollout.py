@@ -15,9 +15,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from restate_node.protocol.workers.draining import Handover
+from restate_node.protocol.workers.draining import MigrationTarget
 from restate_node.protocol.workers.releases import Application
-from restate_node.protocol.workers.versions import ANY, LINK, Availability, Status, choose
+from restate_node.protocol.workers.versions import ANY, LINK, Availability, VersionStatus, choose
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.messages.workers import WorkerState
@@ -82,7 +82,7 @@ class Rollout:
         is_same = old is not None and (old.kind, old.input) == (new.kind, new.input)
         return versions[previous] if is_same and new.kind in _WITHOUT_EARLIER_STATE else None
 
-    def handovers(self, version: str) -> dict[str, Handover]:
+    def handovers(self, version: str) -> dict[str, MigrationTarget]:
         """Where the invocations of the version go, for each service that has no worker there."""
         found = ((name, self.handover(version, name)) for name in self.application.services)
         return {service: handover for service, handover in found if handover is not None}
@@ -95,7 +95,7 @@ class Rollout:
         current = self._status(application.versions[application.current], ANY)
         return self._is_overdue(self._status(application.versions[version], ANY), current)
 
-    def handover(self, version: str, service: str) -> Handover | None:
+    def handover(self, version: str, service: str) -> MigrationTarget | None:
         """A dropped service goes to the current version, where none of its invocations fits."""
         application = self.application
         if version not in application.versions or self.move_after_s is None:
@@ -110,32 +110,34 @@ class Rollout:
         if old.is_connected or not new.is_connected:
             return None
         if self._is_overdue(old, new):
-            return Handover(code, old.state, pauses=True)
+            return MigrationTarget(code, old.state, pauses=True)
         if old.is_expected(new, application.policy, self.now_s):
             return None
         is_replaced = old.has_left and application.history.is_older(version, home)
-        return Handover(code, old.state, moves_idle=is_replaced)
+        return MigrationTarget(code, old.state, moves_idle=is_replaced)
 
-    def _is_overdue(self, old: Status, new: Status) -> bool:
+    def _is_overdue(self, old: VersionStatus, new: VersionStatus) -> bool:
         if self.move_after_s is None or not self._is_absent(old, self.move_after_s):
             return False
         return new.is_connected and self.now_s - new.since_s >= LINK.backoff_s
 
-    def _is_absent(self, status: Status, seconds: float) -> bool:
+    def _is_absent(self, status: VersionStatus, seconds: float) -> bool:
         return status.state > WorkerState.DRAINING and self.now_s - status.since_s >= seconds
 
     def _choose(self, present: str, service: str) -> str:
         history, policy = self.application.history, self.application.policy
         return choose(history, present, self._statuses(service), policy, self.now_s)
 
-    def _statuses(self, service: str) -> dict[str, Status]:
+    def _statuses(self, service: str) -> dict[str, VersionStatus]:
         return {
             name: self._status(version, service)
             for name, version in self.application.versions.items()
             if service == ANY or service in version.services
         }
 
-    def _status(self, version: Deployment, service: str) -> Status:
+    def _status(self, version: Deployment, service: str) -> VersionStatus:
         """For a service that the version lacks, any of its workers counts."""
         key = version.uri, service if service in version.services else ANY
-        return self.availability.statuses.get(key) or Status(WorkerState.STARTING, self.now_s)
+        return self.availability.statuses.get(key) or VersionStatus(
+            WorkerState.STARTING, self.now_s
+        )

@@ -25,7 +25,7 @@ Need = TypeVar("Need")
 _Need_contra = TypeVar("_Need_contra", contravariant=True)
 
 
-class Load(Protocol[_Need_contra]):
+class WorkerLoad(Protocol[_Need_contra]):
     """A worker, as far as slots go."""
 
     services: frozenset[str]
@@ -46,7 +46,7 @@ class Load(Protocol[_Need_contra]):
         ...
 
 
-Member = TypeVar("Member", bound=Load[Any])
+Member = TypeVar("Member", bound=WorkerLoad[Any])
 Claim = TypeVar("Claim")
 
 
@@ -85,5 +85,5 @@ class SlotQueue(Generic[Member, Claim, Need]):
         return next(waiting, None)
 
 
-def _rank(worker: Load[Any]) -> tuple[bool, int]:
+def _rank(worker: WorkerLoad[Any]) -> tuple[bool, int]:
     return worker.owes_answer, worker.taken

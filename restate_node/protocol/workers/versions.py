@@ -1,7 +1,7 @@
 """The state machine of an application's versions, for `embedded` and `connect` alike.
 
-`History` is stored: the order of the versions, and which one is current. `Availability` is what the
-nodes report of each version's workers. `choose` combines both under a `Policy`.
+`VersionHistory` is stored: the order of the versions, and which one is current. `Availability` is
+what the nodes report of each version's workers. `choose` combines both under a `VersionPolicy`.
 
     STARTING ─▶ CONNECTED ─┬▶ DRAINING ─▶ LEFT     the last worker has shut down
                            ├▶ REGISTERED           a master has left, and its workers are to follow
@@ -12,7 +12,7 @@ nodes report of each version's workers. `choose` combines both under a `Policy`.
 New calls go to the newest version that is CONNECTED. They fall back to an older one only when no
 newer one is expected back.
 
-Driven by `node.embedded.running_code`, and through `rollout` by `roles.admin.releases`.
+Driven by `node.embedded.version_manager`, and through `rollout` by `roles.admin.releases`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Program: TypeAlias = frozenset[str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Policy:
+class VersionPolicy:
     """What differs between the kinds of worker."""
 
     left_s: float
@@ -58,17 +58,17 @@ class Policy:
     """Otherwise a release retires the older processes for good, and unproven calls continue."""
 
 
-LINK: Final = Policy(
+LINK: Final = VersionPolicy(
     left_s=0, crashed_s=0.5, reconnecting_s=15, backoff_s=3, remembered_max=100, keeps_old_code=True
 )
 TUNNEL: Final = replace(LINK, reconnecting_s=150, backoff_s=150)
-EMBEDDED: Final = Policy(
+EMBEDDED: Final = VersionPolicy(
     left_s=5, crashed_s=5, reconnecting_s=5, backoff_s=0, remembered_max=32, keeps_old_code=False
 )
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class VersionHistory:
     """The stored facts. Versions are in the order of their first appearance."""
 
     order: tuple[str, ...] = ()
@@ -90,12 +90,12 @@ class History:
     def is_older(self, version: str, than: str) -> bool:
         return version in self.order and than in self.order[self.order.index(version) + 1 :]
 
-    def is_retired(self, version: str, since: int, policy: Policy) -> bool:
+    def is_retired(self, version: str, since: int, policy: VersionPolicy) -> bool:
         """Whether a process that began at the epoch `since` never gets attempts again."""
         later = (name for name, epoch in self.promotions.items() if epoch > since)
         return not policy.keeps_old_code and any(self.is_older(version, one) for one in later)
 
-    def seen(self, version: str, policy: Policy, *, is_old: bool = False) -> History:
+    def seen(self, version: str, policy: VersionPolicy, *, is_old: bool = False) -> VersionHistory:
         """A worker has offered this version."""
         if version in self.order:
             return self
@@ -104,14 +104,14 @@ class History:
         order.insert(0 if is_old else len(order), version)
         promotions = {name: epoch for name, epoch in self.promotions.items() if name in kept}
         overruled = tuple(name for name in self.overruled if name in kept)
-        return History(tuple(order), promotions, overruled, self.is_pinned)
+        return VersionHistory(tuple(order), promotions, overruled, self.is_pinned)
 
-    def promoted(self, version: str) -> History:
+    def promoted(self, version: str) -> VersionHistory:
         if version == self.current:
             return self
         return replace(self, promotions={**self.promotions, version: self.epoch + 1})
 
-    def preferred(self, version: str) -> History:
+    def preferred(self, version: str) -> VersionHistory:
         """An operator makes it the current and the newest version."""
         others = [name for name in self.order if name != version]
         later = [] if version in self.overruled else others[self.order.index(version) :]
@@ -120,7 +120,7 @@ class History:
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class VersionStatus:
     """The workers of one `Key`."""
 
     state: WorkerState
@@ -145,14 +145,14 @@ class Status:
         is_proven = self.crashes < CRASHES_MAX or now_s - self.since_s >= PROBATION_S
         return self.is_connected and is_proven
 
-    def then(self, state: WorkerState, now_s: float) -> Status:
+    def then(self, state: WorkerState, now_s: float) -> VersionStatus:
         if state is self.state:
             return self
         crashes = self.recent_crashes(now_s) + (state is WorkerState.CRASHED)
         was_lost = self.state in (WorkerState.CRASHED, WorkerState.RECONNECTING)
-        return Status(state, now_s, crashes, self.since_s if was_lost else None)
+        return VersionStatus(state, now_s, crashes, self.since_s if was_lost else None)
 
-    def is_expected(self, beside: Status, policy: Policy, now_s: float) -> bool:
+    def is_expected(self, beside: VersionStatus, policy: VersionPolicy, now_s: float) -> bool:
         """Whether calls wait for these absent workers, although those `beside` are connected."""
         absent_s = now_s - self.since_s
         if self.has_left or self.state is WorkerState.STARTING:
@@ -165,10 +165,10 @@ class Status:
 
 
 class Availability:
-    """The `Status` of each key, from the reports of all nodes."""
+    """The `VersionStatus` of each key, from the reports of all nodes."""
 
     def __init__(self) -> None:
-        self.statuses: dict[Key, Status] = {}
+        self.statuses: dict[Key, VersionStatus] = {}
         self._present: set[tuple[Hashable, Key]] = set()
 
     def observe(self, keys: Iterable[Key], reports: Reports, now_s: float) -> None:
@@ -182,7 +182,7 @@ class Availability:
             state = reports.get((node, key), WorkerState.RECONNECTING)
             states[key] = min(state, states.get(key, state))
         known = self.statuses
-        first = Status(WorkerState.STARTING if known else WorkerState.RECONNECTING, now_s)
+        first = VersionStatus(WorkerState.STARTING if known else WorkerState.RECONNECTING, now_s)
         self.statuses = {}
         for key in (*keys, *(key for key in known if known[key].recent_crashes(now_s))):
             status = known.get(key, first)
@@ -201,7 +201,11 @@ class Availability:
 
 
 def choose(
-    history: History, present: str, statuses: Mapping[str, Status], policy: Policy, now_s: float
+    history: VersionHistory,
+    present: str,
+    statuses: Mapping[str, VersionStatus],
+    policy: VersionPolicy,
+    now_s: float,
 ) -> str:
     """The version for the new calls that now go to `present`. `statuses` has the candidates."""
     if history.is_pinned and history.current in statuses:

@@ -5,5 +5,5 @@ the folders serve them to clients, or control the cluster.
     rest/        the admin API
     grpc/        the services behind `restatectl`
     sql/         queries
-    page/        the web UI
+    ui/          the web UI
 """

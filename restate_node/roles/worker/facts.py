@@ -25,7 +25,7 @@ from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.diagnosis.facts import (
     AwaitedWorkers,
-    Failing,
+    FailureGroup,
     ReplicaFacts,
     ReplicaPosition,
     WorkFacts,
@@ -116,7 +116,7 @@ class WorkerFacts:
         waiting = sorted(dropped.keys() & pool.waiting_handlers(uri, service))
         return {handler: dropped[handler] for handler in waiting[:FACTS_MAX]}
 
-    def _with_address(self, failing: Failing) -> Failing:
+    def _with_address(self, failing: FailureGroup) -> FailureGroup:
         deployment = self._context.services.schema.value.deployment(failing.deployment)
         if deployment is None:
             return failing

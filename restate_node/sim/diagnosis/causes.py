@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple
 
-from restate_node.protocol.diagnosis.catalog import Code
+from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.roles.metadata_server.storage import DIRECTORY as METADATA_STORE
 from restate_node.roles.worker.replica.partition_store import store_path
 from restate_node.runtime.simulated.hosts import CrashKind
@@ -38,7 +38,7 @@ class RootCause(NamedTuple):
     """A fault, and the finding that must name it. `strike` may run until it is cancelled."""
 
     name: str
-    code: Code
+    code: FindingCode
     victims: int
     """How many hosts the finding must name."""
     strike: Callable[[FaultContext], Awaitable[None]]
@@ -102,40 +102,40 @@ async def _stop_service(scene: FaultContext) -> None:
 
 
 CAUSES: Final = (
-    RootCause("a node is killed", Code.NODE_DOWN, 1, _crashes(1)),
-    RootCause("two nodes are killed", Code.NODE_DOWN, 2, _crashes(2)),
+    RootCause("a node is killed", FindingCode.NODE_DOWN, 1, _crashes(1)),
+    RootCause("two nodes are killed", FindingCode.NODE_DOWN, 2, _crashes(2)),
     RootCause(
         "a node is paused",
-        Code.NODE_UNRESPONSIVE,
+        FindingCode.NODE_UNRESPONSIVE,
         1,
         _faults(lambda scene: [Pause(0, scene.hosts[0], ALWAYS_SECONDS)]),
     ),
-    RootCause("a node is cut off", Code.NODE_CUT_OFF, 1, _faults(_isolation)),
-    RootCause("a link is cut", Code.LINK_BROKEN, 2, _faults(_cut)),
+    RootCause("a node is cut off", FindingCode.NODE_CUT_OFF, 1, _faults(_isolation)),
+    RootCause("a link is cut", FindingCode.LINK_BROKEN, 2, _faults(_cut)),
     RootCause(
         "a disk is full",
-        Code.DISK_FULL,
+        FindingCode.DISK_FULL,
         1,
         _faults(lambda scene: [FullDisk(0, scene.hosts[0], 0, ALWAYS_SECONDS)]),
     ),
     RootCause(
         "a disk hangs",
-        Code.LOG_STORE_FAILED,
+        FindingCode.LOG_STORE_FAILED,
         1,
         _faults(lambda scene: [Stall(0, scene.hosts[0], ALWAYS_SECONDS)]),
     ),
     RootCause(
         "a log store is lost",
-        Code.LOG_DATA_LOST,
+        FindingCode.LOG_DATA_LOST,
         1,
         _faults(lambda scene: [StoreLoss(0, scene.hosts[0], 0.5)]),
     ),
-    RootCause("a metadata store is lost", Code.MEMBER_DOES_NOT_VOTE, 1, _lose_vote),
+    RootCause("a metadata store is lost", FindingCode.MEMBER_DOES_NOT_VOTE, 1, _lose_vote),
     RootCause(
-        "logs need all nodes, and one dies", Code.REPLICATION_TOO_HIGH, 1, _raise_replication
+        "logs need all nodes, and one dies", FindingCode.REPLICATION_TOO_HIGH, 1, _raise_replication
     ),
-    RootCause("all replicas are damaged", Code.REPLICA_DAMAGED, 0, _damage_all_replicas),
-    RootCause("a clock is wrong", Code.CLOCK_WRONG, 1, _faults(_wrong_clock)),
-    RootCause("the repository fails", Code.REPOSITORY_FAILS, 0, _faults(_repository)),
-    RootCause("a service is down", Code.DEPLOYMENT_FAILS, 0, _stop_service),
+    RootCause("all replicas are damaged", FindingCode.REPLICA_DAMAGED, 0, _damage_all_replicas),
+    RootCause("a clock is wrong", FindingCode.CLOCK_WRONG, 1, _faults(_wrong_clock)),
+    RootCause("the repository fails", FindingCode.REPOSITORY_FAILS, 0, _faults(_repository)),
+    RootCause("a service is down", FindingCode.DEPLOYMENT_FAILS, 0, _stop_service),
 )

@@ -15,9 +15,9 @@ from itertools import count
 from typing import Any, Final
 
 from restate_node.cluster.partition_client import LeaderTimeout, OutcomeUnknown
-from restate_node.protocol.diagnosis.catalog import Code
+from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.protocol.diagnosis.documents import joined
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.runtime.simulated.hosts import ProcessState, SimClock
 from restate_node.runtime.simulated.loop import SimLoop, SimulationFailed
 from restate_node.runtime.simulated.patching import Patch
@@ -39,7 +39,7 @@ from restate_node.sim.workloads import invocations, registration, state_writes
 from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.workload import WorkloadContext
 from restate_node.sim.world import NodeIncarnation, World, WorldOptions
-from restate_node.types.diagnosis.findings import Diagnosis, Verdict
+from restate_node.types.diagnosis.findings import Diagnosis, HealthStatus
 from restate_node.types.messages.processors import PatchState, Proposed
 from restate_node.types.partition_keys import partition_key_of_key
 
@@ -78,8 +78,8 @@ class _Trial:
         self._stage = WorkloadContext(load=LOAD)
         self._tasks: list[asyncio.Task[Any]] = []
         # Without a repository, corruption of all replicas lasts.
-        has_repository = cause.code is Code.REPOSITORY_FAILS or (
-            cause.code is not Code.REPLICA_DAMAGED and rng.random() < 0.3
+        has_repository = cause.code is FindingCode.REPOSITORY_FAILS or (
+            cause.code is not FindingCode.REPLICA_DAMAGED and rng.random() < 0.3
         )
         policy = SnapshotPolicy(every_records=30) if has_repository else None
         self.scenario = Scenario(policy, load=LOAD)
@@ -118,7 +118,7 @@ class _Trial:
         await asyncio.sleep(FORMING_SECONDS)
         for _ in range(POLLS):
             await asyncio.sleep(POLL_SECONDS)
-            if (quiet := await self._diagnose()).verdict is not Verdict.HEALTHY:
+            if (quiet := await self._diagnose()).verdict is not HealthStatus.HEALTHY:
                 outcome.false_alarms.append(quiet.findings[0].summary)
         hosts = self._rng.sample(world.hosts, len(world.hosts))
         ids = {life.host: f"N{me.id}" for life in world.lives if (me := life.node.cache.me)}
@@ -138,7 +138,7 @@ class _Trial:
         if not first or first.code != self._cause.code.text or victims - set(first.subjects):
             self.outcome.wrong_cause.append(first.summary if first else "no finding")
         self.outcome.red_polls += bool(red)
-        if diagnosis.verdict is Verdict.HEALTHY:
+        if diagnosis.verdict is HealthStatus.HEALTHY:
             self.outcome.falsely_healthy += red
 
     async def _diagnose(self) -> Diagnosis:

@@ -6,9 +6,9 @@ from typing import Final
 
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.runner import StepRunner
-from restate_node.node.linking.apis import LinkApis
+from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.protocol.workers.rollout import Rollout
-from restate_node.protocol.workers.versions import Status
+from restate_node.protocol.workers.versions import VersionStatus
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.link.stream import LinkStream
@@ -17,15 +17,15 @@ from restate_node.runtime.simulated.patching import Original
 from restate_node.sim.mutant import mutant
 from restate_node.types.messages.workers import WorkerState
 from restate_node.workers import link_exchange
-from restate_node.workers.claims import OnChange, Wanted
-from restate_node.workers.leases import Leases
+from restate_node.workers.claims import OnChange, SlotRequest
+from restate_node.workers.leases import LeaseManager
 from restate_node.workers.relay import RemoteWorkers
 from restate_node.workers.worker import Worker
 
 
 @mutant(RemoteWorkers, "claim")
 def relay_takes_no_slot(
-    claim: Original, workers: RemoteWorkers, wanted: Wanted, on_change: OnChange
+    claim: Original, workers: RemoteWorkers, wanted: SlotRequest, on_change: OnChange
 ) -> object:
     """Only the leaders at a worker's own node count its slots; see K1."""
     return claim(workers, wanted._replace(needs_slot=False), on_change)
@@ -54,8 +54,10 @@ async def new_leader_ignores_leases(_: Original, *_arguments: object) -> bool:
     return False
 
 
-@mutant(Leases, "disconnect")
-def dropped_link_ends_lease(disconnect: Original, leases: Leases, worker: Worker, _: float) -> None:
+@mutant(LeaseManager, "disconnect")
+def dropped_link_ends_lease(
+    disconnect: Original, leases: LeaseManager, worker: Worker, _: float
+) -> None:
     """A worker gets no time to reconnect; see K6."""
     disconnect(leases, worker, 0.0)
 
@@ -71,8 +73,10 @@ def calls_never_overflow(_: Original, _rollout: Rollout, _service: str, _handler
     """The first worker of a release gets all calls; see K7."""
 
 
-@mutant(Status, "then")
-def departure_is_outage(then: Original, status: Status, state: WorkerState, now_s: float) -> object:
+@mutant(VersionStatus, "then")
+def departure_is_outage(
+    then: Original, status: VersionStatus, state: WorkerState, now_s: float
+) -> object:
     """Workers that have left or crashed are expected to reconnect; see K7."""
     return then(status, min(state, WorkerState.RECONNECTING), now_s)
 

@@ -18,8 +18,8 @@ from math import inf
 from typing import Final, NamedTuple
 
 from restate_node.protocol.diagnosis.backups import UPLOAD_MS_MAX, backup_of
-from restate_node.protocol.diagnosis.catalog import Code
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.catalog import FindingCode
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.roles.worker.backup.archive import Archive
@@ -64,7 +64,8 @@ QUIRKS: Final = {
 }
 FAULT_NAMES: Final = (*QUIRKS, "clock", "clock", "clock", "lose", "lose", "tamper", "archive")
 UNHEALTHY: Final = frozenset(
-    code.text for code in (Code.BACKUP_FAILS, Code.BACKUP_DAMAGED, Code.BACKUP_BEHIND)
+    code.text
+    for code in (FindingCode.BACKUP_FAILS, FindingCode.BACKUP_DAMAGED, FindingCode.BACKUP_BEHIND)
 )
 
 

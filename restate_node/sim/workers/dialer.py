@@ -14,9 +14,9 @@ from restate_node.application.connection.cluster_sockets import CONNECT_S_MAX
 from restate_node.application.connection.dialer import DialerCallbacks, accepted, encoded
 from restate_node.application.connection.happy_eyeballs import Dials, first_link
 from restate_node.application.errors import TransientConnectError
-from restate_node.node.linking.link_guest import LinkGuest
-from restate_node.node.linking.port import WorkersPort
 from restate_node.node.node import Node
+from restate_node.node.worker_gateway.link_handler import LinkHandler
+from restate_node.node.worker_gateway.port import WorkersPort
 from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
@@ -25,7 +25,7 @@ from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.pipes import SimPipe, accept_links, dial
 from restate_node.runtime.tasks import TaskKind
-from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, Joining
+from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, JoinRequest
 from restate_node.version import __version__
 
 WORKERS_ADDRESS: Final = "192.0.2.1"
@@ -37,7 +37,7 @@ def open_port(node: Node, life: Incarnation, network: SimNetwork) -> WorkersPort
     port = WorkersPort(node)
     node.tasks.spawn(TaskKind.INGRESS, "workers", port.run())
     transport = network.transport(life, _address(life.host))
-    accept_links(transport, lambda: LinkGuest(port, WORKERS_ADDRESS).link)
+    accept_links(transport, lambda: LinkHandler(port, WORKERS_ADDRESS).link)
     return port
 
 
@@ -58,7 +58,7 @@ class SimDialer:
     ) -> None:
         self._transport = network.transport(life, _address(life.host))
         self._nodes = nodes
-        self._joining = encoded(Joining(__version__, application, life.host))
+        self._joining = encoded(JoinRequest(__version__, application, life.host))
         self._headers = [] if token is None else [("authorization", f"Bearer {token}")]
         self.pipes: dict[LinkConnection, SimPipe] = {}
         """Of the open links."""

@@ -17,7 +17,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.sim.workers.dialer import SimDialer
 from restate_node.sim.workers.shop import Shop
 from restate_node.sim.world import World
-from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, Offer
+from restate_node.types.workers.link import CHECK_HEADER, INVOCATION_HEADER, ServeRequest
 
 APPLICATION: Final = "shop"
 STOP_TIMEOUT_S: Final = 1.0
@@ -37,7 +37,7 @@ class ShopProcess:
         self._dialer = SimDialer(world.network, self.life, nodes, APPLICATION)
         self._steps = shop.steps
         process = shop.steps.add_process(self.life)
-        self._offer = Offer(version, rng.choice(SLOTS), STOP_TIMEOUT_S, process=process)
+        self._offer = ServeRequest(version, rng.choice(SLOTS), STOP_TIMEOUT_S, process=process)
         handlers = version and HandlerConfig(shop.application(self._check_slots), self._offer)
         self._link = self.life.context.copy().run(
             ReconnectingClient, self._dialer, handlers or None

@@ -26,7 +26,7 @@ from restate_node.sim.workers.application import application_of
 from restate_node.sim.workers.dialer import SimDialer
 from restate_node.sim.workloads.fake_sdk import SdkContext, served
 from restate_node.sim.world import World
-from restate_node.types.workers.link import Offer
+from restate_node.types.workers.link import ServeRequest
 
 REPLICAS: Final = 3
 SLOTS: Final = 1
@@ -62,7 +62,9 @@ class _Pod:
         self.life = run.world.loop.boot(host)
         nodes = run.rng.sample(run.world.hosts, len(run.world.hosts))
         dialer = SimDialer(run.world.network, self.life, nodes, "quotes")
-        handlers = HandlerConfig(application_of(_SERVICES, self._invoke), Offer(version, SLOTS))
+        handlers = HandlerConfig(
+            application_of(_SERVICES, self._invoke), ServeRequest(version, SLOTS)
+        )
         self.link = self.life.context.copy().run(
             ReconnectingClient, dialer, handlers if version else None
         )

@@ -31,7 +31,7 @@ class _Facts(msgspec.Struct, frozen=True, omit_defaults=True):
 # ---------------------------------------------------------------- replicas
 
 
-class Obstacle(StrEnum):
+class BlockedReason(StrEnum):
     """Why a replica does not run."""
 
     TRIM_GAP = "trim-gap"
@@ -59,7 +59,7 @@ class ReplicaFacts(_Facts, frozen=True):
     progress: ReplicaPosition = ReplicaPosition()
     earlier: ReplicaPosition | None = None
     """Its progress some seconds ago. None if it was not asked then."""
-    obstacle: Obstacle | None = None
+    obstacle: BlockedReason | None = None
     problem: str | None = None
     """The text of the obstacle. That of `RECORD` may contain users' text."""
     transfer: Transfer | None = None
@@ -72,7 +72,7 @@ class ReplicaFacts(_Facts, frozen=True):
 # ---------------------------------------------------------------- the work of leaders
 
 
-class Blame(StrEnum):
+class FailureSource(StrEnum):
     """What makes attempts fail."""
 
     DEPLOYMENT = "deployment"
@@ -81,10 +81,10 @@ class Blame(StrEnum):
     HANDLER = "handler"
 
 
-class Failing(_Facts, frozen=True):
+class FailureGroup(_Facts, frozen=True):
     """Invocations of one handler whose attempts fail in the same way."""
 
-    blame: Blame
+    blame: FailureSource
     handler: str
     invocations: int
     example: str
@@ -123,7 +123,7 @@ class StalledWorker(_Facts, frozen=True):
     """Its loop is. Otherwise ended attempts hold all its slots."""
 
 
-class HeldKey(_Facts, frozen=True):
+class LockedKey(_Facts, frozen=True):
     """A key of an object, for which calls wait."""
 
     service: str
@@ -137,7 +137,7 @@ class HeldKey(_Facts, frozen=True):
     """Users' text."""
 
 
-class Undelivered(_Facts, frozen=True):
+class UndeliveredMessage(_Facts, frozen=True):
     """The oldest message in the outbox of a partition."""
 
     partition: int
@@ -159,11 +159,11 @@ class MissedRuns(_Facts, frozen=True):
 class WorkFacts(_Facts, frozen=True):
     """The work of the partitions that a node leads. Each list has only the first few."""
 
-    retried: tuple[Failing, ...] = ()
-    paused: tuple[Failing, ...] = ()
+    retried: tuple[FailureGroup, ...] = ()
+    paused: tuple[FailureGroup, ...] = ()
     """Without `error_code`, an operator, a release or a check has paused the example."""
-    held_keys: tuple[HeldKey, ...] = ()
-    outboxes: tuple[Undelivered, ...] = ()
+    held_keys: tuple[LockedKey, ...] = ()
+    outboxes: tuple[UndeliveredMessage, ...] = ()
     schedules: tuple[MissedRuns, ...] = ()
     backlog: int = 0
     """Calls that wait for their turn, or in the backlogs of producers."""
@@ -188,7 +188,7 @@ class BackupGap(_Facts, frozen=True):
     """No later time can be restored yet."""
 
 
-class BackupProof(_Facts, frozen=True):
+class VerificationFacts(_Facts, frozen=True):
     """The last verification or drill."""
 
     age_ms: int
@@ -213,7 +213,7 @@ class BackupFacts(_Facts, frozen=True):
     """Then its age is not known."""
     damage: str | None = None
     """Why the newest time cannot be restored."""
-    verified: BackupProof | None = None
+    verified: VerificationFacts | None = None
     verify_interval_ms: int = 0
     restore_ms: int | None = None
     """The estimate for a restore of the newest time."""
@@ -301,7 +301,7 @@ class SecurityFacts(_Facts, frozen=True):
     """Why changed files of options, tokens, keys or certificates are not in use."""
 
 
-class ProviderFacts(_Facts, frozen=True):
+class JwksFacts(_Facts, frozen=True):
     """Why a node has no current keys of the identity provider."""
 
     problem: str
@@ -339,7 +339,7 @@ class PeerFacts(_Facts, frozen=True):
     clocks_ahead_ms: dict[PlainNodeId, int] = {}
 
 
-class Details(_Facts, frozen=True):
+class BundleDetails(_Facts, frozen=True):
     """What a bundle has for people. The judge does not read it."""
 
     configuration: dict[str, str]
@@ -364,11 +364,11 @@ class NodeFacts(_Facts, frozen=True):
     security: SecurityFacts = SecurityFacts()
     options: dict[str, str] = {}
     """The values of `protocol.diagnosis.shared_options` that apply to its roles."""
-    details: Details | None = None
+    details: BundleDetails | None = None
     load: LoadFacts = LoadFacts()
     backup: BackupFacts | None = None
     restore: RestoreFacts | None = None
-    provider: ProviderFacts | None = None
+    provider: JwksFacts | None = None
     trace_problem: str | None = None
     """Why spans do not reach their receiver."""
     stalled_workers: tuple[StalledWorker, ...] = ()
@@ -377,7 +377,7 @@ class NodeFacts(_Facts, frozen=True):
     """The addresses of versions whose workers keep crashing, and how often they have."""
 
 
-class Silence(_Facts, frozen=True):
+class UnresponsiveNode(_Facts, frozen=True):
     """A node that gave no facts."""
 
     name: str
@@ -389,7 +389,7 @@ class Silence(_Facts, frozen=True):
 # ---------------------------------------------------------------- the cluster
 
 
-class Copies(_Facts, frozen=True):
+class ReplicationGroup(_Facts, frozen=True):
     """The logs that have a segment with this nodeset and replication."""
 
     nodeset: tuple[PlainNodeId, ...]
@@ -398,7 +398,7 @@ class Copies(_Facts, frozen=True):
     sequencer: PlainNodeId | None = None
 
 
-class Layout(_Facts, frozen=True):
+class Topology(_Facts, frozen=True):
     """What the metadata says about the cluster."""
 
     cluster_name: str
@@ -409,8 +409,8 @@ class Layout(_Facts, frozen=True):
     replicas: int
     """How many replicas a partition should have."""
     log_replication: str
-    open_segments: tuple[Copies, ...] = ()
-    ended_segments: tuple[Copies, ...] = ()
+    open_segments: tuple[ReplicationGroup, ...] = ()
+    ended_segments: tuple[ReplicationGroup, ...] = ()
     held_since_ms: int | None = None
     identity: str = ""
     """The fingerprint of the cluster."""
@@ -420,9 +420,9 @@ class ClusterFacts(_Facts, frozen=True):
     """The document. Without a layout, no node that answered has joined a cluster."""
 
     taken_at_ms: int = 0
-    layout: Layout | None = None
+    layout: Topology | None = None
     nodes: tuple[NodeFacts, ...] = ()
-    silences: tuple[Silence, ...] = ()
+    silences: tuple[UnresponsiveNode, ...] = ()
 
 
 class GetFacts(_Facts, frozen=True):

@@ -21,7 +21,7 @@ class Severity(StrEnum):
     """Advice."""
 
 
-class Verdict(StrEnum):
+class HealthStatus(StrEnum):
     """The state of the cluster in one word. Their order gives the exit codes of `doctor`."""
 
     HEALTHY = "healthy"
@@ -30,7 +30,7 @@ class Verdict(StrEnum):
     UNKNOWN = "unknown"
 
 
-class Remedy(msgspec.Struct, frozen=True):
+class Remediation(msgspec.Struct, frozen=True):
     """The next step. The action is a sentence that leads to the command."""
 
     action: str
@@ -46,11 +46,11 @@ class Finding(msgspec.Struct, frozen=True):
     subjects: tuple[str, ...]
     summary: str
     evidence: tuple[str, ...]
-    remedy: Remedy
+    remedy: Remediation
 
 
 class Diagnosis(msgspec.Struct, frozen=True):
     """The verdict, and the findings with the worst first."""
 
-    verdict: Verdict
+    verdict: HealthStatus
     findings: tuple[Finding, ...]

@@ -34,7 +34,7 @@ class WorkerState(IntEnum):
     REGISTERED = 6
 
 
-class Departure(msgspec.Struct, frozen=True, array_like=True):
+class WorkerDisconnect(msgspec.Struct, frozen=True, array_like=True):
     """How the last worker with these services has left a node."""
 
     uri: str
@@ -59,26 +59,26 @@ class LeaseHolder(msgspec.Struct, frozen=True, array_like=True):
 
     process: str
     connection: int
-    """See `Offer` for both."""
+    """See `ServeRequest` for both."""
     uri: str
     state: HolderState
     invocations: tuple[str, ...] | None = None
     """None if they are not known."""
 
 
-class WorkersHere(msgspec.Struct, frozen=True, array_like=True):
+class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
     """All workers of the sender. It replaces the sender's former message."""
 
     groups: tuple[WorkerGroup, ...]
     holders: tuple[LeaseHolder, ...] = ()
     version: int = 0
     """Orders the messages of one generation."""
-    departures: tuple[Departure, ...] = ()
+    departures: tuple[WorkerDisconnect, ...] = ()
     """Of two for one service, the later counts. Nodes of 0.5.0 ignore them."""
 
 
 class FenceAttempts(msgspec.Struct, frozen=True, array_like=True):
-    """End and refuse the attempts of earlier leaders. The answer is a `WorkersHere` with their
+    """End and refuse the attempts of earlier leaders. The answer is a `WorkerReport` with their
     leases.
     """
 
@@ -139,5 +139,5 @@ class ClosePipe(msgspec.Struct, frozen=True, array_like=True):
     pipe: int
 
 
-class Noted(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to `WorkersHere` and to `CheckPipe`."""
+class Ack(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to `WorkerReport` and to `CheckPipe`."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from restate_node.types.workers.link import Joining
+from restate_node.types.workers.link import JoinRequest
 
 NODE_NAME: Final = "embedded"
 """Not the name of the host, which changes with each container."""
@@ -42,7 +42,7 @@ class EmbeddedOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class LocalJoining(Joining):
+class LocalJoinRequest(JoinRequest):
     """How a process introduces itself to an embedded node."""
 
     options: EmbeddedOptions | None = None

@@ -34,13 +34,15 @@ TAKE_BACK_S: Final = 2
 OWN_PATHS: Final = "link:"
 """Other paths are those of the ingress, or of an SDK."""
 JOIN: Final = "link:join"
-"""The first request, with a `Joining`. The answer is 200 with a `Joined`, or a reason."""
+"""The first request, with a `JoinRequest`. The answer is 200 with a `JoinResponse`, or a reason."""
 SERVE: Final = "link:serve"
-"""With an `Offer`. The answer is 200 with an `Accepted`, or a reason."""
+"""With a `ServeRequest`. The answer is 200 with a `ServeResponse`, or a reason."""
 SLOTS: Final = "link:slots"
 """How many attempts the process takes from now on, as a number."""
 LIMITS: Final = "link:limits"
-"""JSON with a number for the path of each handler whose limit is not `Offer.handler_slots`."""
+"""JSON with a number for the path of each handler whose limit is not
+`ServeRequest.handler_slots`.
+"""
 LEASE: Final = "link:lease"
 """From the node, with `INVOCATION_HEADER`. The process answers when it has no step and no result of
 that invocation any more. A reset with `RELEASED` tells it that none is needed.
@@ -51,7 +53,9 @@ After 200 the journal has it. After `REFUSED`, only an attempt can store it.
 """
 HEARTBEAT: Final = "link:heartbeat"
 EXITED: Final = "link:exited"
-"""Both from the watchdog of a process, with its `Offer.process`: it is alive, or it has ended."""
+"""Both from the watchdog of a process, with its `ServeRequest.process`: it is alive, or it has
+ended.
+"""
 TOKEN: Final = "link:token"
 """Its header `authorization` replaces that of the join."""
 LEAVE: Final = "link:leave"
@@ -107,7 +111,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
 @dataclass(frozen=True, slots=True)
-class Joining:
+class JoinRequest:
     """How a process introduces itself."""
 
     release: str
@@ -118,14 +122,14 @@ class Joining:
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class JoinResponse:
     """How the node introduces itself."""
 
     pid: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class ServeRequest:
     """The code that a process runs."""
 
     version: str | None = None
@@ -136,7 +140,7 @@ class Offer:
     program: str = ""
     """The file that has called `embedded`. Empty if it has given the version."""
     since: int | None = None
-    """From the `Accepted` of the process's first offer."""
+    """From the `ServeResponse` of the process's first offer."""
     digest: str = ""
     """Of the source tree. Empty if that is not known."""
     is_outdated: bool = False
@@ -165,11 +169,11 @@ class Offer:
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
+class ServeResponse:
     """The answer to an offer."""
 
     since: int | None = None
-    """The epoch of `protocol.workers.versions.History`."""
+    """The epoch of `protocol.workers.versions.VersionHistory`."""
     notice: str = ""
     """Why the process may get no work."""
 

@@ -12,7 +12,7 @@ from typer.main import get_command
 from restate_node.ctl.app import build_app
 from restate_node.ctl.groups import PrefixGroup
 from restate_node.ctl.output.findings import for_directory
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from tests.protocol.diagnosis.test_judge import TABLE, changed
 from tests.tidy.sources import ROOT
 

@@ -10,12 +10,17 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.diagnosis.catalog import Code
+from restate_node.protocol.diagnosis.catalog import FindingCode
 from restate_node.protocol.diagnosis.documents import joined, without_users_text
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.types.diagnosis import facts as f
-from restate_node.types.diagnosis.facts import Blame, ClusterFacts, Obstacle, ReplicaPosition
-from restate_node.types.diagnosis.findings import Verdict
+from restate_node.types.diagnosis.facts import (
+    BlockedReason,
+    ClusterFacts,
+    FailureSource,
+    ReplicaPosition,
+)
+from restate_node.types.diagnosis.findings import HealthStatus
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.processors import Transfer
 from restate_node.types.nodes import (
@@ -49,7 +54,7 @@ def sound() -> ClusterFacts:
         )
         for n in ALL
     )
-    segments = tuple(f.Copies(ALL, "{node: 2}", (n - 1,), n) for n in ALL)
+    segments = tuple(f.ReplicationGroup(ALL, "{node: 2}", (n - 1,), n) for n in ALL)
     at = ReplicaPosition(9, 9)
     nodes = tuple(
         f.NodeFacts(
@@ -65,7 +70,9 @@ def sound() -> ClusterFacts:
         )
         for n in ALL
     )
-    return ClusterFacts(0, f.Layout("shop", (1, 1, 1), members, 3, 2, "{node: 2}", segments), nodes)
+    return ClusterFacts(
+        0, f.Topology("shop", (1, 1, 1), members, 3, 2, "{node: 2}", segments), nodes
+    )
 
 
 def node(number: int, **changes: object) -> Change:
@@ -101,7 +108,7 @@ def member(number: int, **changes: object) -> Change:
 
 def silent(*numbers: int, is_refused: bool = True) -> Change:
     names = [f"n{number}" for number in numbers]
-    silences = tuple(f.Silence(name, "a reason", is_refused) for name in names)
+    silences = tuple(f.UnresponsiveNode(name, "a reason", is_refused) for name in names)
     return lambda facts: replace(
         facts, nodes=tuple(n for n in facts.nodes if n.name not in names), silences=silences
     )
@@ -111,12 +118,14 @@ def work(**changes: object) -> Change:
     return node(1, work=f.WorkFacts(**changes))
 
 
-def failing(blame: Blame, for_ms: int, code: str = "RT0010") -> tuple[f.Failing]:
-    return (f.Failing(blame, "Cart/add", 7, "inv_1", for_ms, code, SECRET, "dp_1", "http://a"),)
+def failing(blame: FailureSource, for_ms: int, code: str = "RT0010") -> tuple[f.FailureGroup]:
+    return (
+        f.FailureGroup(blame, "Cart/add", 7, "inv_1", for_ms, code, SECRET, "dp_1", "http://a"),
+    )
 
 
 def held(status: str, for_ms: int) -> Change:
-    return work(held_keys=(f.HeldKey("Cart", "inv_1", status, for_ms, for_ms, SECRET),))
+    return work(held_keys=(f.LockedKey("Cart", "inv_1", status, for_ms, for_ms, SECRET),))
 
 
 def certificate(
@@ -126,14 +135,16 @@ def certificate(
     return node(2, security=f.SecurityFacts((found,)))
 
 
-def stuck(number: int, obstacle: Obstacle) -> Change:
-    problem = f"LSN 7 ({SECRET})" if obstacle is Obstacle.RECORD else "a problem"
+def stuck(number: int, obstacle: BlockedReason) -> Change:
+    problem = f"LSN 7 ({SECRET})" if obstacle is BlockedReason.RECORD else "a problem"
     return replica(number, 0, is_leader=False, is_active=False, obstacle=obstacle, problem=problem)
 
 
 def copies(replication: int, nodeset: tuple[int, ...] = ALL) -> Change:
     text = f"{{node: {replication}}}"
-    return layout(log_replication=text, open_segments=(f.Copies(nodeset, text, (0, 1, 2), 1),))
+    return layout(
+        log_replication=text, open_segments=(f.ReplicationGroup(nodeset, text, (0, 1, 2), 1),)
+    )
 
 
 def awaited(for_ms: int, **facts: object):
@@ -233,9 +244,21 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([node(2, load=f.LoadFacts(paused=0.3))], "", ""),
     ([replica(1, 0, progress=WAITING)], "", ""),
     ([replica(1, 0, is_leader=False)], "error no-leader", "restatectl why partition 0"),
-    ([stuck(2, Obstacle.TRIM_GAP)], "warning replica-parked, note one-more-failure", "trim gap"),
-    ([stuck(1, Obstacle.DAMAGE), stuck(2, Obstacle.DAMAGE)], "error replica-damaged", "backup"),
-    ([stuck(1, Obstacle.RECORD), stuck(2, Obstacle.RECORD)], "error record-not-applied", "LSN 7"),
+    (
+        [stuck(2, BlockedReason.TRIM_GAP)],
+        "warning replica-parked, note one-more-failure",
+        "trim gap",
+    ),
+    (
+        [stuck(1, BlockedReason.DAMAGE), stuck(2, BlockedReason.DAMAGE)],
+        "error replica-damaged",
+        "backup",
+    ),
+    (
+        [stuck(1, BlockedReason.RECORD), stuck(2, BlockedReason.RECORD)],
+        "error record-not-applied",
+        "LSN 7",
+    ),
     ([replica(2, 0, progress=BEHIND, earlier=BEHIND)], "warning replica-stalled", "LSN 5"),
     ([replica(2, 0, progress=BEHIND, earlier=ReplicaPosition(4, 9))], "", ""),
     ([replica(1, 0, progress=ReplicaPosition(10, 10))], "", ""),
@@ -247,48 +270,68 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([replica(2, 0, is_active=False)], "warning too-few-replicas, note one-more-failure", "fewer"),
     ([replica(2, 0, differs_at_lsn=7)], "error replicas-differ", "partitions verify 0"),
     (
-        [layout(ended_segments=(f.Copies((1,), "{node: 1}", (0,)),))],
+        [layout(ended_segments=(f.ReplicationGroup((1,), "{node: 1}", (0,)),))],
         "warning too-few-copies",
         "{node: 1} on N1",
     ),
     (
-        [layout(ended_segments=(f.Copies((1, 9), "{node: 2}", (0,)),))],
+        [layout(ended_segments=(f.ReplicationGroup((1, 9), "{node: 2}", (0,)),))],
         "warning too-few-copies",
         "N9",
     ),
     ([copies(2, (1, 2))], "warning one-more-failure", "without one of N1 and N2"),
     ([copies(3)], "note one-more-failure", "3 logs"),
     ([layout(held_since_ms=0)], "error on-hold", "restatectl release"),
-    ([work(retried=failing(Blame.DEPLOYMENT, 240_000))], "error deployment-fails", "for 4 min"),
-    ([work(retried=failing(Blame.DEPLOYMENT, 100))], "", ""),
-    ([work(retried=failing(Blame.JOURNAL, 1))], "warning journal-mismatch", "why invocation inv_1"),
-    ([work(paused=failing(Blame.JOURNAL, 1))], "warning journal-mismatch", "Cart/add"),
-    ([work(retried=failing(Blame.HANDLER, 60_000))], "warning handler-fails", "7 calls wait"),
+    (
+        [work(retried=failing(FailureSource.DEPLOYMENT, 240_000))],
+        "error deployment-fails",
+        "for 4 min",
+    ),
+    ([work(retried=failing(FailureSource.DEPLOYMENT, 100))], "", ""),
+    (
+        [work(retried=failing(FailureSource.JOURNAL, 1))],
+        "warning journal-mismatch",
+        "why invocation inv_1",
+    ),
+    ([work(paused=failing(FailureSource.JOURNAL, 1))], "warning journal-mismatch", "Cart/add"),
+    (
+        [work(retried=failing(FailureSource.HANDLER, 60_000))],
+        "warning handler-fails",
+        "7 calls wait",
+    ),
     (
         [
-            work(retried=failing(Blame.HANDLER, 60_000)),
-            node(2, work=f.WorkFacts(failing(Blame.HANDLER, 1))),
+            work(retried=failing(FailureSource.HANDLER, 60_000)),
+            node(2, work=f.WorkFacts(failing(FailureSource.HANDLER, 1))),
         ],
         "warning handler-fails",
         "14 calls wait",
     ),
     (
-        [work(paused=failing(Blame.HANDLER, 1))],
+        [work(paused=failing(FailureSource.HANDLER, 1))],
         "warning invocations-paused",
         "resume --service Cart --handler add",
     ),
     (
-        [work(paused=(f.Failing(Blame.HANDLER, "Cart/add", 1, "inv_1", 1),))],
+        [work(paused=(f.FailureGroup(FailureSource.HANDLER, "Cart/add", 1, "inv_1", 1),))],
         "note invocations-paused",
         "resume inv_1",
     ),
-    ([work(paused=failing(Blame.HANDLER, 1))], "warning invocations-paused", "after failures"),
-    ([work(paused=failing(Blame.HANDLER, 1, ""))], "note invocations-paused", "by an operator"),
+    (
+        [work(paused=failing(FailureSource.HANDLER, 1))],
+        "warning invocations-paused",
+        "after failures",
+    ),
+    (
+        [work(paused=failing(FailureSource.HANDLER, 1, ""))],
+        "note invocations-paused",
+        "by an operator",
+    ),
     ([held("paused", 5000)], "warning key-held", f"inv_1 is paused and holds Cart/{SECRET}"),
     ([held("suspended", 5000)], "", ""),
     ([held("suspended", DAY_MS)], "warning key-held", "24 h"),
     ([work(paused_queues={"vq_1": 5})], "note queue-paused", "vq_1/resume"),
-    ([work(outboxes=(f.Undelivered(0, 60_000),))], "error outbox-stuck", "partition 0"),
+    ([work(outboxes=(f.UndeliveredMessage(0, 60_000),))], "error outbox-stuck", "partition 0"),
     ([work(backlog=9000, earlier_backlog=10)], "warning backlog-grows", "9,000 calls"),
     ([work(backlog=9, earlier_backlog=10)], "", ""),
     (
@@ -321,7 +364,9 @@ TABLE: list[tuple[list[Change], str, str]] = [
         [
             work(
                 paused=(
-                    f.Failing(f.Blame.HANDLER, "A/b", 2, "inv_1", 9, "RT0011", is_stranded=True),
+                    f.FailureGroup(
+                        f.FailureSource.HANDLER, "A/b", 2, "inv_1", 9, "RT0011", is_stranded=True
+                    ),
                 )
             )
         ],
@@ -330,9 +375,9 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ),
     ([work(hook_problems=("the hook 'A/b' is gone",))], "warning hook-unusable", "'A/b'"),
     ([replica(1, 0, repository_failure="denied")], "warning repository-fails", "denied"),
-    ([node(2, provider=f.ProviderFacts("401", False, True))], "error provider-keys-missing", "401"),
-    ([node(2, provider=f.ProviderFacts("401"))], "warning provider-keys-missing", "refused"),
-    ([node(2, provider=f.ProviderFacts("", True, True))], "warning provider-keys-missing", "new"),
+    ([node(2, provider=f.JwksFacts("401", False, True))], "error provider-keys-missing", "401"),
+    ([node(2, provider=f.JwksFacts("401"))], "warning provider-keys-missing", "refused"),
+    ([node(2, provider=f.JwksFacts("", True, True))], "warning provider-keys-missing", "new"),
     ([node(2, security=f.SecurityFacts(rejected_files=("/t",)))], "warning file-rejected", "/t"),
     ([node(2, trace_problem="no route")], "warning traces-lost", "no route"),
     ([backup(None, problem="wait", claim_wait_ms=12_000)], "note backup-behind", "about 12 s"),
@@ -348,12 +393,12 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([backup(None, ends_in_future=True)], "warning backup-behind", "a clock was wrong"),
     ([backup(1000, damage="a file is missing")], "warning backup-damaged", "next full backup"),
     (
-        [backup(1000, verified=f.BackupProof(9, "lost", False))],
+        [backup(1000, verified=f.VerificationFacts(9, "lost", False))],
         "warning backup-unverified",
         "it may",
     ),
     (
-        [backup(1000, verified=f.BackupProof(9, "lost"))],
+        [backup(1000, verified=f.VerificationFacts(9, "lost"))],
         "note backup-unverified",
         "an earlier time",
     ),
@@ -363,7 +408,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
         "warning backup-unverified",
         "overdue",
     ),
-    ([backup(1000, verified=f.BackupProof(2 * DAY_MS), verify_interval_ms=DAY_MS)], "", ""),
+    ([backup(1000, verified=f.VerificationFacts(2 * DAY_MS), verify_interval_ms=DAY_MS)], "", ""),
     ([backup(1000, replay_ms=900_000, replay_ms_max=600_000)], "warning restore-slow", "15 min"),
     ([backup(1000, replay_ms=900_000)], "", ""),
     ([backup(1000, gap=f.BackupGap(9000, DAY_MS))], "note backup-gap", "a gap of 9 s"),
@@ -459,7 +504,7 @@ def test_failures_count_hosts() -> None:
     """
     assert judge(changed([with_member])).findings == ()
     facts = changed([with_member, N1_TAKES_OVER])
-    silences = tuple(f.Silence(one.name, "refused", True) for one in facts.nodes[2:])
+    silences = tuple(f.UnresponsiveNode(one.name, "refused", True) for one in facts.nodes[2:])
     (finding,) = judge(replace(facts, nodes=facts.nodes[:2], silences=silences)).findings
     assert finding.summary.startswith("N3 and N4 (all members of n3) are down: calls continue")
     assert finding.remedy.command == "restatectl nodes retire N3"
@@ -492,7 +537,9 @@ def test_a_whole_zone_is_named(
 ) -> None:
     """Goal: the remedy replaces the zone, however its nodes fail. How: table."""
     facts = changed([in_zones, N1_TAKES_OVER, silent(*refused, *timed_out)])
-    silences = [f.Silence(f"n{n}", "a reason", n in refused) for n in (*refused, *timed_out)]
+    silences = [
+        f.UnresponsiveNode(f"n{n}", "a reason", n in refused) for n in (*refused, *timed_out)
+    ]
     findings = judge(replace(facts, silences=tuple(silences))).findings
     assert len(findings) == bool(refused) + bool(timed_out)
     for finding in findings:
@@ -504,7 +551,7 @@ def test_a_whole_zone_is_named(
 def test_each_code_has_a_row() -> None:
     """Goal: the manual lists no finding that no rule gives. How: compare with the table."""
     named = {part.split()[1] for _, expected, _ in TABLE for part in expected.split(", ") if part}
-    assert named == {code.text for code in Code}
+    assert named == {code.text for code in FindingCode}
 
 
 def test_two_faults_never_cancel_each_other() -> None:
@@ -521,7 +568,7 @@ def test_two_faults_never_cancel_each_other() -> None:
             AttributeError,
         ):  # the first has removed what the second edits
             continue
-        assert judge(facts).verdict is not Verdict.HEALTHY, facts
+        assert judge(facts).verdict is not HealthStatus.HEALTHY, facts
 
 
 def test_a_direct_answer_replaces_a_silence() -> None:

@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.trends import Trend, full_in_ms
 from restate_node.protocol.invocation.failure_counter import GRACE_MS, FailureCounter
-from restate_node.types.diagnosis.facts import Blame
-from restate_node.types.diagnosis.findings import Remedy, Severity
+from restate_node.types.diagnosis.facts import FailureSource
+from restate_node.types.diagnosis.findings import Remediation, Severity
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode
 from restate_node.types.execution.invocations import raw_id
 
@@ -50,7 +50,7 @@ def test_a_trend_keeps_one_span() -> None:
 
 def test_a_finding_is_logged_once() -> None:
     """Goal: two lines for a lasting finding, none for a passing one. How: a transcript."""
-    down = Code.NODE_DOWN.finding(Severity.WARNING, ["N3"], "", [], Remedy("", WAIT))
+    down = FindingCode.NODE_DOWN.finding(Severity.WARNING, ["N3"], "", [], Remediation("", WAIT))
     findings = OpenFindings()
     rounds = [[down], [], [down], [down], [down], [], []]
     changes = [tuple(map(len, findings.update(found))) for found in rounds]
@@ -64,9 +64,9 @@ def test_failing_invocations_are_counted_until_they_go_on() -> None:
     for invocation, now_ms in ((one, 1000), (two, 2000), (one, 3000)):
         tally.failed(invocation, called, refused, now_ms, 100)
     found = tally.examples(5000)[one]
-    assert (found.blame, found.invocations, found.for_ms) == (Blame.DEPLOYMENT, 2, 4000)
+    assert (found.blame, found.invocations, found.for_ms) == (FailureSource.DEPLOYMENT, 2, 4000)
     assert found.message == "refused again"
     tally.reached(called)
     tally.forget(one)
-    assert tally.examples(5000)[two].blame is Blame.HANDLER, "the deployment works again"
+    assert tally.examples(5000)[two].blame is FailureSource.HANDLER, "the deployment works again"
     assert tally.examples(2100 + GRACE_MS) == {} and not tally.causes

@@ -8,7 +8,7 @@ import pytest
 
 from restate_node.protocol.schema_registration import RegistrationResult, RejectionKind, without
 from restate_node.protocol.workers.releases import (
-    Applicant,
+    WorkerRegistration,
     admit,
     application_named,
     checked,
@@ -31,7 +31,7 @@ _numbers = count(100)
 
 
 def offered(schema: Schema, version: str, *services: Service, busy: bool = False, **who: object):
-    applicant = Applicant(**{"application": "shop", "version": version, **who})
+    applicant = WorkerRegistration(**{"application": "shop", "version": version, **who})
     found = deployment(next(_numbers), *services, uri=uri_of(applicant.application, version))
     return admit(schema, found, applicant, served={"S"} if busy else {"Other"})
 
@@ -119,7 +119,7 @@ def test_a_registered_version_takes_no_service_back() -> None:
 def test_one_version_has_one_address() -> None:
     """Goal: a tunnel does not move the deployment of links. How: both choose one version."""
     found = deployment(1, uri="connect://v1")
-    outcome = admit(after(EMPTY, "v1"), found, Applicant("shop", "v1"), served=set())
+    outcome = admit(after(EMPTY, "v1"), found, WorkerRegistration("shop", "v1"), served=set())
     assert "choose another name" in refused(outcome, RejectionKind.CONFLICT)
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from restate_node.protocol.invocation.check_scope import scope_of_move
-from restate_node.protocol.workers.draining import Draining, Handover, why_stranded
+from restate_node.protocol.workers.draining import DrainState, MigrationTarget, why_stranded
 from restate_node.protocol.workers.releases import application_named, pin, route, uri_of, use
 from restate_node.protocol.workers.rollout import Rollout
 from restate_node.protocol.workers.versions import ANY, Availability
@@ -143,7 +143,10 @@ def test_overflow(case: str, report: str, expected: str | None) -> None:
 )
 def test_passes(verdict: Verdict, is_final: bool, replays: int, pauses: bool) -> None:
     """Goal: only a final verdict pauses, and ends the replays. How: the same in each pass."""
-    draining, found = Draining({"S": Handover(deployment(1), STATES["L"], pauses=pauses)}), []
+    draining, found = (
+        DrainState({"S": MigrationTarget(deployment(1), STATES["L"], pauses=pauses)}),
+        [],
+    )
     for now_s in range(0, 500, 100):
         assert draining.needs_pass(0, now_s) == draining.wants("S", "h", is_idle=True)
         if draining.needs_pass(0, now_s):
@@ -177,7 +180,7 @@ def test_only_an_operator_drops_what_an_undone_release_has_added() -> None:
 
 def test_runnable_calls_get_further_passes() -> None:
     """Goal: after the backoff, or at once while a lease may end. How: one is left, then busy."""
-    draining = Draining({"S": Handover(deployment(1), STATES["C"])})
+    draining = DrainState({"S": MigrationTarget(deployment(1), STATES["C"])})
     draining.end_pass(1, 0)
     assert [draining.needs_pass(1, 0), draining.needs_pass(1, 1)] == [False, True]
     draining.postpone("S", "h", is_idle=False)

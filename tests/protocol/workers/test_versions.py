@@ -12,8 +12,8 @@ from restate_node.protocol.workers.versions import (
     LINK,
     TUNNEL,
     Availability,
-    History,
-    Policy,
+    VersionHistory,
+    VersionPolicy,
     choose,
 )
 from restate_node.types.messages.workers import WorkerState
@@ -26,14 +26,16 @@ STATES = {state.name[0]: state for state in WorkerState} | {
 CRASH_LOOP = {0: "++", 1: "+C", 2: "+C", 3: "++", 4: "+C", 5: "++", 6: "+C", 7: "+C"}
 
 
-def released(names: str) -> History:
-    history = History()
+def released(names: str) -> VersionHistory:
+    history = VersionHistory()
     for name in names:
         history = history.seen(name, LINK).promoted(name)
     return history
 
 
-def played(history: History, reports: dict[float, str], policy: Policy) -> tuple[str, Availability]:
+def played(
+    history: VersionHistory, reports: dict[float, str], policy: VersionPolicy
+) -> tuple[str, Availability]:
     """A report has a letter of `STATES` for each version, or `?` if no node says anything."""
     availability = Availability()
     keys = [(name, ANY) for name in history.order]

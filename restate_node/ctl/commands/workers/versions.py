@@ -12,14 +12,14 @@ from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.output.columns import Column, Columns, Instant, via
 from restate_node.ctl.output.render import Block, Json, Report
 from restate_node.runtime.terminal import visible
-from restate_node.types.workers.worker_documents import (
+from restate_node.types.workers.worker_models import (
     ListedVersion,
     ListedWorker,
     ListedWorkers,
     PinVersion,
     UnpinVersion,
-    UsedVersion,
     UseVersion,
+    UseVersionResponse,
 )
 
 TIMEOUT_MS: Final = 30_000
@@ -108,7 +108,7 @@ async def use(
     """
     wanted = UseVersion(application, version)
     used = await call_admin_api(
-        session.cluster, "POST /workers/use", wanted, UsedVersion, TIMEOUT_MS
+        session.cluster, "POST /workers/use", wanted, UseVersionResponse, TIMEOUT_MS
     )
     line = visible(f"New calls of {application} go to the version {version}.")
     document: Json = {
@@ -137,7 +137,7 @@ async def pin(
     """
     wanted = PinVersion(application, version)
     used = await call_admin_api(
-        session.cluster, "POST /workers/pin", wanted, UsedVersion, TIMEOUT_MS
+        session.cluster, "POST /workers/pin", wanted, UseVersionResponse, TIMEOUT_MS
     )
     lines = [visible(f"{application} is pinned to {version}."), *_exceptions(used.elsewhere)]
     if not used.workers:
@@ -159,7 +159,9 @@ async def unpin(
       {"application"}
     """
     wanted = UnpinVersion(application)
-    await call_admin_api(session.cluster, "POST /workers/unpin", wanted, UsedVersion, TIMEOUT_MS)
+    await call_admin_api(
+        session.cluster, "POST /workers/unpin", wanted, UseVersionResponse, TIMEOUT_MS
+    )
     line = visible(f"New calls of {application} go to its newest version with workers.")
     return Report({"application": application}, (line,))
 

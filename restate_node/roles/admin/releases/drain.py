@@ -24,8 +24,8 @@ from restate_node.access.audit import AuditRecord, audited
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.workers.draining import (
     ROUND_S,
-    Draining,
-    Handover,
+    DrainState,
+    MigrationTarget,
     is_drained,
     why_stranded,
 )
@@ -72,13 +72,13 @@ def audit(what: str, version: Deployment, **details: object) -> None:
         change.details |= details
 
 
-class Drain:
+class VersionDrainer:
     """Remembers what it has done, to spare work. The reconciler keeps `rollout` up to date."""
 
     def __init__(self, rollout: Rollout, context: ReleaseContext) -> None:
         self.rollout = rollout
         self._context = context
-        self._drainings: dict[str, Draining] = {}
+        self._drainings: dict[str, DrainState] = {}
         self._searched: dict[str, object] = {}
         """For each version, what the last search for paused invocations has depended on."""
         self._needed: set[str] = set()
@@ -132,7 +132,7 @@ class Drain:
                 await unblock_schedules(context.checks, context.controls, version, homed)
         return served, homed, counts
 
-    async def _drain(self, name: str) -> Draining | None:
+    async def _drain(self, name: str) -> DrainState | None:
         stored = self._context.checks.stored
         old = self.rollout.application.versions.get(name)
         handovers = self.rollout.handovers(name)
@@ -140,7 +140,7 @@ class Drain:
             return None
         draining = self._drainings.get(name)
         if draining is None or draining.handovers != handovers:
-            draining = Draining(handovers)
+            draining = DrainState(handovers)
         runnable = _count(await stored.count_open(RUNNABLE), old, handovers)
         if not _count(await stored.count_open(), old, handovers):
             if draining.is_due(self.rollout.now_s) and self.rollout.is_abandoned(name):
@@ -148,7 +148,7 @@ class Drain:
                 draining.end_pass(0, self.rollout.now_s)
         elif draining.needs_pass(runnable, self.rollout.now_s):
             for code in {one.code.id: one.code for one in handovers.values()}.values():
-                await _Move(
+                await _Migration(
                     self._context, old, code, draining, lambda one: self.rollout.handover(name, one)
                 ).run()
             draining.end_pass(runnable, self.rollout.now_s)
@@ -181,14 +181,14 @@ class Drain:
 
 
 @dataclass(frozen=True, slots=True)
-class _Move:
+class _Migration:
     """The part of a pass that goes to one version, and its `MigrationCallbacks`."""
 
     context: ReleaseContext
     old: Deployment
     code: Deployment
-    draining: Draining
-    handover_now: Callable[[str], Handover | None]
+    draining: DrainState
+    handover_now: Callable[[str], MigrationTarget | None]
     counts: Counter[str] = field(default_factory=Counter[str])
 
     async def run(self) -> None:

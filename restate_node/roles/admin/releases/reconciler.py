@@ -28,7 +28,7 @@ from restate_node.protocol.workers.releases import (
     route,
 )
 from restate_node.roles.admin.registry import RegistryError
-from restate_node.roles.admin.releases.drain import RETRY_S, Drain, ReleaseContext, audit
+from restate_node.roles.admin.releases.drain import RETRY_S, ReleaseContext, VersionDrainer, audit
 from restate_node.runtime.tasks import TaskCenter, TaskKind
 from restate_node.types.execution.schema import Schema
 from restate_node.wire.storage_codec import CodecError
@@ -47,7 +47,7 @@ class Reconciler:
         self._context = context
         self._has_turn = has_turn
         self._tasks = tasks
-        self._drains: dict[str, Drain] = {}
+        self._drains: dict[str, VersionDrainer] = {}
         self._jobs: dict[tuple[str, str], asyncio.Task[None]] = {}
 
     async def run(self) -> None:
@@ -68,7 +68,7 @@ class Reconciler:
         for application in applications(self._context.registry.schema):
             name = application.name
             rollout = self._context.rollout(application)
-            drain = self._drains[name] = former.get(name) or Drain(rollout, self._context)
+            drain = self._drains[name] = former.get(name) or VersionDrainer(rollout, self._context)
             drain.rollout = rollout
             if rollout.next_route() is not None:
                 self._start("promotion", name, partial(self._reroute, name))

@@ -38,14 +38,14 @@ from restate_node.types.cluster.access import AccessRole
 from restate_node.types.cluster_tables import WORKERS
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.schema import Schema
-from restate_node.types.workers.worker_documents import (
+from restate_node.types.workers.worker_models import (
     ListedVersion,
     ListedWorker,
     ListedWorkers,
     PinVersion,
     UnpinVersion,
-    UsedVersion,
     UseVersion,
+    UseVersionResponse,
 )
 from restate_node.workers.pool import WorkerPool
 
@@ -99,7 +99,9 @@ class WorkerRoutes:
             elsewhere |= served_elsewhere(schema, one.versions[one.current])
         return json_response(200, ListedWorkers(versions, workers, missing, elsewhere))
 
-    @serves("POST /workers/use", {200: UsedVersion}, body=UseVersion, role=AccessRole.OPERATE)
+    @serves(
+        "POST /workers/use", {200: UseVersionResponse}, body=UseVersion, role=AccessRole.OPERATE
+    )
     async def use_version(self, request: Request) -> Response:
         """Send the new calls of an application to this version, also if newer ones have workers."""
         wanted, served = await read(request, UseVersion), self._pool.served()
@@ -107,7 +109,9 @@ class WorkerRoutes:
         name = wanted.application
         return await self._change(name, lambda at: use(at, name, wanted.version, served))
 
-    @serves("POST /workers/pin", {200: UsedVersion}, body=PinVersion, role=AccessRole.OPERATE)
+    @serves(
+        "POST /workers/pin", {200: UseVersionResponse}, body=PinVersion, role=AccessRole.OPERATE
+    )
     async def pin_version(self, request: Request) -> Response:
         """Keep all new calls of an application on this version, whichever workers connect."""
         wanted = await read(request, PinVersion)
@@ -117,7 +121,9 @@ class WorkerRoutes:
             name, lambda at: pin(at, name, wanted.version) if may_pin else NOT_UPGRADED
         )
 
-    @serves("POST /workers/unpin", {200: UsedVersion}, body=UnpinVersion, role=AccessRole.OPERATE)
+    @serves(
+        "POST /workers/unpin", {200: UseVersionResponse}, body=UnpinVersion, role=AccessRole.OPERATE
+    )
     async def unpin_version(self, request: Request) -> Response:
         """Let the new calls of an application follow its newest version with workers again."""
         audit(request, name := (await read(request, UnpinVersion)).application)
@@ -130,7 +136,7 @@ class WorkerRoutes:
         version = used.deployment.metadata[VERSION_KEY]
         elsewhere = served_elsewhere(used.schema, used.deployment)
         workers = self._pool.worker_counts()[used.deployment.uri]
-        return json_response(200, UsedVersion(name, version, elsewhere, workers))
+        return json_response(200, UseVersionResponse(name, version, elsewhere, workers))
 
 
 def _worker(row: dict[str, Any]) -> ListedWorker:

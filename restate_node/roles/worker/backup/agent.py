@@ -36,7 +36,7 @@ from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.data_format import Feature
-from restate_node.types.diagnosis.facts import BackupFacts, BackupGap, BackupProof
+from restate_node.types.diagnosis.facts import BackupFacts, BackupGap, VerificationFacts
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.messages.backups import (
@@ -117,7 +117,7 @@ class BackupAgent:
             damage=status.damage,
             verified=None
             if last is None or is_in_future(last.at_ms, now_ms)
-            else BackupProof(max(0, now_ms - last.at_ms), last.problem, last.is_restorable),
+            else VerificationFacts(max(0, now_ms - last.at_ms), last.problem, last.is_restorable),
             verify_interval_ms=context.options.verify_interval_ms,
             restore_ms=status.restore_time and status.restore_time.total_ms,
             replay_ms=status.restore_time.replay_ms if status.restore_time else 0,

@@ -43,7 +43,7 @@ from restate_node.types.messages.workers import HolderState
 from restate_node.types.workers.link import MOVED
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.pool import WorkerPool
-from restate_node.workers.waiting_line import Redirect
+from restate_node.workers.wait_queue import Redirect
 
 POLL_S: Final = 1.0
 DECLINED_PAUSE_S: Final = 0.01

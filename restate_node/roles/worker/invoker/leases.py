@@ -32,7 +32,7 @@ from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import HolderState, LeaseHolder
 from restate_node.types.partitions import Partition
 from restate_node.types.workers.link import CANCELLED
-from restate_node.workers.leases import Leases
+from restate_node.workers.leases import LeaseManager
 from restate_node.workers.link_exchange import ProcessId
 
 SWEEP_PAUSE_S: Final = 0.1
@@ -47,7 +47,7 @@ class TermLeases:
 
     def __init__(
         self,
-        leases: Leases,
+        leases: LeaseManager,
         partition: Partition,
         epoch: int,
         store: TableReader,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from restate_node.runtime.timeouts import Timeouts
-from restate_node.workers.worker import GiveWay, SlottedExchange
+from restate_node.workers.worker import PreemptionReason, SlottedExchange
 
 POLL_S: Final = 0.05
 """A handler keeps its slot through a shorter wait: a suspension costs a replay."""
@@ -43,7 +43,9 @@ class Preemption:
     @property
     def is_leaving(self) -> bool:
         asked = self._exchange.give_way
-        return asked is GiveWay.NOW or (asked is GiveWay.SOON and not self._may_finish)
+        return asked is PreemptionReason.NOW or (
+            asked is PreemptionReason.SOON and not self._may_finish
+        )
 
     def close(self) -> None:
         if self._exchange.give_way is not None:

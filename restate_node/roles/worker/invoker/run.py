@@ -95,7 +95,7 @@ from restate_node.types.wal import (
     Suspended,
 )
 from restate_node.workers.link_exchange import ProcessId
-from restate_node.workers.waiting_line import Redirect
+from restate_node.workers.wait_queue import Redirect
 
 logger = structlog.get_logger(__name__)
 

@@ -28,7 +28,13 @@ from restate_node.protocol.partition.rows.schedule_table import read_schedule, s
 from restate_node.protocol.schedules.recurrence import InvalidSchedule, Recurrence
 from restate_node.roles.worker.leader.services import LeaderServices
 from restate_node.roles.worker.replica.partition_store import PartitionStore
-from restate_node.types.diagnosis.facts import Failing, HeldKey, MissedRuns, Undelivered, WorkFacts
+from restate_node.types.diagnosis.facts import (
+    FailureGroup,
+    LockedKey,
+    MissedRuns,
+    UndeliveredMessage,
+    WorkFacts,
+)
 from restate_node.types.execution.incidents import CHECK, CHECK_OF_WAIT, RECONCILER
 from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import queue_id_text
@@ -54,7 +60,7 @@ class PendingWorkCollector:
 
     def __init__(
         self,
-        failing: Mapping[RawInvocationId, Failing],
+        failing: Mapping[RawInvocationId, FailureGroup],
         now_ms: int,
         before: PendingWorkCollector | None,
     ) -> None:
@@ -62,9 +68,9 @@ class PendingWorkCollector:
         self._now_ms = now_ms
         self._next_schedule: str = "" if before is None else before._next_schedule
         self._suspects = [] if before is None else [one.schedule for one in before._schedules]
-        self._paused: list[Failing] = []
-        self._keys: list[HeldKey] = []
-        self._outboxes: list[Undelivered] = []
+        self._paused: list[FailureGroup] = []
+        self._keys: list[LockedKey] = []
+        self._outboxes: list[UndeliveredMessage] = []
         self._schedules: list[MissedRuns] = []
         self._backlog = 0
         self._paused_queues: dict[str, int] = {}
@@ -85,7 +91,7 @@ class PendingWorkCollector:
         """Add one partition. Raises StoreError, CorruptTable."""
         self._backlog += waiting_calls(store) + sum(size for _, size, _ in work.invoker.queued())
         if (made_ms := work.outbox.oldest_ms()) is not None:
-            self._outboxes.append(Undelivered(store.partition, self._now_ms - made_ms))
+            self._outboxes.append(UndeliveredMessage(store.partition, self._now_ms - made_ms))
         self._read_schedules(store)
         suspects = [*self._read_paused(store), *self._failing]
         if inboxed := [group for groups in _groups(store, Stage.INBOXED) for group in groups[1]]:
@@ -113,7 +119,7 @@ class PendingWorkCollector:
                 failure = failure_of_pause(store, oldest, record) or {}
                 code = failure.get("restate_doc_error_code", "")
                 self._paused.append(
-                    Failing(
+                    FailureGroup(
                         blame_of(code),
                         handler,
                         counts[by],
@@ -135,7 +141,7 @@ class PendingWorkCollector:
         if ticket and record and (queue := QueueTree(store).get(Queue, ticket.queue)).is_paused:
             self._paused_queues.setdefault(queue_id_text(queue.id), self._age_ms(record))
 
-    def _held_key(self, store: PartitionStore, holder: RawInvocationId) -> HeldKey | None:
+    def _held_key(self, store: PartitionStore, holder: RawInvocationId) -> LockedKey | None:
         record = read_invocation(store.summaries, holder)
         first = record and first_waiting(store, owner_of(holder, record))
         if record is None or first is None:
@@ -147,7 +153,7 @@ class PendingWorkCollector:
             status, unchanged_ms = "backing-off", failing.for_ms
         waiting_ms = self._age_ms(waiter) if waiter else unchanged_ms  # or a patch of the state
         service, key = record.target.service, record.target.key[:KEY_CHARACTERS_MAX]
-        return HeldKey(service, id_text(holder), status, unchanged_ms, waiting_ms, key)
+        return LockedKey(service, id_text(holder), status, unchanged_ms, waiting_ms, key)
 
     def _age_ms(self, record: InvocationRecord) -> int:
         return self._now_ms - record.modified_at_ms

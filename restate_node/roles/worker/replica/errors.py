@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restate_node.roles.worker.replica.command_names import COMMAND_NAMES
 from restate_node.types import wal
-from restate_node.types.diagnosis.facts import Obstacle
+from restate_node.types.diagnosis.facts import BlockedReason
 from restate_node.types.execution.invocations import id_text
 from restate_node.types.ids import PlainNodeId, plain_text
 from restate_node.types.log.offsets import Lsn
@@ -144,10 +144,10 @@ class UnreadableRecord(ProcessorBlocked):
         super().__init__(f"LSN {lsn}: {reason}")
 
 
-def obstacle_of(cause: BaseException) -> Obstacle:
+def obstacle_of(cause: BaseException) -> BlockedReason:
     """The kind of a failure, for a diagnosis."""
     if isinstance(cause, UnrecoverableTrimGap):
-        return Obstacle.TRIM_GAP
+        return BlockedReason.TRIM_GAP
     if isinstance(cause, RecordNotApplied | UnreadableRecord):
-        return Obstacle.RECORD
-    return Obstacle.DAMAGE if isinstance(cause, NoRecoverySource) else Obstacle.OTHER
+        return BlockedReason.RECORD
+    return BlockedReason.DAMAGE if isinstance(cause, NoRecoverySource) else BlockedReason.OTHER

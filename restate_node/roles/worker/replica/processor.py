@@ -56,7 +56,7 @@ from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.backoff import Backoff
 from restate_node.types.data_format import UnsupportedFormat
-from restate_node.types.diagnosis.facts import Obstacle
+from restate_node.types.diagnosis.facts import BlockedReason
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
@@ -200,7 +200,7 @@ class PartitionProcessor:
         """From when an operator gives it until it was carried out."""
         self._problem: str | None = None
         """Why the last life ended, unless an immediate retry may help."""
-        self.obstacle = Obstacle.OTHER
+        self.obstacle = BlockedReason.OTHER
         """The kind of that problem."""
         self._peers: CheckpointClient | None = None
         if context.fabric is not None:
@@ -416,7 +416,7 @@ class PartitionProcessor:
     ) -> float:
         """The pauses grow with each rebuild, because all sources may have the same corruption."""
         self._bootstrap.condemn(defect)
-        self._problem, self.obstacle = f"its store is being rebuilt: {reason}", Obstacle.DAMAGE
+        self._problem, self.obstacle = f"its store is being rebuilt: {reason}", BlockedReason.DAMAGE
         logger.warning(
             "partition store needs a rebuild",
             partition=self._partition.id,

@@ -4,7 +4,7 @@ handshake.
 Unlike a connection to a service, it has no pool that could open another one. So a request that
 finds no free stream waits here, and its owner decides when the worker has been silent too long.
 
-Driven by `node.linking.tunnel_guest`.
+Driven by `node.worker_gateway.tunnel_handler`.
 """
 
 from __future__ import annotations

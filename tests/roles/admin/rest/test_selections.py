@@ -82,5 +82,5 @@ def test_both_forms_select_the_same(known: int) -> None:
 def test_clients_have_the_same_statuses() -> None:
     """Goal: the two clients that cannot import the filter agree with it."""
     assert set(get_args(invocations.Status)) == set(Status)
-    script = files("restate_node.roles.admin.page") / "static/status.js"
+    script = files("restate_node.roles.admin.ui") / "static/status.js"
     assert f"STOPPED = sql`{stopped_sql(Feature.STOPS.since)}`" in script.read_text()

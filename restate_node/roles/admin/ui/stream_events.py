@@ -27,7 +27,7 @@ WAIT_S_MAX: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class StreamEvents:
+class StreamEventRoute:
     """The route."""
 
     calls: PartitionClient

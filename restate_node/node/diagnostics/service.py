@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from restate_node.node.diagnosing.doctor import Doctor
+from restate_node.node.diagnostics.doctor import Doctor
 from restate_node.types.diagnosis.facts import GetFacts
 from restate_node.wire.pb.diagnosis_pb2 import CollectFactsRequest, CollectFactsResponse
 

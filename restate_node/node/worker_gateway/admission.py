@@ -14,9 +14,9 @@ from typing import Final
 
 from restate_node.access.audit import AuditRecord, audited
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.node.linking.discovering import discover_worker
-from restate_node.node.linking.session import Credentials, NotAdmitted
 from restate_node.node.node import Node
+from restate_node.node.worker_gateway.direct_transport import discover_worker
+from restate_node.node.worker_gateway.session import AdmissionError, Credentials
 from restate_node.protocol.access.credentials import bearer_token
 from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Unauthenticated
 from restate_node.protocol.schema_registration import (
@@ -24,7 +24,7 @@ from restate_node.protocol.schema_registration import (
     RegistrationResult,
     RejectionKind,
 )
-from restate_node.protocol.workers.releases import Applicant, admit
+from restate_node.protocol.workers.releases import WorkerRegistration, admit
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.data_format import Feature
@@ -37,7 +37,7 @@ from restate_node.types.workers.link import (
     why_no_version,
 )
 from restate_node.wire.storage_codec import CodecError
-from restate_node.workers.worker import Worker, WorkerConnection, WorkerOrigin
+from restate_node.workers.worker import Worker, WorkerConnection, WorkerInfo
 
 NO_TOKEN: Final = Unauthenticated(
     "this port needs a token: create one with `restatectl tokens create NAME --role serve`",
@@ -51,7 +51,7 @@ _ANYBODY: Final = Principal(ANONYMOUS, frozenset(AccessRole))
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class AdmissionRequest:
     """A connection that wants to serve a version of an application."""
 
     connection: WorkerConnection
@@ -60,11 +60,11 @@ class Candidate:
     version: str
     uri: str
     slots: int | None
-    origin: WorkerOrigin
+    origin: WorkerInfo
     digest: str = ""
 
 
-class Admission:
+class AdmissionController:
     """The rules of one node's port."""
 
     def __init__(self, node: Node) -> None:
@@ -75,7 +75,7 @@ class Admission:
         )
 
     def identify(self, credentials: Credentials, grace_ms: int = 0) -> Principal:
-        """The owner of the token; see `Keyring.by_token`. Raises NotAdmitted."""
+        """The owner of the token; see `Keyring.by_token`. Raises AdmissionError."""
         if not self._authenticator.is_enforcing:
             return _ANYBODY
         token = bearer_token((credentials.authorization or "").encode())
@@ -87,24 +87,24 @@ class Admission:
     def authorize(
         self, credentials: Credentials, application: str, services: frozenset[str] = frozenset()
     ) -> Principal:
-        """The owner of the token, if it may serve these. Raises NotAdmitted."""
+        """The owner of the token, if it may serve these. Raises AdmissionError."""
         caller = self.identify(credentials)
         if (denial := caller.denial_to_serve(application, services)) is not None:
             raise self.refused(caller.name, credentials, denial)
         return caller
 
-    def refused(self, who: str, credentials: Credentials, denial: Denial) -> NotAdmitted:
+    def refused(self, who: str, credentials: Credentials, denial: Denial) -> AdmissionError:
         """Report a refusal, and return it for the worker."""
         self._authenticator.refusals.report(who, credentials.address, "connect", denial)
-        return NotAdmitted(denial.status, denial.reason)
+        return AdmissionError(denial.status, denial.reason)
 
-    async def admit(self, candidate: Candidate) -> Worker:
-        """Register its services. The caller adds the worker to the pool. Raises NotAdmitted."""
+    async def admit(self, candidate: AdmissionRequest) -> Worker:
+        """Register its services. The caller adds the worker to the pool. Raises AdmissionError."""
         credentials, application = candidate.credentials, candidate.application
         name = self.authorize(credentials, application).name
         try:
             found = await self._discover(candidate)
-        except NotAdmitted as error:
+        except AdmissionError as error:
             raise self.refused(name, credentials, Denial(error.status, str(error))) from None
         services = frozenset(found.services)
         caller = self.authorize(credentials, application, services)
@@ -120,20 +120,22 @@ class Admission:
             candidate.connection, candidate.uri, services, candidate.slots, candidate.origin
         )
 
-    async def _discover(self, candidate: Candidate) -> Deployment:
+    async def _discover(self, candidate: AdmissionRequest) -> Deployment:
         if reason := why_no_name(candidate.application) or why_no_version(candidate.version):
-            raise NotAdmitted(REFUSED, reason)
+            raise AdmissionError(REFUSED, reason)
         if not self._node.cluster_format.has(Feature.CONNECTED_WORKERS):
-            raise NotAdmitted(REFUSED, NOT_UPGRADED)
+            raise AdmissionError(REFUSED, NOT_UPGRADED)
         found = await discover_worker(candidate.connection, candidate.uri)
         if not found.services:
-            raise NotAdmitted(REFUSED, NO_SERVICES)
+            raise AdmissionError(REFUSED, NO_SERVICES)
         return found
 
-    async def _register(self, candidate: Candidate, caller: Principal, found: Deployment) -> None:
+    async def _register(
+        self, candidate: AdmissionRequest, caller: Principal, found: Deployment
+    ) -> None:
         """A known version needs no metadata server, so its workers can return while none runs."""
         granted = caller.takeovers(candidate.application)
-        applicant = Applicant(
+        applicant = WorkerRegistration(
             candidate.application,
             candidate.version,
             granted,

@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from restate_node.protocol.diagnosis.catalog import Code
-from restate_node.protocol.diagnosis.situation import Situation
-from restate_node.protocol.diagnosis.words import (
+from restate_node.protocol.diagnosis.catalog import FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import (
     by_number,
     listed,
     node_ids,
@@ -16,11 +16,17 @@ from restate_node.protocol.diagnosis.words import (
     some,
     span,
 )
-from restate_node.types.diagnosis.facts import AwaitedWorkers, Blame, Failing, HeldKey, WorkFacts
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.diagnosis.facts import (
+    AwaitedWorkers,
+    FailureGroup,
+    FailureSource,
+    LockedKey,
+    WorkFacts,
+)
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.texts.plurals import counted
 
-PATIENCE_MS: Final = {Blame.DEPLOYMENT: 2_000, Blame.HANDLER: 10_000}
+PATIENCE_MS: Final = {FailureSource.DEPLOYMENT: 2_000, FailureSource.HANDLER: 10_000}
 """Shorter failures are what retries are for."""
 KEY_WAIT_MS_MAX: Final = 3_000
 HOLDER_NOTE_MS: Final = 30_000
@@ -38,69 +44,73 @@ FINDINGS_MAX: Final = 5
 """Of one kind. The oldest come first."""
 
 
-def _work(situation: Situation) -> list[WorkFacts]:
+def _work(situation: ClusterAnalysis) -> list[WorkFacts]:
     return [answer.work for answer in situation.present.values()]
 
 
-def _failing(situation: Situation, blame: Blame) -> list[Failing]:
+def _failing(situation: ClusterAnalysis, blame: FailureSource) -> list[FailureGroup]:
     return [one for work in _work(situation) for one in work.retried if one.blame is blame]
 
 
 def _lasting(
-    situation: Situation, blame: Blame, key: Callable[[Failing], str]
-) -> list[list[Failing]]:
+    situation: ClusterAnalysis, blame: FailureSource, key: Callable[[FailureGroup], str]
+) -> list[list[FailureGroup]]:
     """The oldest decides for its group: a new leader counts the time from its own first attempt."""
     groups = _groups(_failing(situation, blame), key)
     return [group for group in groups if group[0].for_ms >= PATIENCE_MS[blame]]
 
 
-def _groups(all_: Iterable[Failing], key: Callable[[Failing], str]) -> list[list[Failing]]:
+def _groups(
+    all_: Iterable[FailureGroup], key: Callable[[FailureGroup], str]
+) -> list[list[FailureGroup]]:
     """Joins the reports of all leaders. Each group begins with its oldest."""
-    groups = defaultdict[str, list[Failing]](list)
+    groups = defaultdict[str, list[FailureGroup]](list)
     for one in sorted(all_, key=lambda one: -one.for_ms):
         groups[key(one)].append(one)
     return list(groups.values())[:FINDINGS_MAX]
 
 
-def _count(group: Sequence[Failing]) -> int:
+def _count(group: Sequence[FailureGroup]) -> int:
     return sum(one.invocations for one in group)
 
 
-def _why(one: Failing) -> str:
+def _why(one: FailureGroup) -> str:
     return f"{one.error_code}: {one.message}" if one.message else one.error_code
 
 
-def _examples(group: Sequence[Failing]) -> Iterator[str]:
+def _examples(group: Sequence[FailureGroup]) -> Iterator[str]:
     for one in group:
         fate = "was paused by a replay check" if one.is_misfit else f"failed with {_why(one)}"
         yield f"{one.example} of {one.handler} {fate}"
 
 
-def _inspect(invocation: str, action: str) -> Remedy:
-    return Remedy(f"{action} For details, run", f"restatectl why invocation {invocation}")
+def _inspect(invocation: str, action: str) -> Remediation:
+    return Remediation(f"{action} For details, run", f"restatectl why invocation {invocation}")
 
 
-def hold(situation: Situation) -> Iterator[Finding]:
+def hold(situation: ClusterAnalysis) -> Iterator[Finding]:
     if (since_ms := situation.layout.held_since_ms) is not None:
-        yield Code.ON_HOLD.finding(
+        yield FindingCode.ON_HOLD.finding(
             Severity.ERROR,
             [situation.layout.cluster_name],
             "The cluster is on hold: it accepts calls, but no handler runs.",
             [f"the hold began {span(situation.now_ms - since_ms)} ago"],
-            Remedy("To end the hold, run", "restatectl release", "All waiting work runs at once."),
+            Remediation(
+                "To end the hold, run", "restatectl release", "All waiting work runs at once."
+            ),
         )
 
 
-def _is_stopped(situation: Situation) -> bool:
+def _is_stopped(situation: ClusterAnalysis) -> bool:
     """Whether another finding explains why work waits."""
     return bool(situation.outage) or situation.layout.held_since_ms is not None
 
 
-def deployments(situation: Situation) -> Iterator[Finding]:
-    for group in _lasting(situation, Blame.DEPLOYMENT, lambda one: one.deployment):
+def deployments(situation: ClusterAnalysis) -> Iterator[Finding]:
+    for group in _lasting(situation, FailureSource.DEPLOYMENT, lambda one: one.deployment):
         first, handlers = group[0], sorted({one.handler for one in group})
         count = _count(group)
-        yield Code.DEPLOYMENT_FAILS.finding(
+        yield FindingCode.DEPLOYMENT_FAILS.finding(
             Severity.ERROR,
             (first.deployment, *handlers),
             f"The deployment at {first.address or first.deployment} has failed for "
@@ -111,33 +121,35 @@ def deployments(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def crash_loops(situation: Situation) -> Iterator[Finding]:
+def crash_loops(situation: ClusterAnalysis) -> Iterator[Finding]:
     found = sorted(one for facts in situation.present.values() for one in facts.crash_loops.items())
     for address, crashes in list(dict(found).items())[:FINDINGS_MAX]:
-        yield Code.VERSION_CRASH_LOOPS.finding(
+        yield FindingCode.VERSION_CRASH_LOOPS.finding(
             Severity.WARNING,
             [address],
             f"{address} is in a crash loop: its calls go to another version, or wait.",
             [f"its last worker has crashed {crashes} times in a row"],
-            Remedy("Fix or undo the release. To see the versions, run", "restatectl workers"),
+            Remediation("Fix or undo the release. To see the versions, run", "restatectl workers"),
         )
 
 
-def stalled_workers(situation: Situation) -> Iterator[Finding]:
+def stalled_workers(situation: ClusterAnalysis) -> Iterator[Finding]:
     stalled = [one for answer in situation.present.values() for one in answer.stalled_workers]
     for address in sorted({one.address for one in stalled})[:FINDINGS_MAX]:
         group = [one for one in stalled if one.address == address]
-        yield Code.WORKER_STALLED.finding(
+        yield FindingCode.WORKER_STALLED.finding(
             Severity.WARNING,
             [address],
             f"{counted(len(group), 'worker')} of {address} "
             f"{by_number(group, 'is stalled, and takes', 'are stalled, and take')} no attempts.",
             (f"{one.name} {_STALLS[one.is_blocked]}" for one in group),
-            Remedy("If that lasts, restart them. To see the workers, run", "restatectl workers"),
+            Remediation(
+                "If that lasts, restart them. To see the workers, run", "restatectl workers"
+            ),
         )
 
 
-def workers(situation: Situation) -> Iterator[Finding]:
+def workers(situation: ClusterAnalysis) -> Iterator[Finding]:
     groups = defaultdict[tuple[str, bool], list[AwaitedWorkers]](list)
     lines = (one for work in _work(situation) for one in work.awaited_workers)
     for one in sorted(lines, key=lambda one: -one.for_ms):
@@ -150,9 +162,9 @@ def _awaited_workers(group: Sequence[AwaitedWorkers]) -> Finding:
     first, services = group[0], sorted({one.service for one in group})
     count = sum(one.attempts for one in group)
     which = by_number(len(services), "this service", "these services")
-    code, cause, action = Code.NO_WORKER, f"is connected with {which}", "Start one."
+    code, cause, action = FindingCode.NO_WORKER, f"is connected with {which}", "Start one."
     if first.has_workers:
-        code, cause = Code.WORKERS_FULL, "has room"
+        code, cause = FindingCode.WORKERS_FULL, "has room"
         action = "Add workers, raise their limit, or restart those that are stalled."
     elif dropped := {name: release for one in group for name, release in one.dropped.items()}:
         cause += f", and the release {min(dropped.values())} lacks {listed(sorted(dropped))}"
@@ -168,15 +180,15 @@ def _awaited_workers(group: Sequence[AwaitedWorkers]) -> Finding:
         f"No worker of {first.address} {cause}: {counted(count, 'attempt')} of {listed(services)} "
         f"{by_number(count, 'has', 'have')} waited for up to {span(first.for_ms)}.",
         (f"an attempt of {one.service} has waited for {span(one.for_ms)}" for one in group),
-        Remedy(f"{action} To see the workers, run", "restatectl workers"),
+        Remediation(f"{action} To see the workers, run", "restatectl workers"),
     )
 
 
-def stranded(situation: Situation) -> Iterator[Finding]:
+def stranded(situation: ClusterAnalysis) -> Iterator[Finding]:
     all_ = (one for work in _work(situation) for one in work.paused if one.is_stranded)
     for group in _groups(all_, lambda one: one.handler):
         first, count = group[0], _count(group)
-        yield Code.INVOCATIONS_STRANDED.finding(
+        yield FindingCode.INVOCATIONS_STRANDED.finding(
             Severity.WARNING,
             (first.handler, first.example),
             f"{counted(count, 'invocation')} of {first.handler} {by_number(count, 'is', 'are')} "
@@ -189,15 +201,17 @@ def stranded(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def _has_mismatch(one: Failing) -> bool:
-    return one.blame is Blame.JOURNAL or one.is_misfit
+def _has_mismatch(one: FailureGroup) -> bool:
+    return one.blame is FailureSource.JOURNAL or one.is_misfit
 
 
-def mismatches(situation: Situation) -> Iterator[Finding]:
+def mismatches(situation: ClusterAnalysis) -> Iterator[Finding]:
     paused = [one for work in _work(situation) for one in work.paused if _has_mismatch(one)]
-    for group in _groups(_failing(situation, Blame.JOURNAL) + paused, lambda one: one.handler):
+    for group in _groups(
+        _failing(situation, FailureSource.JOURNAL) + paused, lambda one: one.handler
+    ):
         first = group[0]
-        yield Code.JOURNAL_MISMATCH.finding(
+        yield FindingCode.JOURNAL_MISMATCH.finding(
             Severity.WARNING,
             (first.handler, first.example),
             f"{first.handler} has a journal mismatch, because its code has changed or is not "
@@ -207,10 +221,10 @@ def mismatches(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def handlers(situation: Situation) -> Iterator[Finding]:
-    for group in _lasting(situation, Blame.HANDLER, lambda one: one.handler):
+def handlers(situation: ClusterAnalysis) -> Iterator[Finding]:
+    for group in _lasting(situation, FailureSource.HANDLER, lambda one: one.handler):
         first, count = group[0], _count(group)
-        yield Code.HANDLER_FAILS.finding(
+        yield FindingCode.HANDLER_FAILS.finding(
             Severity.WARNING,
             (first.handler, first.example),
             f"Attempts of {first.handler} have failed for {span(first.for_ms)} ({_why(first)}): "
@@ -220,13 +234,13 @@ def handlers(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def paused(situation: Situation) -> Iterator[Finding]:
+def paused(situation: ClusterAnalysis) -> Iterator[Finding]:
     all_ = (one for work in _work(situation) for one in work.paused if not one.is_stranded)
     for group in _groups((o for o in all_ if not _has_mismatch(o)), lambda o: o.handler):
         failed, count = [one for one in group if one.error_code], _count(group)
         first = (failed or group)[0]
         cause = f"after failures ({_why(first)})" if failed else "by an operator"
-        yield Code.INVOCATIONS_PAUSED.finding(
+        yield FindingCode.INVOCATIONS_PAUSED.finding(
             Severity.WARNING if failed else Severity.NOTE,
             (first.handler, first.example),
             f"{counted(count, 'invocation')} of {first.handler} {by_number(count, 'is', 'are')} "
@@ -236,21 +250,23 @@ def paused(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def _resumption(first: Failing, count: int) -> Remedy:
+def _resumption(first: FailureGroup, count: int) -> Remediation:
     action = "When the cause is gone, run"
     if count == 1:
-        return Remedy(action, f"restatectl invocations resume {first.example}")
+        return Remediation(action, f"restatectl invocations resume {first.example}")
     service, _, handler = first.handler.partition("/")
-    return Remedy(action, f"restatectl invocations resume --service {service} --handler {handler}")
+    return Remediation(
+        action, f"restatectl invocations resume --service {service} --handler {handler}"
+    )
 
 
-def held_keys(situation: Situation) -> Iterator[Finding]:
+def held_keys(situation: ClusterAnalysis) -> Iterator[Finding]:
     keys = (key for work in _work(situation) for key in work.held_keys)
     stuck = [(key, severity) for key in keys if (severity := _severity_of(key)) is not None]
     stuck.sort(key=lambda found: (found[1] is Severity.NOTE, -found[0].waiting_ms))
     for key, severity in stuck[:FINDINGS_MAX]:
         name = f"a key of {key.service}" if key.key is None else f"{key.service}/{key.key}"
-        yield Code.KEY_HELD.finding(
+        yield FindingCode.KEY_HELD.finding(
             severity,
             (key.holder, key.service),
             f"{key.holder} is {key.status} and holds {name}: other calls have waited for that key "
@@ -260,7 +276,7 @@ def held_keys(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def _severity_of(key: HeldKey) -> Severity | None:
+def _severity_of(key: LockedKey) -> Severity | None:
     blocked_ms = min(key.waiting_ms, key.unchanged_ms)
     is_stuck = key.status in ("paused", "backing-off") and blocked_ms >= KEY_WAIT_MS_MAX
     if is_stuck or blocked_ms >= HOLDER_WARNING_MS:
@@ -268,66 +284,66 @@ def _severity_of(key: HeldKey) -> Severity | None:
     return Severity.NOTE if blocked_ms >= HOLDER_NOTE_MS else None
 
 
-def paused_queues(situation: Situation) -> Iterator[Finding]:
+def paused_queues(situation: ClusterAnalysis) -> Iterator[Finding]:
     if queues := {
         queue: ms for work in _work(situation) for queue, ms in work.paused_queues.items()
     }:
-        yield Code.QUEUE_PAUSED.finding(
+        yield FindingCode.QUEUE_PAUSED.finding(
             Severity.NOTE,
             queues,
             f"An operator has paused {counted(len(queues), 'queue')}: the calls in "
             f"{by_number(queues, 'it', 'them')} wait.",
             (f"a call has waited in {queue} for {span(ms)}" for queue, ms in queues.items()),
-            Remedy(
+            Remediation(
                 f"Resume it in the web UI, or with POST /vqueues/{min(queues)}/resume. See",
                 "restatectl docs flow-control",
             ),
         )
 
 
-def outboxes(situation: Situation) -> Iterator[Finding]:
+def outboxes(situation: ClusterAnalysis) -> Iterator[Finding]:
     old = [one for work in _work(situation) for one in work.outboxes if one.for_ms >= OUTBOX_MS_MAX]
     if old and not situation.outage:
         partitions = {one.partition for one in old}
-        yield Code.OUTBOX_STUCK.finding(
+        yield FindingCode.OUTBOX_STUCK.finding(
             Severity.ERROR,
             numbered("partition", partitions),
             f"The outbox of {some('partition', partitions)} does not drain: calls between "
             "services wait.",
             (f"a message of partition {o.partition} has waited for {span(o.for_ms)}" for o in old),
-            Remedy("Read the log of the leader. To see the logs, run", "restatectl logs list"),
+            Remediation("Read the log of the leader. To see the logs, run", "restatectl logs list"),
         )
 
 
-def backlogs(situation: Situation) -> Iterator[Finding]:
+def backlogs(situation: ClusterAnalysis) -> Iterator[Finding]:
     work = {node: answer.work for node, answer in situation.present.items()}
     work = {node: one for node, one in work.items() if one.backlog >= one.earlier_backlog > 0}
     if work and not _is_stopped(situation):
         count = sum(one.backlog for one in work.values())
-        yield Code.BACKLOG_GROWS.finding(
+        yield FindingCode.BACKLOG_GROWS.finding(
             Severity.WARNING,
             node_ids(work),
             f"A backlog of {counted(count, 'call')} has not shrunk for a minute: new calls of "
             "these services wait behind it.",
             (f"N{n} has {w.backlog:,}, and had {w.earlier_backlog:,}" for n, w in work.items()),
-            Remedy(
+            Remediation(
                 "Give the services more capacity, or send less. To see the calls, run",
                 "restatectl invocations list --status ready",
             ),
         )
 
 
-def schedules(situation: Situation) -> Iterator[Finding]:
+def schedules(situation: ClusterAnalysis) -> Iterator[Finding]:
     if _is_stopped(situation):
         return
     missed = [one for work in _work(situation) for one in work.schedules]
     for one in missed[:FINDINGS_MAX]:
         cause = one.problem or "its leader is behind"
-        remedy = Remedy("To see its state, run", "restatectl schedules list")
+        remedy = Remediation("To see its state, run", "restatectl schedules list")
         if one.running is not None and one.problem is None:
             cause = f"its run {one.running} has not ended"
             remedy = _inspect(one.running, "End that run, or change the overlap of the schedule.")
-        yield Code.SCHEDULE_MISSES_RUNS.finding(
+        yield FindingCode.SCHEDULE_MISSES_RUNS.finding(
             Severity.WARNING,
             [one.schedule],
             f"The schedule {one.schedule} misses its runs: {cause}.",
@@ -336,15 +352,15 @@ def schedules(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def hooks(situation: Situation) -> Iterator[Finding]:
+def hooks(situation: ClusterAnalysis) -> Iterator[Finding]:
     problems = sorted({line for work in _work(situation) for line in work.hook_problems})
     if problems:
-        yield Code.HOOK_UNUSABLE.finding(
+        yield FindingCode.HOOK_UNUSABLE.finding(
             Severity.WARNING,
             [situation.layout.cluster_name],
             f"Failures are not announced: {problems[0]}.",
             problems[:FINDINGS_MAX],
-            Remedy("To see the registered services, run", "restatectl deployments list"),
+            Remediation("To see the registered services, run", "restatectl deployments list"),
         )
 
 

@@ -17,16 +17,16 @@ from typing import Final
 
 import msgspec
 
-from restate_node.protocol.diagnosis.words import by_number, listed, nodes_listed, some
+from restate_node.protocol.diagnosis.formatting import by_number, listed, nodes_listed, some
 from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.cluster.hosts import host_of
 from restate_node.types.diagnosis.facts import (
     ClusterFacts,
-    Copies,
-    Layout,
     NodeFacts,
     ReplicaFacts,
-    Silence,
+    ReplicationGroup,
+    Topology,
+    UnresponsiveNode,
     VoteFacts,
 )
 from restate_node.types.diagnosis.findings import Severity
@@ -61,10 +61,10 @@ def worst(outages: Iterable[Outage]) -> Outage | None:
     return max(outages, key=lambda o: (o.metadata, len(o.logs) + len(o.partitions)), default=None)
 
 
-class Situation:
+class ClusterAnalysis:
     """The facts of a cluster that has a layout."""
 
-    def __init__(self, facts: ClusterFacts, layout: Layout) -> None:
+    def __init__(self, facts: ClusterFacts, layout: Topology) -> None:
         self.layout = layout
         self.now_ms = facts.taken_at_ms
         self.nodes = {entry.id: entry for entry in layout.members}
@@ -76,7 +76,7 @@ class Situation:
         self.answers = {ids[node.name]: node for node in facts.nodes if node.name in ids}
         silences = {silence.name: silence for silence in facts.silences}
         self.silent = {
-            entry.id: silences.get(entry.name, Silence(entry.name, "it was not asked"))
+            entry.id: silences.get(entry.name, UnresponsiveNode(entry.name, "it was not asked"))
             for entry in layout.members
             if entry.id not in self.answers
         }
@@ -244,7 +244,7 @@ class Situation:
         segments = (one for one in self.layout.open_segments if not self._takes_records(one, host))
         return frozenset(log for segment in segments for log in segment.logs)
 
-    def _takes_records(self, segment: Copies, without: frozenset[PlainNodeId]) -> bool:
+    def _takes_records(self, segment: ReplicationGroup, without: frozenset[PlainNodeId]) -> bool:
         """Whether the log can continue. Without its sequencer, the segment needs a seal first."""
         quorum, others = self.quorum(segment.nodeset, segment.replication), self.storing - without
         has_sequencer = segment.sequencer in self.present and segment.sequencer not in without

@@ -1,4 +1,6 @@
-"""One link on the workers' port: its join, its token, and its silence. See `node.linking.port`."""
+"""One link on the workers' port: its join, its token, and its silence. See
+`node.worker_gateway.port`.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +12,9 @@ import msgspec
 import structlog
 
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.node.linking.admission import Candidate
-from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
-from restate_node.node.linking.session import Credentials, LinkSession, NotAdmitted
+from restate_node.node.worker_gateway.admission import AdmissionRequest
+from restate_node.node.worker_gateway.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
+from restate_node.node.worker_gateway.session import AdmissionError, Credentials, LinkSession
 from restate_node.protocol.workers.leases import SILENT_LEASE_S
 from restate_node.protocol.workers.releases import application_named, uri_of
 from restate_node.roles.admin.replay.invocation_reader import InvocationReader
@@ -23,10 +25,17 @@ from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBro
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.cluster.access import AccessRole
 from restate_node.types.workers import link as paths
-from restate_node.types.workers.link import LEFT, SILENT_S_MAX, Accepted, Joined, Joining, Offer
+from restate_node.types.workers.link import (
+    LEFT,
+    SILENT_S_MAX,
+    JoinRequest,
+    JoinResponse,
+    ServeRequest,
+    ServeResponse,
+)
 from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.stalls import StallWatch
-from restate_node.workers.worker import Worker, WorkerOrigin
+from restate_node.workers.stalls import StallDetector
+from restate_node.workers.worker import Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 
@@ -35,19 +44,19 @@ JOIN_BYTES_MAX: Final = 32 * 1024
 IDLE_POLL_S: Final = 0.1
 
 
-class LinkGuest:
-    """The `Guest` of a link, and the `Employer` of its session."""
+class LinkHandler:
+    """The `ConnectionHandler` of a link, and the `WorkerRegistrar` of its session."""
 
     def __init__(self, port: WorkersPort, address: str) -> None:
         """The caller attaches `link` to the connection."""
         self._port = port
         self._node = port.node
         self._credentials = Credentials(address, None)
-        self._joining: Joining | None = None
+        self._joining: JoinRequest | None = None
         self._has_asked = False
         self._session: LinkSession | None = None
         self.link = LinkConnection(self._on_request)
-        self._stalls = StallWatch(self.link, port.node.workers.local.offer)
+        self._stalls = StallDetector(self.link, port.node.workers.local.offer)
         self.link.payload_bytes_max = JOIN_BYTES_MAX
         self.link.at_close.append(lambda: port.forget(self))
         port.receive(self)
@@ -57,10 +66,10 @@ class LinkGuest:
         return self._session and self._session.worker
 
     def tick(self) -> None:
-        """See `Guest`."""
+        """See `ConnectionHandler`."""
         try:
             self._check_token(self._credentials)
-        except NotAdmitted:
+        except AdmissionError:
             self.close()
             return
         silent_s = self.link.count_silence()
@@ -73,7 +82,7 @@ class LinkGuest:
             self._stalls.tick(worker, is_heard=not silent_s)
 
     async def move(self) -> None:
-        """See `Guest`. The process repeats its open calls on its next link."""
+        """See `ConnectionHandler`. The process repeats its open calls on its next link."""
         assert self._session is not None, "a guest has joined"
         worker = self._session.withdraw()
         self.link.open("POST", paths.MOVE).finish()
@@ -84,7 +93,7 @@ class LinkGuest:
             await worker.drain()
 
     def close(self) -> None:
-        """See `Guest`."""
+        """See `ConnectionHandler`."""
         self.link.close(LEFT)
 
     # ------------------------------------------------------------ joining
@@ -106,24 +115,24 @@ class LinkGuest:
         try:
             body = await stream.receive_all(JOIN_BYTES_MAX)
             port.admission.identify(credentials)
-            self._joining = msgspec.json.decode(body, type=Joining)
+            self._joining = msgspec.json.decode(body, type=JoinRequest)
             if not self.link.is_open:
                 return
             port.welcome(self)
-        except NotAdmitted as refusal:
+        except AdmissionError as refusal:
             respond(stream, refusal.status, str(refusal))
         except (StreamBroken, BodyTooLarge, msgspec.DecodeError):
             self.close()
         else:
             self.link.payload_bytes_max = PAYLOAD_BYTES_MAX
             self._session = LinkSession(self.link, port.apis, self, self._node.tasks, credentials)
-            respond(stream, 200, msgspec.json.encode(Joined()))
+            respond(stream, 200, msgspec.json.encode(JoinResponse()))
 
     def _renew_token(self, stream: LinkStream) -> None:
         authorization = dict(stream.head[2]).get("authorization")
         try:
             self._check_token(Credentials(self._credentials.address, authorization))
-        except NotAdmitted as refusal:
+        except AdmissionError as refusal:
             respond(stream, refusal.status, str(refusal))
         else:
             self._credentials.authorization = authorization
@@ -131,33 +140,35 @@ class LinkGuest:
         stream.abort()
 
     def _check_token(self, credentials: Credentials) -> None:
-        """Raise NotAdmitted unless the token allows what this link does."""
+        """Raise AdmissionError unless the token allows what this link does."""
         worker, joining = self.worker, self._joining
         if worker is None or joining is None:
             self._port.admission.identify(credentials)
         else:
             self._port.admission.authorize(credentials, joining.application, worker.services)
 
-    # ------------------------------------------------------------ `Employer`
+    # ------------------------------------------------------------ `WorkerRegistrar`
 
-    async def hire(self, process: LinkedProcess, offer: Offer) -> tuple[Worker, Accepted]:
+    async def hire(
+        self, process: LinkedProcess, offer: ServeRequest
+    ) -> tuple[Worker, ServeResponse]:
         joining, credentials, version = self._joining, self._credentials, offer.version or ""
         assert joining is not None, "a session follows the join"
-        origin = WorkerOrigin(
+        origin = WorkerInfo(
             name=f"{joining.host[:NAME_CHARACTERS_MAX]}:{joining.pid}",
             address=credentials.address,
             token=self._port.admission.identify(credentials).name,
             since_ms=self._node.clock.unix_ms(),
         )
         name, uri = joining.application, uri_of(joining.application, version)
-        candidate = Candidate(
+        candidate = AdmissionRequest(
             process, credentials, name, version, uri, offer.slots, origin, offer.digest
         )
         worker = await self._port.admission.admit(candidate)
         if not offer.has_failed:  # It returns only for its leases, and its crash still counts.
             self._port.employ(self, worker)
         found = application_named(self._node.cache.schema.value, name)
-        return worker, Accepted(notice=found.why_no_new_calls(version) if found else "")
+        return worker, ServeResponse(notice=found.why_no_new_calls(version) if found else "")
 
     def withdraw(self, worker: Worker) -> None:
         self._port.dismiss(worker)

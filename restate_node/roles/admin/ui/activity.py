@@ -59,7 +59,7 @@ _FAILURES: Final = """
     from sys_invocation where {condition} order by modified_at desc limit {limit}"""
 
 
-class Activity:
+class ActivitySummary:
     """The latest summary of one admin node."""
 
     def __init__(

@@ -11,12 +11,12 @@ import structlog
 
 from restate_node.cluster.fact_collection import ask_nodes
 from restate_node.node.base_node import BaseNode
-from restate_node.node.diagnosing.own_facts import OwnFacts
+from restate_node.node.diagnostics.local_facts import LocalFactCollector
 from restate_node.node.running_node import RunningNode
 from restate_node.protocol.diagnosis.changes import OpenFindings
 from restate_node.protocol.diagnosis.documents import layout_of
 from restate_node.runtime.meters import Readings
-from restate_node.types.diagnosis.facts import ClusterFacts, GetFacts, NodeFacts, Silence
+from restate_node.types.diagnosis.facts import ClusterFacts, GetFacts, NodeFacts, UnresponsiveNode
 from restate_node.types.diagnosis.findings import Severity
 from restate_node.types.monitoring import metrics
 
@@ -32,7 +32,7 @@ class Doctor:
     """Collects the facts of the cluster, on any node. An admin node also runs `watch`."""
 
     def __init__(self, node: BaseNode, running: Callable[[], RunningNode | None]) -> None:
-        self.own = OwnFacts(node, running)
+        self.own = LocalFactCollector(node, running)
         self._node = node
         self._running = running
         self._collecting = asyncio.Lock()
@@ -57,7 +57,7 @@ class Doctor:
             (node.ports.clock if running is None else running.membership.clock).unix_ms(),
             layout_of(nodes, logs, table) if nodes.version else None,
             (own, *(answer for answer in answers if isinstance(answer, NodeFacts))),
-            tuple(answer for answer in answers if isinstance(answer, Silence)),
+            tuple(answer for answer in answers if isinstance(answer, UnresponsiveNode)),
         )
 
     async def recent(self) -> ClusterFacts:
@@ -76,7 +76,7 @@ class Doctor:
         findings = OpenFindings()
         while True:
             await asyncio.sleep(ROUND_S)
-            from restate_node.protocol.diagnosis.judge import judge
+            from restate_node.protocol.diagnosis.evaluation import judge
 
             diagnosis = judge(await self.recent())
             self._counts = Counter(dict.fromkeys(self._counts, 0))

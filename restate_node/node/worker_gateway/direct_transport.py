@@ -5,7 +5,7 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Final
 
-from restate_node.node.linking.session import NotAdmitted
+from restate_node.node.worker_gateway.session import AdmissionError
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed, discover
 from restate_node.runtime.services import EndpointAddress, Exchange, RequestHead
 from restate_node.types.execution.schema import Deployment
@@ -34,10 +34,10 @@ class DirectTransport:
 
 
 async def discover_worker(connection: WorkerConnection, uri: str) -> Deployment:
-    """The services of a worker, as a deployment at this address. Raises NotAdmitted."""
+    """The services of a worker, as a deployment at this address. Raises AdmissionError."""
     address = DeploymentAddress(uri, use_http_11=False, additional_headers={})
     try:
         return await discover(DirectTransport(connection), address)
     except DiscoveryFailed as error:
         reason = UNSIGNED if error.status == HTTPStatus.UNAUTHORIZED else error
-        raise NotAdmitted(REFUSED, f"the application cannot be registered: {reason}") from None
+        raise AdmissionError(REFUSED, f"the application cannot be registered: {reason}") from None

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from restate_node.node.embedded.running_code import RunningCode
+from restate_node.node.embedded.version_manager import VersionManager
 from restate_node.node.node import Node
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.outbox_table import messages_from
@@ -22,7 +22,7 @@ POLL_S: Final = 0.025
 AT_REST: Final = (Stage.COMPLETED, Stage.PAUSED)
 
 
-async def until_idle(node: Node, code: RunningCode, is_wanted: Callable[[], bool]) -> None:
+async def until_idle(node: Node, code: VersionManager, is_wanted: Callable[[], bool]) -> None:
     """Return when all invocations are completed or paused, or when the caller has left."""
     before = None
     while is_wanted():

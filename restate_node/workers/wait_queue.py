@@ -6,7 +6,7 @@ needed yet because other claims are still unanswered.
 A request that overflows also waits in a second line, for the previous version. It takes the first
 slot that either line gets.
 
-Drives `protocol.workers.spreading`.
+Drives `protocol.workers.load_balancing`.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from functools import partial
 from math import inf
 from typing import NamedTuple, TypeAlias
 
+from restate_node.protocol.workers.load_balancing import next_source
 from restate_node.protocol.workers.rollout import OVERFLOW_S
-from restate_node.protocol.workers.spreading import next_source
 from restate_node.runtime.services import (
     EndpointAddress,
     FailureCause,
     RequestHead,
     ServiceUnreachable,
 )
-from restate_node.workers.claims import Claim, ClaimState, SlotHolder, Wanted
+from restate_node.workers.claims import ClaimState, SlotClaim, SlotProvider, SlotRequest
 from restate_node.workers.link_exchange import invocation_of
 from restate_node.workers.worker import SlottedExchange
 
@@ -36,15 +36,15 @@ Redirect: TypeAlias = Callable[[str], tuple[EndpointAddress, RequestHead] | None
 
 
 @dataclass(eq=False, slots=True)
-class _Source:
-    """See `protocol.workers.spreading.Source`."""
+class _CandidateNode:
+    """See `protocol.workers.load_balancing.CandidateNode`."""
 
-    holder: SlotHolder
+    holder: SlotProvider
     workers: int
     is_local: bool
-    loads: Counter[SlotHolder]
+    loads: Counter[SlotProvider]
     is_full: bool = False
-    claims: dict[Claim, None] = field(default_factory=dict[Claim, None])
+    claims: dict[SlotClaim, None] = field(default_factory=dict[SlotClaim, None])
 
     @property
     def claim_count(self) -> int:
@@ -72,18 +72,20 @@ class _Waiter(NamedTuple):
     redirect: Redirect | None
 
 
-class WaitingLine:
+class WaitQueue:
     """The first slot that arrives goes to the oldest request."""
 
-    def __init__(self, wanted: Wanted, local: SlotHolder, loads: Counter[SlotHolder]) -> None:
+    def __init__(
+        self, wanted: SlotRequest, local: SlotProvider, loads: Counter[SlotProvider]
+    ) -> None:
         """`loads` counts the open exchanges at each holder, for all services of the deployment."""
         self._wanted = wanted
         self._local = local
         self._loads = loads
         self._loop = asyncio.get_running_loop()
-        self._sources: dict[SlotHolder, _Source] = {}
+        self._sources: dict[SlotProvider, _CandidateNode] = {}
         self._waiters = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
-        self._overflow: WaitingLine | None = None
+        self._overflow: WaitQueue | None = None
         self._unshared = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
         """The requests that may overflow, and are not in that line yet."""
 
@@ -109,7 +111,7 @@ class WaitingLine:
         waiters = self._waiters.values()
         return {invocation_of(one.head): one.since_s for one in waiters if one.redirect}
 
-    def overflow_to(self, wanted: Wanted | None, holders: Mapping[SlotHolder, int]) -> None:
+    def overflow_to(self, wanted: SlotRequest | None, holders: Mapping[SlotProvider, int]) -> None:
         """Let the requests that have waited long enough use these workers, too. None ends that."""
         if self._overflow is not None and self._overflow._wanted != wanted:
             self._overflow.use({})
@@ -118,18 +120,18 @@ class WaitingLine:
         if wanted is None:
             return
         if self._overflow is None:
-            self._overflow = WaitingLine(wanted, self._local, Counter())
+            self._overflow = WaitQueue(wanted, self._local, Counter())
         due_s = self._loop.time() - OVERFLOW_S
         while self._unshared and next(iter(self._unshared.values())).since_s <= due_s:
             self._overflow._waiters.update([self._unshared.popitem(last=False)])
         self._overflow.use(holders)
 
-    def use(self, holders: Mapping[SlotHolder, int]) -> None:
+    def use(self, holders: Mapping[SlotProvider, int]) -> None:
         """From now on, these nodes have so many workers."""
         for holder in [holder for holder in self._sources if holder not in holders]:
             self._sources.pop(holder).cancel_claims()
         for holder, count in holders.items():
-            new = _Source(holder, count, holder is self._local, self._loads)
+            new = _CandidateNode(holder, count, holder is self._local, self._loads)
             self._sources.setdefault(holder, new).workers = count
         self._claim_enough()
 
@@ -185,11 +187,11 @@ class WaitingLine:
                 if source.claims:
                     source.cancel_claims()
 
-    def _changed(self, source: _Source, claim: Claim) -> None:
+    def _changed(self, source: _CandidateNode, claim: SlotClaim) -> None:
         self._follow(source, claim)
         self._claim_enough()
 
-    def _follow(self, source: _Source, claim: Claim) -> None:
+    def _follow(self, source: _CandidateNode, claim: SlotClaim) -> None:
         if claim.state is ClaimState.QUEUED:
             source.is_full = True
         elif claim.state is ClaimState.LOST:
@@ -200,7 +202,7 @@ class WaitingLine:
             source.is_full = source.is_full and any(map(_is_queued, source.claims))
             self._use_slot(source, claim)
 
-    def _use_slot(self, source: _Source, claim: Claim) -> None:
+    def _use_slot(self, source: _CandidateNode, claim: SlotClaim) -> None:
         if (first := self._pop_waiter()) is None:
             source.cancel_claims()
             claim.cancel()
@@ -231,5 +233,5 @@ class WaitingLine:
         return None
 
 
-def _is_queued(claim: Claim) -> bool:
+def _is_queued(claim: SlotClaim) -> bool:
     return claim.state is ClaimState.QUEUED

@@ -6,13 +6,19 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import (
+    listed,
+    node_ids,
+    nodes_listed,
+    numbered,
+    span,
+)
 from restate_node.protocol.diagnosis.shared_options import shared_option
-from restate_node.protocol.diagnosis.situation import Situation
-from restate_node.protocol.diagnosis.words import listed, node_ids, nodes_listed, numbered, span
 from restate_node.types.data_format import release_of
 from restate_node.types.diagnosis.facts import CertificateFacts
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
 
@@ -26,33 +32,35 @@ def _by_value(values: Iterable[tuple[PlainNodeId, str]]) -> dict[str, list[Plain
     return nodes
 
 
-def repository(situation: Situation) -> Iterator[Finding]:
+def repository(situation: ClusterAnalysis) -> Iterator[Finding]:
     replicas = situation.all_replicas()
     failures = {node: one.repository_failure for node, one in replicas if one.repository_failure}
     if failures:
-        yield Code.REPOSITORY_FAILS.finding(
+        yield FindingCode.REPOSITORY_FAILS.finding(
             Severity.WARNING,
             node_ids(failures),
             f"The snapshot repository fails for {nodes_listed(failures)} "
             f"({failures[min(failures)]}): "
             f"{situation.despite_calls('logs or old snapshots pile up')}.",
             (f"N{node}: {failure}" for node, failure in failures.items()),
-            Remedy(
+            Remediation(
                 "Repair the object store, or the options of [worker.snapshots]. To try it, run",
                 "restatectl snapshots create-snapshot",
             ),
         )
 
 
-def untrimmed(situation: Situation) -> Iterator[Finding]:
+def untrimmed(situation: ClusterAnalysis) -> Iterator[Finding]:
     reasons = {one.partition: one.untrimmed for _, one in situation.all_replicas() if one.untrimmed}
-    remedy = Remedy("Change that setting on all workers, and then run", WAIT)
+    remedy = Remediation("Change that setting on all workers, and then run", WAIT)
     copies = ReplicationProperty.parse(situation.layout.log_replication).copies
     if situation.layout.replicas < copies:
         command = f"restatectl config set --partition-replication {copies}"
-        remedy = Remedy("Configure snapshots, or run", command, "More replicas take more space.")
+        remedy = Remediation(
+            "Configure snapshots, or run", command, "More replicas take more space."
+        )
     if reasons:
-        yield Code.LOGS_NOT_TRIMMED.finding(
+        yield FindingCode.LOGS_NOT_TRIMMED.finding(
             Severity.WARNING,
             numbered("log", reasons),
             f"The logs are never trimmed ({reasons[min(reasons)]}): "
@@ -62,7 +70,7 @@ def untrimmed(situation: Situation) -> Iterator[Finding]:
         )
 
 
-def certificates(situation: Situation) -> Iterator[Finding]:
+def certificates(situation: ClusterAnalysis) -> Iterator[Finding]:
     expiring = [
         (node, certificate)
         for node, answer in sorted(situation.answers.items())
@@ -74,12 +82,14 @@ def certificates(situation: Situation) -> Iterator[Finding]:
     node, first = min(expiring, key=lambda found: found[1].left_ms)
     is_valid = first.left_ms > 0
     effect = "then new connections fail" if is_valid else "new connections fail"
-    yield (Code.CERTIFICATE_EXPIRES if is_valid else Code.CERTIFICATE_EXPIRED).finding(
+    yield (
+        FindingCode.CERTIFICATE_EXPIRES if is_valid else FindingCode.CERTIFICATE_EXPIRED
+    ).finding(
         Severity.WARNING if is_valid else Severity.ERROR,
         node_ids(node for node, _ in expiring),
         f"The certificate {first.file} of {situation.named([node])} {_expiry(first)}: {effect}.",
         (f"{one.file} of N{node} {_expiry(one)}" for node, one in expiring),
-        Remedy("Replace the file. The node reads it without a restart. Then run", WAIT),
+        Remediation("Replace the file. The node reads it without a restart. Then run", WAIT),
     )
 
 
@@ -88,48 +98,48 @@ def _expiry(certificate: CertificateFacts) -> str:
     return f"expires in {span(left_ms)}" if left_ms > 0 else f"expired {span(-left_ms)} ago"
 
 
-def provider_keys(situation: Situation) -> Iterator[Finding]:
+def provider_keys(situation: ClusterAnalysis) -> Iterator[Finding]:
     failing = {n: answer.provider for n, answer in situation.answers.items() if answer.provider}
     if not failing:
         return
     keyless = [one for one in failing.values() if not one.has_keys]
     effect = "its tokens are refused" if keyless else "new and withdrawn keys go unnoticed"
-    yield Code.PROVIDER_KEYS_MISSING.finding(
+    yield FindingCode.PROVIDER_KEYS_MISSING.finding(
         Severity.ERROR if any(one.is_required for one in keyless) else Severity.WARNING,
         node_ids(failing),
         f"The keys of the identity provider do not reach {nodes_listed(failing)}: {effect}.",
         (f"N{node}: {one.problem}" for node, one in sorted(failing.items())),
-        Remedy("Repair the provider, or the options of [auth.jwt]. Then run", WAIT),
+        Remediation("Repair the provider, or the options of [auth.jwt]. Then run", WAIT),
     )
 
 
-def rejected_files(situation: Situation) -> Iterator[Finding]:
+def rejected_files(situation: ClusterAnalysis) -> Iterator[Finding]:
     reasons = {n: answer.security.rejected_files for n, answer in sorted(situation.answers.items())}
     if nodes := [node for node in reasons if reasons[node]]:
-        yield Code.FILE_REJECTED.finding(
+        yield FindingCode.FILE_REJECTED.finding(
             Severity.WARNING,
             node_ids(nodes),
             f"A changed file cannot be used on {nodes_listed(nodes)}: its last good version stays "
             "in force, and the next start may fail.",
             (f"N{node}: {reason}" for node in nodes for reason in reasons[node]),
-            Remedy("Correct the file. The node reads it without a restart. Then run", WAIT),
+            Remediation("Correct the file. The node reads it without a restart. Then run", WAIT),
         )
 
 
-def traces(situation: Situation) -> Iterator[Finding]:
+def traces(situation: ClusterAnalysis) -> Iterator[Finding]:
     problems = {n: a.trace_problem for n, a in sorted(situation.answers.items()) if a.trace_problem}
     if problems:
-        yield Code.TRACES_LOST.finding(
+        yield FindingCode.TRACES_LOST.finding(
             Severity.WARNING,
             node_ids(problems),
             f"The spans of {nodes_listed(problems)} do not reach their receiver: "
             f"{situation.despite_calls('traces are incomplete')}.",
             (f"N{node}: {problem}" for node, problem in problems.items()),
-            Remedy("Repair the receiver, or the options for tracing. Then run", WAIT),
+            Remediation("Repair the receiver, or the options for tracing. Then run", WAIT),
         )
 
 
-def clocks(situation: Situation) -> Iterator[Finding]:
+def clocks(situation: ClusterAnalysis) -> Iterator[Finding]:
     ahead_ms = {
         node: by_ms
         for answer in situation.present.values()
@@ -138,7 +148,7 @@ def clocks(situation: Situation) -> Iterator[Finding]:
     }
     if ahead_ms:
         worst_ms = max(map(abs, ahead_ms.values()))
-        yield Code.CLOCK_WRONG.finding(
+        yield FindingCode.CLOCK_WRONG.finding(
             Severity.WARNING,
             node_ids(ahead_ms),
             f"The clock of {situation.named(ahead_ms)} is off by {span(worst_ms)}: "
@@ -147,11 +157,11 @@ def clocks(situation: Situation) -> Iterator[Finding]:
                 f"N{node} is {abs(ms) / 1000:.1f} s {'ahead of' if ms > 0 else 'behind'} the others"
                 for node, ms in ahead_ms.items()
             ),
-            Remedy("Synchronise the clock of its machine, and then run", WAIT),
+            Remediation("Synchronise the clock of its machine, and then run", WAIT),
         )
 
 
-def options(situation: Situation) -> Iterator[Finding]:
+def options(situation: ClusterAnalysis) -> Iterator[Finding]:
     answers = sorted(situation.answers.items())
     values = {
         key: _by_value((node, a.options[key]) for node, a in answers if key in a.options)
@@ -160,7 +170,7 @@ def options(situation: Situation) -> Iterator[Finding]:
     if differing := {key: nodes for key, nodes in values.items() if len(nodes) > 1}:
         concerns_data = any(one and one.concerns_data for one in map(shared_option, differing))
         effect = "data may be kept where others do not look for it" if concerns_data else None
-        yield Code.OPTIONS_DIFFER.finding(
+        yield FindingCode.OPTIONS_DIFFER.finding(
             Severity.WARNING if concerns_data else Severity.NOTE,
             differing,
             f"The nodes differ in {listed(differing)}: "
@@ -170,16 +180,16 @@ def options(situation: Situation) -> Iterator[Finding]:
                 for key, by_value in differing.items()
                 for value, nodes in by_value.items()
             ),
-            Remedy("Set these options alike on all nodes, and then run", WAIT),
+            Remediation("Set these options alike on all nodes, and then run", WAIT),
         )
 
 
-def releases(situation: Situation) -> Iterator[Finding]:
+def releases(situation: ClusterAnalysis) -> Iterator[Finding]:
     """A note, so that `doctor --wait` can pace a rolling upgrade."""
     known = situation.nodes.items()
     by_release = _by_value((n, release_of(m.binary_version)) for n, m in known)
     if len(by_release) > 1:
-        yield Code.MIXED_RELEASES.finding(
+        yield FindingCode.MIXED_RELEASES.finding(
             Severity.NOTE,
             node_ids(situation.nodes),
             f"The nodes run the releases {listed(sorted(by_release))}: "
@@ -188,23 +198,23 @@ def releases(situation: Situation) -> Iterator[Finding]:
                 f"{release} on {nodes_listed(nodes)}"
                 for release, nodes in sorted(by_release.items())
             ),
-            Remedy("Upgrade one node after the other. After each, run", WAIT),
+            Remediation("Upgrade one node after the other. After each, run", WAIT),
         )
 
 
-def side_doors(situation: Situation) -> Iterator[Finding]:
+def side_doors(situation: ClusterAnalysis) -> Iterator[Finding]:
     if nodes := [n for n, answer in situation.answers.items() if answer.security.has_side_door]:
-        yield Code.NODES_PORT_OPEN.finding(
+        yield FindingCode.NODES_PORT_OPEN.finding(
             Severity.WARNING,
             node_ids(nodes),
             f"The port for nodes (5122 by default) is open on {nodes_listed(nodes)}: its clients "
             "can do everything without a token.",
             (f"N{node} is at {situation.nodes[node].address}" for node in sorted(nodes)),
-            Remedy("Set cluster-secret on all nodes, and then run", WAIT),
+            Remediation("Set cluster-secret on all nodes, and then run", WAIT),
         )
 
 
-def mounted_files(situation: Situation) -> Iterator[Finding]:
+def mounted_files(situation: ClusterAnalysis) -> Iterator[Finding]:
     files = [
         (node, path, is_replaced)
         for node, answer in sorted(situation.answers.items())
@@ -213,33 +223,33 @@ def mounted_files(situation: Situation) -> Iterator[Finding]:
     replaced = [file for file in files if file[2]]
     if nodes := sorted({node for node, _, _ in replaced or files}):
         effect = "was replaced outside, and the old one stays in use" if replaced else "is in use"
-        yield Code.FILE_MOUNTED_ALONE.finding(
+        yield FindingCode.FILE_MOUNTED_ALONE.finding(
             Severity.WARNING if replaced else Severity.NOTE,
             node_ids(nodes),
             f"A file that is mounted by itself {effect} on {nodes_listed(nodes)}: a new file of "
             "that name does not reach the node.",
             (f"N{node}: {path}" for node, path, _ in replaced or files),
-            Remedy("Mount its directory instead, restart the node, and then run", WAIT),
+            Remediation("Mount its directory instead, restart the node, and then run", WAIT),
         )
 
 
-def open_ports(situation: Situation) -> Iterator[Finding]:
+def open_ports(situation: ClusterAnalysis) -> Iterator[Finding]:
     ports = {node: answer.security.open_ports for node, answer in sorted(situation.answers.items())}
     if nodes := [node for node in ports if ports[node]]:
-        yield Code.PORTS_OPEN.finding(
+        yield FindingCode.PORTS_OPEN.finding(
             Severity.NOTE,
             node_ids(nodes),
             f"Ports of {nodes_listed(nodes)} are open to all: any client in the network can use "
             "them.",
             (f"N{node} listens on {', '.join(ports[node])}" for node in nodes),
-            Remedy(
+            Remediation(
                 "Set bind-ip, or protect the ports as `restatectl docs security` says. Then run",
                 WAIT,
             ),
         )
 
 
-def idle_cores(situation: Situation) -> Iterator[Finding]:
+def idle_cores(situation: ClusterAnalysis) -> Iterator[Finding]:
     """Suggest more members, except for one partition: they cannot share its work."""
     loads = {
         node: answer.load
@@ -248,7 +258,7 @@ def idle_cores(situation: Situation) -> Iterator[Finding]:
         if len(answer.replicas) > 1
     }
     if loads:
-        yield Code.CORES_IDLE.finding(
+        yield FindingCode.CORES_IDLE.finding(
             Severity.NOTE,
             node_ids(loads),
             f"The event loop of {situation.named(loads)} is saturated while cores are idle: more "
@@ -258,7 +268,7 @@ def idle_cores(situation: Situation) -> Iterator[Finding]:
                 f"{load.idle_cores:.1f} cores are idle"
                 for node, load in loads.items()
             ),
-            Remedy("Restart with a higher --members, or with --members auto. Then run", WAIT),
+            Remediation("Restart with a higher --members, or with --members auto. Then run", WAIT),
         )
 
 

@@ -20,15 +20,15 @@ from restate_node.roles.log_server.service import LogServer, LogServerState
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.service_addresses import without_credentials
 from restate_node.types.diagnosis.facts import (
-    Details,
+    BundleDetails,
     DiskFacts,
     GetFacts,
+    JwksFacts,
     Link,
     LoadFacts,
     LogStoreFacts,
     NodeFacts,
     PeerFacts,
-    ProviderFacts,
     RestoreFacts,
     SecurityFacts,
     StalledWorker,
@@ -42,17 +42,17 @@ DISK_STEP_S: Final = 4.0
 STALLED_WORKERS_MAX: Final = 32
 
 
-class OwnFacts:
+class LocalFactCollector:
     """Collects this node's facts for a diagnosis. `running` returns None while the node starts."""
 
     def __init__(self, node: BaseNode, running: Callable[[], RunningNode | None]) -> None:
         self.security: Callable[[], SecurityFacts] = SecurityFacts
         self.mounted: Callable[[], Mapping[str, bool]] = dict
         self.rejected: Callable[[], tuple[str, ...]] = tuple
-        self.provider: Callable[[], ProviderFacts | None] = lambda: None
+        self.provider: Callable[[], JwksFacts | None] = lambda: None
         self.load: Callable[[], LoadFacts] = LoadFacts
         self.paused_share: Callable[[], float] = float
-        self.details: Callable[[], Awaitable[Details]] | None = None
+        self.details: Callable[[], Awaitable[BundleDetails]] | None = None
         """Only a real process has these, and sets them."""
         self._node = node
         self._running = running

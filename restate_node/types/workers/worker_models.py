@@ -66,7 +66,7 @@ class UnpinVersion(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     application: str
 
 
-class UsedVersion(msgspec.Struct, frozen=True):
+class UseVersionResponse(msgspec.Struct, frozen=True):
     """The chosen version. `elsewhere` has its services whose new calls go to another deployment,
     each with the id of that.
     """

@@ -6,7 +6,7 @@ attempt waits at one node while another has room.
     a node that is not known to be full    gets one claim for each attempt, the least loaded first
     a full node                            keeps a few claims, which wait there for a free slot
 
-Driven by `workers.waiting_line`.
+Driven by `workers.wait_queue`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LOCAL_BIAS: Final = 2
 """A relay costs processor time. So a worker of the leader's node gets up to twice the load."""
 
 
-class Source(Protocol):
+class CandidateNode(Protocol):
     """A node with workers for the service, as this leader sees it."""
 
     workers: int
@@ -37,7 +37,7 @@ class Source(Protocol):
         ...
 
 
-Candidate = TypeVar("Candidate", bound=Source)
+Candidate = TypeVar("Candidate", bound=CandidateNode)
 
 
 def next_source(sources: Iterable[Candidate], waiting: int) -> Candidate | None:
@@ -56,6 +56,6 @@ def next_source(sources: Iterable[Candidate], waiting: int) -> Candidate | None:
     return min(with_room, key=_load, default=short)
 
 
-def _load(source: Source) -> tuple[float, bool]:
+def _load(source: CandidateNode) -> tuple[float, bool]:
     share = source.workers * (LOCAL_BIAS if source.is_local else 1)
     return (source.running + source.claim_count) / share, not source.is_local

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from restate_node.node.diagnosing.own_facts import option_texts
+from restate_node.node.diagnostics.local_facts import option_texts
 from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.runtime.log_buffer import RECENT_LINES
 from restate_node.runtime.real.control_plane.handlers import PageHandler
-from restate_node.types.diagnosis.facts import Details
+from restate_node.types.diagnosis.facts import BundleDetails
 from restate_node.types.options.settings import HIDDEN, ValueKind, walk
 
 
-async def read_details(live: LiveSettings, metrics_page: PageHandler) -> Details:
+async def read_details(live: LiveSettings, metrics_page: PageHandler) -> BundleDetails:
     """The node's details, without secrets, ids of access keys, and the headers that it sends."""
     texts = option_texts(live.options)
     for key, about, value in walk(live.options):
@@ -18,4 +18,4 @@ async def read_details(live: LiveSettings, metrics_page: PageHandler) -> Details
             texts[key] = HIDDEN
     lines = (await metrics_page()).body.decode().splitlines()
     samples = tuple(line for line in lines if not line.startswith("#"))
-    return Details(texts, samples, RECENT_LINES.texts())
+    return BundleDetails(texts, samples, RECENT_LINES.texts())

@@ -1,4 +1,5 @@
-"""One tunnel of an SDK on the workers' port. See `node.linking.port` and `types.workers.tunnel`.
+"""One tunnel of an SDK on the workers' port. See `node.worker_gateway.port` and
+`types.workers.tunnel`.
 
     introduction ─▶ token, names ─▶ verdict ─▶ discovery, registration ─▶ worker
                           ▲                            │ refused: the connection is closed
@@ -15,9 +16,9 @@ from typing import Final
 
 import structlog
 
-from restate_node.node.linking.admission import Candidate
-from restate_node.node.linking.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
-from restate_node.node.linking.session import Credentials, NotAdmitted
+from restate_node.node.worker_gateway.admission import AdmissionRequest
+from restate_node.node.worker_gateway.port import NAME_CHARACTERS_MAX, UNSENT_BYTES_MAX, WorkersPort
+from restate_node.node.worker_gateway.session import AdmissionError, Credentials
 from restate_node.protocol.access.principals import Denial
 from restate_node.protocol.access.unknown_credentials import FILE_GRACE_MS
 from restate_node.runtime.real.services.transport import transport_options
@@ -35,7 +36,7 @@ from restate_node.types.workers.tunnel import (
     why_no_application,
     why_no_tunnel_name,
 )
-from restate_node.workers.worker import GiveWay, Worker, WorkerOrigin
+from restate_node.workers.worker import PreemptionReason, Worker, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 
@@ -48,7 +49,7 @@ _FINAL_VERDICTS: Final = {400: BAD_NAME, 401: UNAUTHORIZED, 403: UNAUTHORIZED}
 
 
 @dataclass(frozen=True, slots=True)
-class _Caller:
+class _AuthenticatedWorker:
     """A worker that has shown its token. It is the same in its next handshake."""
 
     token: str
@@ -57,21 +58,21 @@ class _Caller:
     worker_id: str
 
 
-class Tunnels:
+class TunnelContext:
     """What the tunnels of a port share."""
 
     def __init__(self, port: WorkersPort) -> None:
         self.port = port
         options = tunnel_options(transport_options(port.node.options))
         self.options = replace(options, memory=port.node.memory)
-        self.late_refusals: dict[_Caller, tuple[int, str]] = {}
+        self.late_refusals: dict[_AuthenticatedWorker, tuple[int, str]] = {}
         """Status and reason of the refusals that came after the verdict, oldest first."""
 
 
-class TunnelGuest:
-    """The `Guest` of a tunnel."""
+class TunnelHandler:
+    """The `ConnectionHandler` of a tunnel."""
 
-    def __init__(self, tunnels: Tunnels, address: str) -> None:
+    def __init__(self, tunnels: TunnelContext, address: str) -> None:
         """The caller gives the connection to `tunnel`."""
         self._port = tunnels.port
         self._node = node = tunnels.port.node
@@ -85,12 +86,12 @@ class TunnelGuest:
         node.tasks.spawn(TaskKind.CONNECTION, "tunnel", self._join())
 
     def tick(self) -> None:
-        """See `Guest`."""
+        """See `ConnectionHandler`."""
         tunnel, worker = self.tunnel, self.worker
         services = worker.services if worker else frozenset[str]()
         try:
             owner = self._port.admission.authorize(self._credentials, self._application, services)
-        except NotAdmitted:
+        except AdmissionError:
             self.close()
             return
         if tunnel.count_silence() >= SILENT_S_MAX or tunnel.unsent_bytes > UNSENT_BYTES_MAX:
@@ -113,7 +114,7 @@ class TunnelGuest:
             )
 
     async def move(self) -> None:
-        """See `Guest`."""
+        """See `ConnectionHandler`."""
         if self.worker is not None:
             self.worker.departure = WorkerState.RECONNECTING
             self._port.dismiss(self.worker)
@@ -121,7 +122,7 @@ class TunnelGuest:
             await self.worker.drain()
 
     def close(self) -> None:
-        """See `Guest`."""
+        """See `ConnectionHandler`."""
         self.tunnel.end(FailureCause.LEFT, HAS_LEFT)
 
     def _follow_tunnel(self) -> None:
@@ -131,7 +132,7 @@ class TunnelGuest:
         if worker is not None and tunnel.is_leaving:
             worker.departure = WorkerState.LEFT if tunnel.is_open else WorkerState.CRASHED
             self._port.dismiss(worker)
-            worker.ask_all(GiveWay.NOW)
+            worker.ask_all(PreemptionReason.NOW)
         elif worker is not None:
             worker.slots = tunnel.capacity
             self._node.workers.local.offer(worker)
@@ -145,20 +146,20 @@ class TunnelGuest:
         except ServiceError:
             self.close()
             return
-        except NotAdmitted as refusal:
+        except AdmissionError as refusal:
             self.tunnel.refuse(_verdict(refusal))
             return
         try:
             await self._serve(caller)
-        except NotAdmitted as refusal:
+        except AdmissionError as refusal:
             if not self.tunnel.is_leaving:
                 self._late_refusals[caller] = refusal.status, str(refusal)
             if len(self._late_refusals) > LATE_REFUSALS_MAX:
                 del self._late_refusals[next(iter(self._late_refusals))]
             self.close()
 
-    def _check(self, head: ResponseHead) -> _Caller:
-        """Raise NotAdmitted unless this introduction may go on to the discovery."""
+    def _check(self, head: ResponseHead) -> _AuthenticatedWorker:
+        """Raise AdmissionError unless this introduction may go on to the discovery."""
         admission, credentials = self._port.admission, self._credentials
         credentials.authorization = head.header("authorization")
         self._application = (head.header("environment-id") or "").removeprefix(ENVIRONMENT_PREFIX)
@@ -171,26 +172,26 @@ class TunnelGuest:
         if self._node.ports.signer.public_key is None:
             raise admission.refused(token, credentials, Denial(NOT_NOW, NO_SIGNING_KEY))
         worker_id = (head.header("tunnel-worker-id") or "")[:NAME_CHARACTERS_MAX]
-        caller = _Caller(token, self._application, name, worker_id)
+        caller = _AuthenticatedWorker(token, self._application, name, worker_id)
         if (refusal := self._late_refusals.pop(caller, None)) is not None:
-            raise NotAdmitted(*refusal)
+            raise AdmissionError(*refusal)
         return caller
 
-    async def _serve(self, caller: _Caller) -> None:
-        """Raises NotAdmitted."""
+    async def _serve(self, caller: _AuthenticatedWorker) -> None:
+        """Raises AdmissionError."""
         tunnel, credentials, uri = self.tunnel, self._credentials, CONNECTED + caller.name
         tunnel.accept(uri, caller.name)
         now_ms = self._node.clock.unix_ms()
-        origin = WorkerOrigin("tunnel", caller.worker_id, credentials.address, caller.token, now_ms)
+        origin = WorkerInfo("tunnel", caller.worker_id, credentials.address, caller.token, now_ms)
         worker = await self._port.admission.admit(
-            Candidate(tunnel, credentials, caller.application, caller.name, uri, 0, origin)
+            AdmissionRequest(tunnel, credentials, caller.application, caller.name, uri, 0, origin)
         )
         self._port.employ(self, worker)
         self.worker = worker
         self._follow_tunnel()
 
 
-def _verdict(refusal: NotAdmitted) -> str:
+def _verdict(refusal: AdmissionError) -> str:
     """A final verdict, or the reason in the characters that a header can have."""
     line = "".join(character if " " <= character <= "~" else "?" for character in str(refusal))
     return _FINAL_VERDICTS.get(refusal.status, line[:VERDICT_CHARACTERS_MAX].strip())

@@ -1,6 +1,6 @@
 """One link after its join. It passes the requests of the process on, and makes it a worker.
 
-    joined ─ SERVE ─▶ discover ─▶ the `Employer` admits it ─▶ worker ─ LEAVE ─▶ its attempts end
+    joined ─ SERVE ─▶ discover ─▶ the `WorkerRegistrar` admits it ─▶ worker ─ LEAVE ─▶ its attempts end
        ▲                                                                              │
        └──────────────────────────────────────────────────────────────────────────────┘
 
@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from restate_node.cluster.partition_client import LeaderTimeout
-from restate_node.node.linking.apis import LinkApis
+from restate_node.node.worker_gateway.apis import LinkApis
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.runtime.asgi import Scope
 from restate_node.runtime.asgi_calls import request_scope
@@ -34,11 +34,11 @@ from restate_node.types.workers.link import (
     SERIES_BYTES,
     TICKET_BYTES,
     TICKET_HEADER,
-    Accepted,
-    Offer,
+    ServeRequest,
+    ServeResponse,
 )
 from restate_node.workers.link_exchange import LinkedProcess
-from restate_node.workers.worker import GiveWay, Worker
+from restate_node.workers.worker import PreemptionReason, Worker
 
 OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 NUMBER_BYTES_MAX: Final = 16
@@ -47,7 +47,7 @@ PROCESS_BYTES_MAX: Final = 64
 _NEVER_REFUSED: Final = (paths.LEAVE, paths.SLOTS, paths.LIMITS, paths.HEARTBEAT)
 
 
-class NotAdmitted(Exception):
+class AdmissionError(Exception):
     """A process may not join or serve. The message is one line with the remedy."""
 
     def __init__(self, status: int, reason: str) -> None:
@@ -55,11 +55,13 @@ class NotAdmitted(Exception):
         self.status = status
 
 
-class Employer(Protocol):
+class WorkerRegistrar(Protocol):
     """Decides whether a process gets attempts."""
 
-    async def hire(self, process: LinkedProcess, offer: Offer) -> tuple[Worker, Accepted]:
-        """Discover and register its services. Raises NotAdmitted."""
+    async def hire(
+        self, process: LinkedProcess, offer: ServeRequest
+    ) -> tuple[Worker, ServeResponse]:
+        """Discover and register its services. Raises AdmissionError."""
         ...
 
     def withdraw(self, worker: Worker) -> None:
@@ -86,7 +88,7 @@ class LinkSession:
         self,
         link: LinkConnection,
         apis: LinkApis,
-        employer: Employer,
+        employer: WorkerRegistrar,
         tasks: TaskCenter,
         credentials: Credentials | None = None,
     ) -> None:
@@ -171,7 +173,7 @@ class LinkSession:
                 await self._apis.admin(self._scope(stream, path.removeprefix(paths.ADMIN)), stream)
             else:
                 respond(stream, 404, "this node does not know the request: upgrade it")
-        except NotAdmitted as refusal:
+        except AdmissionError as refusal:
             respond(stream, refusal.status, str(refusal))
         except (msgspec.DecodeError, BodyTooLarge):
             respond(stream, 400, "the request is malformed, or too large")
@@ -188,7 +190,7 @@ class LinkSession:
         return scope
 
     async def _serve(self, stream: LinkStream) -> None:
-        offer = msgspec.json.decode(await stream.receive_all(OFFER_BYTES_MAX), type=Offer)
+        offer = msgspec.json.decode(await stream.receive_all(OFFER_BYTES_MAX), type=ServeRequest)
         self.withdraw()
         self._process.is_leaving = offer.is_leaving
         self._departure = WorkerState.REGISTERED if offer.only_registers else WorkerState.LEFT
@@ -257,9 +259,11 @@ class LinkSession:
             await worker.drain(self._at_shutdown(worker))
         respond(stream, 200)
 
-    def _at_shutdown(self, worker: Worker) -> GiveWay:
+    def _at_shutdown(self, worker: Worker) -> PreemptionReason:
         """An embedded application continues on its next code, so it only ends its steps."""
-        return GiveWay.SOON if self._credentials and worker.process else GiveWay.NOW
+        return (
+            PreemptionReason.SOON if self._credentials and worker.process else PreemptionReason.NOW
+        )
 
 
 async def _refuse(stream: LinkStream, status: int, reason: str) -> None:

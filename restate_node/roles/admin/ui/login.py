@@ -35,7 +35,7 @@ class _Login(_Logout, kw_only=True):
     token: str
 
 
-class Logins:
+class LoginRoutes:
     """The handlers, and what the page shows of its user."""
 
     def __init__(self, admin: Authenticator, calls: Authenticator) -> None:

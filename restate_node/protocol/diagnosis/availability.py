@@ -5,17 +5,23 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
-from restate_node.protocol.diagnosis.situation import Situation
-from restate_node.protocol.diagnosis.words import by_number, listed, node_ids, nodes_listed, span
-from restate_node.types.diagnosis.findings import Finding, Remedy, Severity
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import (
+    by_number,
+    listed,
+    node_ids,
+    nodes_listed,
+    span,
+)
+from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 
 PAUSED_MAX: Final = 0.5
 RETIREMENT_RISK: Final = "A retired node cannot return. `--dry-run` shows the steps first."
 
 
-def down(situation: Situation) -> Iterator[Finding]:
+def down(situation: ClusterAnalysis) -> Iterator[Finding]:
     """A node that has lost its data stops at its start: `stores` reports that."""
     nodes = [n for n, s in situation.silent.items() if s.is_refused and n not in situation.lost]
     if nodes:
@@ -23,20 +29,24 @@ def down(situation: Situation) -> Iterator[Finding]:
         start = f"Start {by_number(nodes, 'it', 'them')} again."
         if all(not situation.hosts[situation.nodes[n].host] <= set(nodes) for n in nodes):
             start = "The first member of a host restarts the others. If this lasts, read its log."
-        yield _silent(Code.NODE_DOWN, situation, nodes, state, start)
+        yield _silent(FindingCode.NODE_DOWN, situation, nodes, state, start)
 
 
-def unresponsive(situation: Situation) -> Iterator[Finding]:
+def unresponsive(situation: ClusterAnalysis) -> Iterator[Finding]:
     """Timeouts cannot tell a paused process from a lost machine."""
     nodes = [n for n, s in situation.silent.items() if not s.is_refused and n not in situation.lost]
     if nodes:
         state = f"{by_number(nodes, 'does', 'do')} not answer (paused, cut off or gone)"
         check = f"Check process, machine and network, and restart {by_number(nodes, 'it', 'them')}."
-        yield _silent(Code.NODE_UNRESPONSIVE, situation, nodes, state, check)
+        yield _silent(FindingCode.NODE_UNRESPONSIVE, situation, nodes, state, check)
 
 
 def _silent(
-    code: Code, situation: Situation, nodes: Collection[PlainNodeId], state: str, action: str
+    code: FindingCode,
+    situation: ClusterAnalysis,
+    nodes: Collection[PlainNodeId],
+    state: str,
+    action: str,
 ) -> Finding:
     what, gone = f"{situation.named(nodes)} {state}", set(nodes)
     then = f"If {by_number(nodes, 'it is', 'they are')} gone for good, run"
@@ -57,7 +67,7 @@ def _silent(
 
 
 def _silent_zones(
-    situation: Situation, nodes: Collection[PlainNodeId]
+    situation: ClusterAnalysis, nodes: Collection[PlainNodeId]
 ) -> dict[str, set[PlainNodeId]]:
     """The zones of these nodes in which no node answers. A single host is reported as a host."""
     zones: dict[str, set[PlainNodeId]] = {}
@@ -71,7 +81,7 @@ def _silent_zones(
     }
 
 
-def _silence(situation: Situation, node: PlainNodeId) -> str:
+def _silence(situation: ClusterAnalysis, node: PlainNodeId) -> str:
     heard = (answer.peers.silent_ms.get(node) for answer in situation.answers.values())
     silent_ms = min((ms for ms in heard if ms is not None), default=None)
     last = "" if silent_ms is None else f"; last heard {span(silent_ms)} ago"
@@ -79,23 +89,23 @@ def _silence(situation: Situation, node: PlainNodeId) -> str:
 
 
 def _without(
-    situation: Situation, nodes: Collection[PlainNodeId], action: str, then: str
-) -> Remedy:
+    situation: ClusterAnalysis, nodes: Collection[PlainNodeId], action: str, then: str
+) -> Remediation:
     """The action, and how to continue if the nodes never return."""
     voting = situation.voting.intersection(situation.voters)
     if not situation.outage.metadata:
         firsts = {node: min(situation.hosts[situation.nodes[node].host]) for node in nodes}
         named = node_ids(first if first in nodes else node for node, first in firsts.items())
         command = f"restatectl nodes retire {' '.join(named)}"
-        return Remedy(f"{action} {then}", command, RETIREMENT_RISK)
+        return Remediation(f"{action} {then}", command, RETIREMENT_RISK)
     if voting and 2 * len(voting) <= len(situation.voters):
         risk = "It only shows what may be lost. With `--accept-loss` that cannot be undone."
         gone = f"{action} If {by_number(nodes, 'it is', 'they are')} gone for good, run"
-        return Remedy(gone, f"restatectl metadata-server recover --from N{min(voting)}", risk)
-    return Remedy(f"{action} Then run", WAIT)
+        return Remediation(gone, f"restatectl metadata-server recover --from N{min(voting)}", risk)
+    return Remediation(f"{action} Then run", WAIT)
 
 
-def cut_off(situation: Situation) -> Iterator[Finding]:
+def cut_off(situation: ClusterAnalysis) -> Iterator[Finding]:
     if nodes := situation.cut_off:
         gaps = (
             f"N{node} cannot reach {nodes_listed(answer.peers.out_of_reach)}"
@@ -103,36 +113,36 @@ def cut_off(situation: Situation) -> Iterator[Finding]:
             if answer.peers.out_of_reach
         )
         state = f"{by_number(nodes, 'is', 'are')} cut off from {nodes_listed(situation.present)}"
-        yield Code.NODE_CUT_OFF.finding(
+        yield FindingCode.NODE_CUT_OFF.finding(
             situation.severity,
             node_ids(nodes),
             f"{situation.named(nodes)} {state}: {situation.effect}.",
             (*gaps, *situation.symptoms()),
-            Remedy("Fix the network between the nodes, and then run", WAIT),
+            Remediation("Fix the network between the nodes, and then run", WAIT),
         )
 
 
-def starting(situation: Situation) -> Iterator[Finding]:
+def starting(situation: ClusterAnalysis) -> Iterator[Finding]:
     returned = {n for answer in situation.present.values() for n in answer.peers.on_probation}
     changing = situation.answers.keys() - situation.present.keys() - situation.cut_off
     if nodes := (changing | returned.intersection(situation.present)) - situation.lost:
         answers = {node: situation.answers[node] for node in sorted(nodes)}
         doing = "stopping" if all(a.is_stopping for a in answers.values()) else "starting"
         uptimes = (f"N{node} has run for {span(a.uptime_ms)}" for node, a in answers.items())
-        yield Code.NODE_STARTING.finding(
+        yield FindingCode.NODE_STARTING.finding(
             situation.severity,
             node_ids(nodes),
             f"{situation.named(nodes)} {by_number(nodes, 'is', 'are')} {doing}: "
             f"{situation.effect}.",
             (*uptimes, *situation.symptoms()),
-            Remedy("If this lasts, read the log of the node. To wait, run", WAIT),
+            Remediation("If this lasts, read the log of the node. To wait, run", WAIT),
         )
 
 
-def pausing(situation: Situation) -> Iterator[Finding]:
+def pausing(situation: ClusterAnalysis) -> Iterator[Finding]:
     shares = {n: a.load.paused for n, a in situation.present.items() if a.load.paused > PAUSED_MAX}
     if shares:
-        yield Code.NODE_PAUSES.finding(
+        yield FindingCode.NODE_PAUSES.finding(
             Severity.WARNING,
             node_ids(shares),
             f"{situation.named(shares)} {by_number(shares, 'is', 'are')} stopped for most of the "
@@ -141,11 +151,11 @@ def pausing(situation: Situation) -> Iterator[Finding]:
                 f"N{n} did not run for {share * 100:.0f} % of the time"
                 for n, share in shares.items()
             ),
-            Remedy("Give the process more processor time or memory, and then run", WAIT),
+            Remediation("Give the process more processor time or memory, and then run", WAIT),
         )
 
 
-def broken_links(situation: Situation) -> Iterator[Finding]:
+def broken_links(situation: ClusterAnalysis) -> Iterator[Finding]:
     links = [
         (node, link)
         for node, answer in situation.present.items()
@@ -162,7 +172,7 @@ def broken_links(situation: Situation) -> Iterator[Finding]:
         what = "its traffic goes" if situation.calls_wait else "calls continue"
         effect = f"{what} through {nodes_listed(relays)}"
     between = listed(f"between N{one} and N{other}" for one, other in pairs)
-    yield Code.LINK_BROKEN.finding(
+    yield FindingCode.LINK_BROKEN.finding(
         Severity.WARNING if has_detours else Severity.ERROR,
         node_ids(node for pair in pairs for node in pair),
         f"The link {between} is broken: {effect}.",
@@ -170,7 +180,7 @@ def broken_links(situation: Situation) -> Iterator[Finding]:
             f"N{n} cannot reach N{link.to} at {situation.nodes[link.to].address}"
             for n, link in links
         ),
-        Remedy("Fix the network between these nodes, and then run", WAIT),
+        Remediation("Fix the network between these nodes, and then run", WAIT),
     )
 
 

@@ -1,16 +1,16 @@
 """Serves the page, in front of the admin API.
 
     GET  /                       redirects browsers to the page
-    GET  /ui/…                   page.files
-    POST /ui/api/cluster         page.cluster_map, page.peers, and the diagnosis
-    POST /ui/api/activity        page.activity
+    GET  /ui/…                   ui.static_files
+    POST /ui/api/cluster         ui.cluster_map, ui.peers, and the diagnosis
+    POST /ui/api/activity        ui.activity
     POST /ui/api/condition       the SQL of a `Selection`, the filter that all clients share
     POST /ui/api/why?id=…        what an invocation waits for: grpc.invocation_reasons
-    GET  /ui/api/stream?id=…     page.stream_events; `EventSource` has no other method
+    GET  /ui/api/stream?id=…     ui.stream_events; `EventSource` has no other method
     POST /ui/api/state-version   the version of a state: browsers have no SHA-256 on plain HTTP
     POST /ui/api/next-runs       when a schedule would run
     POST /ui/api/send?…          starts an invocation: a browser may be unable to reach the ingress
-    POST /ui/api/login, logout   page.login
+    POST /ui/api/login, logout   ui.login
     any other path               the admin API, which the page uses for everything else
 
 The routes below `/ui/api` are private to the page. They use POST because browsers then send
@@ -36,24 +36,24 @@ from starlette.responses import RedirectResponse, Response
 from restate_node.access.auth_middleware import Authenticators
 from restate_node.protocol.access.credentials import credentials_of
 from restate_node.protocol.cluster_format import ClusterFormat
-from restate_node.protocol.diagnosis.judge import judge
+from restate_node.protocol.diagnosis.evaluation import judge
 from restate_node.protocol.partition.object_state import state_version
 from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
 from restate_node.protocol.schedules.definition import next_runs
 from restate_node.protocol.schedules.recurrence import InvalidSchedule
 from restate_node.roles.admin.grpc.invocation_explainer import InvocationExplainer
-from restate_node.roles.admin.page.activity import Activity
-from restate_node.roles.admin.page.cluster_map import cluster_map
-from restate_node.roles.admin.page.files import file_response
-from restate_node.roles.admin.page.login import Logins
-from restate_node.roles.admin.page.peers import AdminPeers
-from restate_node.roles.admin.page.stream_events import StreamEvents
 from restate_node.roles.admin.rest.authorization import audit, forbidden, guarded
 from restate_node.roles.admin.rest.csrf import HARMLESS_METHODS, OriginPolicy
 from restate_node.roles.admin.rest.json_bodies import ApiError, json_response, read
 from restate_node.roles.admin.rest.routes import AdminRoute
 from restate_node.roles.admin.sql.cluster_catalog import ClusterContext
 from restate_node.roles.admin.sql.errors import QueryError
+from restate_node.roles.admin.ui.activity import ActivitySummary
+from restate_node.roles.admin.ui.cluster_map import cluster_map
+from restate_node.roles.admin.ui.login import LoginRoutes
+from restate_node.roles.admin.ui.peers import AdminPeers
+from restate_node.roles.admin.ui.static_files import file_response
+from restate_node.roles.admin.ui.stream_events import StreamEventRoute
 from restate_node.runtime.asgi import AsgiApplication, Message, Receive, Scope, Send
 from restate_node.runtime.ports import Clock
 from restate_node.runtime.watch import Watch
@@ -78,7 +78,7 @@ _SENT_HEADERS: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PageSources:
+class UiContext:
     """What the page shows and calls."""
 
     node_name: str
@@ -87,10 +87,10 @@ class PageSources:
     cluster: ClusterContext
     cluster_format: ClusterFormat
     facts: Callable[[], Awaitable[ClusterFacts]]
-    activity: Activity
+    activity: ActivitySummary
     defaults: Watch[HandlerDefaults]
     reasons: InvocationExplainer
-    streams: StreamEvents
+    streams: StreamEventRoute
     clock: Clock
     authenticators: Authenticators
     ingress: AsgiApplication
@@ -102,13 +102,13 @@ class _State(msgspec.Struct):
     state: dict[str, list[Annotated[int, msgspec.Meta(ge=0, le=255)]]]
 
 
-class PageApplication:
+class UiApplication:
     """The ASGI application of the admin port, unless the page is disabled."""
 
-    def __init__(self, sources: PageSources) -> None:
+    def __init__(self, sources: UiContext) -> None:
         self._sources = sources
         self._peers = AdminPeers(sources.node_name, sources.cluster)
-        logins = self._logins = Logins(
+        logins = self._logins = LoginRoutes(
             sources.authenticators.admin, sources.authenticators.page_calls
         )
         read, invoke = AccessRole.READ, AccessRole.INVOKE

@@ -16,12 +16,12 @@ from typing import Final, Protocol
 
 import structlog
 
-from restate_node.node.linking.admission import Admission
-from restate_node.node.linking.apis import LinkApis
-from restate_node.node.linking.first_check import FirstChecks
-from restate_node.node.linking.session import NotAdmitted
 from restate_node.node.node import Node
 from restate_node.node.shutdown_deadlines import ShutdownDeadlines
+from restate_node.node.worker_gateway.admission import AdmissionController
+from restate_node.node.worker_gateway.apis import LinkApis
+from restate_node.node.worker_gateway.compatibility_check import CompatibilityChecker
+from restate_node.node.worker_gateway.session import AdmissionError
 from restate_node.runtime.connection_slots import ConnectionSlots
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.waiters import wait_at_most
@@ -41,7 +41,7 @@ MOVE_S_MAX: Final = 60.0
 """How long steps may go on at a node that is cut off."""
 
 
-class Guest(Protocol):
+class ConnectionHandler(Protocol):
     """One connection."""
 
     @property
@@ -67,39 +67,39 @@ class WorkersPort:
 
     def __init__(self, node: Node, guests_max: int = GUESTS_MAX) -> None:
         self.node = node
-        self.admission = Admission(node)
+        self.admission = AdmissionController(node)
         self.apis = LinkApis(node, node.live.authenticators.workers)
-        self._first_checks = FirstChecks(node)
+        self._first_checks = CompatibilityChecker(node)
         self._guests_max = guests_max
-        self._strangers = ConnectionSlots[Guest](STRANGERS_MAX)
-        self._ticks: dict[Guest, int] = {}
+        self._strangers = ConnectionSlots[ConnectionHandler](STRANGERS_MAX)
+        self._ticks: dict[ConnectionHandler, int] = {}
         """Of each stranger."""
-        self._guests: dict[Guest, None] = {}
-        self._moving: set[Guest] = set()
+        self._guests: dict[ConnectionHandler, None] = {}
+        self._moving: set[ConnectionHandler] = set()
         self._is_stopping = False
 
-    def receive(self, stranger: Guest) -> None:
+    def receive(self, stranger: ConnectionHandler) -> None:
         """Count a new connection. With one too many, the oldest stranger is closed."""
         self._ticks[stranger] = 0
         if (oldest := self._strangers.take(stranger)) is not None:
             oldest.close()
 
-    def welcome(self, guest: Guest) -> None:
-        """Keep a connection that has shown its token. Raises NotAdmitted."""
+    def welcome(self, guest: ConnectionHandler) -> None:
+        """Keep a connection that has shown its token. Raises AdmissionError."""
         if self._is_stopping:
-            raise NotAdmitted(NOT_NOW, "this node is stopping")
+            raise AdmissionError(NOT_NOW, "this node is stopping")
         if (reason := self.node.parts.contact.cut_off()) is not None:
-            raise NotAdmitted(NOT_NOW, reason)
+            raise AdmissionError(NOT_NOW, reason)
         if len(self._guests) >= self._guests_max:
             text = f"this node has {self._guests_max} workers: add nodes, or raise `ulimit -n`"
-            raise NotAdmitted(NOT_NOW, text)
+            raise AdmissionError(NOT_NOW, text)
         self.forget(guest)
         self._guests[guest] = None
 
-    def employ(self, guest: Guest, worker: Worker) -> None:
-        """Give attempts to a worker that `admission` has admitted. Raises NotAdmitted."""
+    def employ(self, guest: ConnectionHandler, worker: Worker) -> None:
+        """Give attempts to a worker that `admission` has admitted. Raises AdmissionError."""
         if guest in self._moving or guest not in self._guests:
-            raise NotAdmitted(NOT_NOW, "this node gives up its workers")
+            raise AdmissionError(NOT_NOW, "this node gives up its workers")
         self._first_checks.add(worker)
         logger.info("worker connected", **_described(worker))
 
@@ -110,7 +110,7 @@ class WorkersPort:
             self.node.workers.local.remove(worker)
             logger.info("worker has left", **_described(worker))
 
-    def forget(self, guest: Guest) -> None:
+    def forget(self, guest: ConnectionHandler) -> None:
         """Its connection has ended. Idempotent."""
         self._strangers.leave(guest)
         self._ticks.pop(guest, None)
@@ -143,7 +143,7 @@ class WorkersPort:
             self._watch(guests[start : start + TICKS_PER_TURN_MAX])
             await asyncio.sleep(0)
 
-    def _watch(self, guests: list[Guest]) -> None:
+    def _watch(self, guests: list[ConnectionHandler]) -> None:
         is_cut_off = self.node.parts.contact.cut_off() is not None
         registered = {one.uri for one in self.node.cache.schema.value.deployments.values()}
         for guest in filter(self._guests.__contains__, guests):
@@ -153,7 +153,7 @@ class WorkersPort:
             if (is_cut_off or is_lost) and guest in self._guests and guest not in self._moving:
                 self._move(guest, MOVE_S_MAX)
 
-    def _move(self, guest: Guest, time_s: float) -> asyncio.Task[None]:
+    def _move(self, guest: ConnectionHandler, time_s: float) -> asyncio.Task[None]:
         async def move() -> None:
             await wait_at_most(time_s, guest.move())
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from restate_node.node.embedded.links import Links
+from restate_node.node.embedded.links import LinkServer
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch, first_change, revisions
 
@@ -22,7 +22,7 @@ APPLICATION_S_MAX: Final = 20.0
 """After a signal. An application that stays longer starts another node."""
 
 
-class Ending:
+class ShutdownMonitor:
     """The reasons to stop."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Ending:
     def signalled(self, _: str) -> None:
         self._signals.set(self._signals.value + 1)
 
-    async def wait(self, links: Links, *, lingers: bool) -> str:
+    async def wait(self, links: LinkServer, *, lingers: bool) -> str:
         """Return the reason when the node must stop. It then admits no process."""
         count, reason, signals = links.count, self._reason, self._signals
         while reason.value is None and not signals.value:
@@ -53,6 +53,6 @@ class Ending:
         await links.drain()
         return reason.value or "received a signal"
 
-    async def _until_alone(self, links: Links) -> None:
+    async def _until_alone(self, links: LinkServer) -> None:
         while links.count.value and self._signals.value == 1 and self._reason.value is None:
             await first_change(*revisions(links.count, self._signals, self._reason))

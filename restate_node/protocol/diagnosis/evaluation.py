@@ -9,49 +9,57 @@ from __future__ import annotations
 from typing import Final
 
 from restate_node.protocol.diagnosis import (
-    absences,
+    availability,
     backups,
+    maintenance,
     redundancy,
     replicas,
     stores,
-    upkeep,
-    work,
+    workload,
 )
-from restate_node.protocol.diagnosis.catalog import WAIT, Code
-from restate_node.protocol.diagnosis.situation import Situation
-from restate_node.protocol.diagnosis.words import by_number, listed, span
+from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
+from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
+from restate_node.protocol.diagnosis.formatting import by_number, listed, span
 from restate_node.types.diagnosis.facts import ClusterFacts
-from restate_node.types.diagnosis.findings import Diagnosis, Finding, Remedy, Severity, Verdict
+from restate_node.types.diagnosis.findings import (
+    Diagnosis,
+    Finding,
+    HealthStatus,
+    Remediation,
+    Severity,
+)
 
 RULES: Final = tuple(
     rule
-    for topic in (absences, stores, redundancy, replicas, work, backups, upkeep)
+    for topic in (availability, stores, redundancy, replicas, workload, backups, maintenance)
     for rule in topic.RULES
 )
 _SEVERITIES: Final = tuple(Severity)
-_RANKS: Final = {code.text: rank for rank, code in enumerate(Code)}
-_VERDICTS: Final = {Severity.ERROR: Verdict.ERROR, Severity.WARNING: Verdict.WARNING}
+_RANKS: Final = {code.text: rank for rank, code in enumerate(FindingCode)}
+_VERDICTS: Final = {Severity.ERROR: HealthStatus.ERROR, Severity.WARNING: HealthStatus.WARNING}
 
 
 def judge(facts: ClusterFacts) -> Diagnosis:
     """The findings, worst first, and the verdict that the worst one gives."""
     if facts.layout is None or not facts.layout.partitions:
-        return Diagnosis(Verdict.UNKNOWN, (_not_joined(facts) if facts.nodes else _silence(facts),))
-    situation = Situation(facts, facts.layout)
+        return Diagnosis(
+            HealthStatus.UNKNOWN, (_not_joined(facts) if facts.nodes else _silence(facts),)
+        )
+    situation = ClusterAnalysis(facts, facts.layout)
     findings = [finding for rule in RULES for finding in rule(situation)]
     findings.sort(key=lambda finding: (_SEVERITIES.index(finding.severity), _RANKS[finding.code]))
     worst = findings[0].severity if findings else Severity.NOTE
-    return Diagnosis(_VERDICTS.get(worst, Verdict.HEALTHY), tuple(findings))
+    return Diagnosis(_VERDICTS.get(worst, HealthStatus.HEALTHY), tuple(findings))
 
 
 def _silence(facts: ClusterFacts) -> Finding:
     reasons = [f"{silence.name}: {silence.reason}" for silence in facts.silences]
-    return Code.NO_ANSWER.finding(
+    return FindingCode.NO_ANSWER.finding(
         Severity.ERROR,
         (silence.name for silence in facts.silences),
         f"No node gives a diagnosis{f' ({reasons[0]})' if reasons else ''}.",
         reasons,
-        Remedy("Fix that node, or ask another one with", "restatectl doctor --addresses URL"),
+        Remediation("Fix that node, or ask another one with", "restatectl doctor --addresses URL"),
     )
 
 
@@ -61,12 +69,12 @@ def _not_joined(facts: ClusterFacts) -> Finding:
     names = [node.name for node in facts.nodes]
     waits = f"{listed(names)} {by_number(names, 'waits', 'wait')}"
     summary = f"{waits} for a majority of the metadata servers: no call succeeds there."
-    remedy = Remedy("Start the other nodes, and then run", WAIT)
+    remedy = Remediation("Start the other nodes, and then run", WAIT)
     if all(node.awaits_provisioning for node in facts.nodes):
         summary = f"{waits} for a cluster: no call succeeds before it is provisioned."
         risk = (
             "It makes an empty cluster. If there is one, check metadata-client.addresses instead."
         )
-        remedy = Remedy("To found a new cluster, run", "restatectl provision", risk)
+        remedy = Remediation("To found a new cluster, run", "restatectl provision", risk)
     uptimes = (f"{node.name} has run for {span(node.uptime_ms)}" for node in facts.nodes)
-    return Code.NOT_JOINED.finding(Severity.ERROR, names, summary, uptimes, remedy)
+    return FindingCode.NOT_JOINED.finding(Severity.ERROR, names, summary, uptimes, remedy)

@@ -1,7 +1,7 @@
 """The drivers of `protocol.diagnosis` on a node.
 
-    `own_facts` ─┬─▶ other nodes
+    `local_facts` ─┬─▶ other nodes
                  └─▶ `doctor`, with the facts of all ─▶ restatectl, the page, the metric, the log
 
-`service` serves `restatectl doctor`, and `details` adds what its bundles have for people.
+`service` serves `restatectl doctor`, and `bundle_details` adds what its bundles have for people.
 """

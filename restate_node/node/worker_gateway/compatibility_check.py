@@ -15,8 +15,8 @@ from typing import Final
 import structlog
 
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.node.linking.discovering import DirectTransport
 from restate_node.node.node import Node
+from restate_node.node.worker_gateway.direct_transport import DirectTransport
 from restate_node.protocol.schema_registration import deployment_at
 from restate_node.protocol.workers.releases import checked, unchecked_services
 from restate_node.roles.admin.registry import RegistryError, SchemaRegistry
@@ -29,7 +29,7 @@ logger = structlog.get_logger(__name__)
 RETRY_S: Final = 2.0
 
 
-class FirstChecks:
+class CompatibilityChecker:
     """The way into the pool for the workers of one node."""
 
     def __init__(self, node: Node, program: str = "restatectl") -> None:

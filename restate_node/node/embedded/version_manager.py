@@ -1,6 +1,6 @@
 """Gives the attempts to the processes with the current code, and registers that code.
 
-    a process joins or leaves ─▶ choose the version ─▶ register its processes ─▶ `FirstChecks`
+    a process joins or leaves ─▶ choose the version ─▶ register its processes ─▶ `CompatibilityChecker`
 
 There is one deployment, whose code changes under its open invocations.
 
@@ -22,17 +22,17 @@ import structlog
 from xxhash import xxh3_64_hexdigest
 
 from restate_node.cluster.metadata_errors import MetadataError
-from restate_node.node.linking.discovering import discover_worker
-from restate_node.node.linking.first_check import FirstChecks
-from restate_node.node.linking.session import NotAdmitted
 from restate_node.node.node import Node
+from restate_node.node.worker_gateway.compatibility_check import CompatibilityChecker
+from restate_node.node.worker_gateway.direct_transport import discover_worker
+from restate_node.node.worker_gateway.session import AdmissionError
 from restate_node.protocol.workers.releases import replace_code
 from restate_node.protocol.workers.versions import (
     ANY,
     EMBEDDED,
     Availability,
-    History,
     Reports,
+    VersionHistory,
     agree,
     choose,
 )
@@ -43,8 +43,8 @@ from restate_node.types.execution.schema import Deployment
 from restate_node.types.messages.workers import WorkerState
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.workers.embedding import APPLICATION_URI
-from restate_node.types.workers.link import REFUSED, Accepted, Offer
-from restate_node.workers.worker import GiveWay, Worker, WorkerConnection, WorkerOrigin
+from restate_node.types.workers.link import REFUSED, ServeRequest, ServeResponse
+from restate_node.workers.worker import PreemptionReason, Worker, WorkerConnection, WorkerInfo
 
 logger = structlog.get_logger(__name__)
 
@@ -55,7 +55,7 @@ NOT_REGISTERED: Final = (RegistryError, MetadataError, StoreError)
 class _CodeFile(msgspec.Struct):
     """The content of `CODE_FILE`."""
 
-    history: History = msgspec.field(default_factory=History)
+    history: VersionHistory = msgspec.field(default_factory=VersionHistory)
     manifests: dict[str, dict[str, str]] = {}
     """A digest of each service of each version."""
 
@@ -69,12 +69,12 @@ def read_code_file(content: bytes) -> _CodeFile:
     except (*UNDECODABLE, KeyError, TypeError):
         return _CodeFile()
     promotions = {name: epoch for name, epoch in named.items() if epoch}
-    return _CodeFile(History(tuple(named), promotions)) if named else stored
+    return _CodeFile(VersionHistory(tuple(named), promotions)) if named else stored
 
 
 @dataclass(frozen=True, slots=True)
 class _Process:
-    """One that can run handlers. See `Offer` for `program`, `sources` and `since`."""
+    """One that can run handlers. See `ServeRequest` for `program`, `sources` and `since`."""
 
     version: str
     program: str
@@ -83,7 +83,7 @@ class _Process:
     found: Deployment
 
 
-class RunningCode:
+class VersionManager:
     """The code of the application's deployment. Use it once the node is ready."""
 
     def __init__(self, node: Node) -> None:
@@ -91,7 +91,7 @@ class RunningCode:
         self._registry = SchemaRegistry(
             node.cache, node.client, node.workers, node.clock, node.ports.stream()
         )
-        self.checks = FirstChecks(
+        self.checks = CompatibilityChecker(
             node, shlex.join(["restatectl", "--data-dir", node.options.base_dir])
         )
         self._processes: dict[Worker, _Process] = {}
@@ -101,13 +101,13 @@ class RunningCode:
         self._stored = read_code_file(node.ports.disk.read_file(CODE_FILE) or b"")
 
     async def add(
-        self, connection: WorkerConnection, offer: Offer, origin: WorkerOrigin
-    ) -> tuple[Worker, Accepted]:
-        """Let a process run handlers, if it has the code for that. Raises NotAdmitted."""
+        self, connection: WorkerConnection, offer: ServeRequest, origin: WorkerInfo
+    ) -> tuple[Worker, ServeResponse]:
+        """Let a process run handlers, if it has the code for that. Raises AdmissionError."""
         found = await discover_worker(connection, APPLICATION_URI)
         served = {name for worker in self._processes for name in worker.services}
         if served and served.isdisjoint(found.services):
-            raise NotAdmitted(
+            raise AdmissionError(
                 REFUSED,
                 f"another application ({', '.join(sorted(served))}) uses "
                 f"{self._node.options.base_dir}: give each application its own directory",
@@ -121,7 +121,9 @@ class RunningCode:
             await self._choose(at_once=offer.since is None)
         except NOT_REGISTERED as error:
             self.remove(worker)
-            raise NotAdmitted(REFUSED, f"the application cannot be registered: {error}") from None
+            raise AdmissionError(
+                REFUSED, f"the application cannot be registered: {error}"
+            ) from None
         history = self._stored.history
         if offer.since is None and history.is_older(version, history.current):
             logger.warning("a process with older code gets no attempts", version=version)
@@ -131,7 +133,7 @@ class RunningCode:
                 services=", ".join(sorted(served - worker.services)),
                 remedy="give a release a version=, and a script embedded(None, …)",
             )
-        return worker, Accepted(since)
+        return worker, ServeResponse(since)
 
     def remove(self, worker: Worker) -> None:
         """Give the process no further attempts."""
@@ -143,7 +145,7 @@ class RunningCode:
         self.checks.cancel(worker)
         self._node.workers.local.remove(worker)
 
-    def _identify(self, offer: Offer, found: Deployment) -> str:
+    def _identify(self, offer: ServeRequest, found: Deployment) -> str:
         """Changed handlers or options under a known name make a version of their own. A process
         with the code that runs now joins its version, whatever else has changed in the source tree.
         """
@@ -229,7 +231,7 @@ class RunningCode:
         chosen = self._usable(version)
         for worker in [worker for worker in self._processes if worker not in chosen]:
             self._withdraw(worker)
-            worker.ask_all(GiveWay.NOW)
+            worker.ask_all(PreemptionReason.NOW)
         schema = registry.schema
         for process in chosen.values():
             decide = partial(
