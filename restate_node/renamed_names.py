@@ -185,7 +185,7 @@ RENAMED: Final = {
     "protocol.partition.invocation_groups": "Member=IndexedInvocation member_keys=index_keys "
         "members=in_order InvocationGroup.with_member=with_invocation "
         "InvocationGroup.without_member=without_invocation Traits=GroupKey "
-        "Indexed=IndexedInvocation Order=SortOrder Group=InvocationGroup",
+        "Indexed=IndexedInvocation Order=SortOrder Group=InvocationGroup Period=TimeRange",
     "protocol.partition.invocation_index": "Change=IndexUpdate",
     "protocol.partition.invocations.journal_prefix": "SeenState=ObservedState",
     "protocol.partition.invocations.stages": "StageFacts=StageSpec",
@@ -287,7 +287,8 @@ RENAMED: Final = {
     "roles.worker.backup.distributed_upload": "Sharing=UploadCoordinator",
     "roles.worker.backup.increments": "Written=WrittenIncrement Round=IncrementWriter",
     "roles.worker.backup.offline_store": "OfflineStore.pace=throttle",
-    "roles.worker.backup.reconstruction": "Workshop=Workspace",
+    "roles.worker.backup.ownership": "Ownership=OwnershipLease",
+    "roles.worker.backup.reconstruction": "Workshop=Workspace Reconstruction=StoreRebuilder",
     "roles.worker.backup.replay_job": "Replayed=ReplayResult Replay=ReplayJob",
     "roles.worker.backup.restore": "Restored=RestoreResult",
     "roles.worker.backup.scheduler": "Keeper=BackupScheduler",
@@ -313,12 +314,15 @@ RENAMED: Final = {
     "roles.worker.invoker.wakeups": "Nudges=WakeupSender",
     "roles.worker.leader.drain_throttle": "DrainPace=DrainThrottle",
     "roles.worker.leader.election": "LeaderDuty=LeaderElector",
+    "roles.worker.leader.ingestion": "Backlogs=BacklogDrainer",
     "roles.worker.leader.log_trimmer": "LedPartition=LeaderPartition",
     "roles.worker.leader.pending_work": "WaitingWork=PendingWorkCollector",
     "roles.worker.leader.rule_sync": "RuleFeed=RuleSync",
     "roles.worker.leader.schedules": "Schedules=ScheduleRunner",
     "roles.worker.leader.services": "LeaderWork=LeaderServices",
+    "roles.worker.leader.submissions": "Submissions=SubmissionTracker",
     "roles.worker.leader.timers": "Timers=TimerService",
+    "roles.worker.leader.unknown_invocations": "UnknownInvocations=DeferredLookups",
     "roles.worker.loop_budget": "TurnBudget=LoopBudget",
     "roles.worker.manager": "ProcessorOrder=ProcessorCommand Running=RunningProcessor",
     "roles.worker.queries.introspection": "View=PartitionView",
@@ -446,7 +450,7 @@ RENAMED: Final = {
     "sim.history.schedules": "MomentInvoked=ScheduleFired",
     "sim.hosts.run": "Outcome=HostsResult",
     "sim.linearizability": "Outcome=StateAfter Finding=KeyResult",
-    "sim.load": "Kind=CallKind Load.substitutions=patches",
+    "sim.load": "Kind=CallKind WorkloadSpec.substitutions=patches Load=WorkloadSpec",
     "sim.mutant": "Mutant.substitutions=patches",
     "sim.mutants.control": "Uncounted=ZeroLeaderCounts",
     "sim.mutants.invocations": "CarelessAppender=EarlyAckAppender",
@@ -527,9 +531,9 @@ RENAMED: Final = {
         "AskGossip=GossipRequest",
     "types.messages.ingestion": "Ingested=IngestReply",
     "types.messages.invocations": "PieceRead=ReadPieceReply Submitted=SubmitReply "
-        "Attached=AttachReply Control=ControlAction Controlled=ControlReply",
+        "Attached=AttachReply Control=ControlAction Controlled=ControlReply Bounds=TimeBounds",
     "types.messages.journals": "JournalPart=JournalPage StrandInvocation=PauseStrandedInvocation",
-    "types.messages.log": "TailNotice=TailUpdate",
+    "types.messages.log": "TailNotice=TailUpdate Trimmed=TrimReply Appended=AppendReply",
     "types.messages.metadata": "MembershipReply=ChangeReply MembershipVerdict=VoterChangeStatus "
         "NOT_MEMBER_TEXT=NOT_VOTER_TEXT NotMember=NotVoter "
         "VoterChangeStatus.ALREADY_MEMBER=ALREADY_VOTER VoterChangeStatus.NOT_A_MEMBER=NOT_A_VOTER "
@@ -537,7 +541,8 @@ RENAMED: Final = {
         "NotLeading=NotLeaderReply NotFounded=NotProvisionedReply FragmentTaken=FragmentAck "
         "ChangeVerdict=VoterChangeStatus",
     "types.messages.processes": "EndRequests=DrainRequests RequestsEnded=RequestsDrained",
-    "types.messages.streams": "WriteAnswer=WriteReply",
+    "types.messages.processors": "Proposed=ProposeReply Transfer=StoreTransfer",
+    "types.messages.streams": "WriteAnswer=WriteReply Activity=InvocationActivity",
     "types.messages.workers": "WorkersHere=WorkerReport Noted=Ack",
     "types.monitoring.metric": "Topic=MetricGroup",
     "types.nodes": "NodesConfiguration.members=all_nodes "

@@ -38,7 +38,7 @@ from restate_node.types.log.offsets import to_lsn
 from restate_node.types.log.records import RecordBatch
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.fabric import RpcFailure
-from restate_node.types.messages.log import Append, Appended, AppendStatus
+from restate_node.types.messages.log import Append, AppendReply, AppendStatus
 from restate_node.types.nodes import StorageState
 from restate_node.types.options.metadata_client import MetadataClientOptions
 
@@ -133,7 +133,7 @@ class RemoteWorld:
         request = Append(self._log, segment.index, loglet, batch.count, batch.body)
 
         def answered(reply: msgspec.Struct | RpcFailure) -> None:
-            if isinstance(reply, Appended) and reply.status is AppendStatus.OK:
+            if isinstance(reply, AppendReply) and reply.status is AppendStatus.OK:
                 on_committed(to_lsn(segment.base_lsn, reply.first_offset))
             else:
                 on_committed(AppendFailed(str(reply), maybe_written=True))

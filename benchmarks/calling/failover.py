@@ -24,7 +24,7 @@ from restate_node.types.messages.processors import (
     GetNodeState,
     NodeState,
     PatchState,
-    Proposed,
+    ProposeReply,
 )
 from restate_node.types.partition_keys import partition_key_of_key
 
@@ -71,7 +71,7 @@ async def patch_until_committed(
         request = PatchState(partition, SERVICE, key, {"attempt": b"%d" % attempt})
         try:
             target = survivors[attempt % len(survivors)]
-            await node.fabric.call(target, request, Proposed, timeout_s=PATCH_TIMEOUT_S)
+            await node.fabric.call(target, request, ProposeReply, timeout_s=PATCH_TIMEOUT_S)
             return
         except RpcFailure as failure:
             if monotonic() > give_up_at:

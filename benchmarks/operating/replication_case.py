@@ -24,7 +24,7 @@ from restate_node.types.cluster.cluster_configuration import ClusterConfiguratio
 from restate_node.types.ids import PartitionId
 from restate_node.types.log.chains import Logs, ReplicatedSegment
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.wire.pb import cluster_ctrl_pb2
 
@@ -63,7 +63,7 @@ class _Writer:
     async def _patch_on(self) -> None:
         key = partition_key_of_key(self._key)
         while True:
-            await self._calls.call(key, self._request, Proposed)
+            await self._calls.call(key, self._request, ProposeReply)
             now = perf_counter()
             self._pause_s = max(self._pause_s, now - self._answered_at)
             self._answered_at = now

@@ -39,7 +39,7 @@ from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.ids import GenerationalNodeId, LogId, loglet_text, nodes_text
 from restate_node.types.log.offsets import LogletOffset, Lsn, to_lsn
 from restate_node.types.messages.gossip import NodeLiveness
-from restate_node.types.messages.log import LogletHeader, Seal, TrimLoglet, Trimmed
+from restate_node.types.messages.log import LogletHeader, Seal, TrimLoglet, TrimReply
 from restate_node.types.nodes import StorageState
 
 logger = structlog.get_logger(__name__)
@@ -151,9 +151,11 @@ class Rereplicator:
     async def _trim(self, move: RereplicationPlan, point: LogletOffset) -> bool:
         """Whether all targets have the trim point."""
         request = TrimLoglet(move.params.loglet_id, point, move.work.end)
-        answers = ask_each(self._fabric, move.targets, request, Trimmed, timeout_s=ANSWER_TIMEOUT_S)
+        answers = ask_each(
+            self._fabric, move.targets, request, TrimReply, timeout_s=ANSWER_TIMEOUT_S
+        )
         return all(
-            [isinstance(one, Trimmed) and one.trim_point >= point async for _, one in answers]
+            [isinstance(one, TrimReply) and one.trim_point >= point async for _, one in answers]
         )
 
     async def _commit(self, move: RereplicationPlan) -> None:

@@ -27,7 +27,7 @@ class CallKind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class WorkloadSpec:
     """The invocations and service faults of one run."""
 
     kinds: tuple[CallKind, ...]
@@ -91,12 +91,12 @@ MOVES_PROBABILITY: Final = 0.3
 BATCHES_PROBABILITY: Final = 0.3
 
 
-def choose_load(rng: Random) -> Load | None:
+def choose_load(rng: Random) -> WorkloadSpec | None:
     """Choose the load of a seed. None means that the cluster runs no invocations."""
     if rng.random() >= LOAD_PROBABILITY:
         return None
     kinds = rng.sample(list(CallKind), rng.choice((1, 2, 3, 6)))
-    return Load(
+    return WorkloadSpec(
         kinds=tuple(kinds),
         pause_seconds=rng.choice((0.06, 0.15, 0.4)),
         under_way_max=rng.choice((4, 12)),
@@ -110,44 +110,44 @@ def choose_load(rng: Random) -> Load | None:
     )
 
 
-def with_limits(load: Load | None, rng: Random) -> Load | None:
+def with_limits(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     """Some runs with invocations also have flow control."""
     if load is None or rng.random() >= LIMITS_PROBABILITY:
         return load
     return replace(load, limits_seed=rng.getrandbits(32))
 
 
-def with_failures(load: Load | None, rng: Random) -> Load | None:
+def with_failures(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     """In some runs with invocations, workflows fail."""
     if load is None or rng.random() >= FAILURES_PROBABILITY:
         return load
     return replace(load, has_failures=True)
 
 
-def with_few_slots(load: Load | None, rng: Random) -> Load | None:
+def with_few_slots(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     """In some runs with invocations, the nodes reach their limit of running handlers."""
     if load is None or rng.random() >= FEW_SLOTS_PROBABILITY:
         return load
     return replace(load, slots_max=rng.choice((4, 8)))
 
 
-def with_moves(load: Load | None, rng: Random) -> Load | None:
+def with_moves(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     """In some runs with invocations, operators move them to other code."""
     if load is None or rng.random() >= MOVES_PROBABILITY:
         return load
     return replace(load, has_moves=True)
 
 
-def with_batches(load: Load | None, rng: Random) -> Load | None:
+def with_batches(load: WorkloadSpec | None, rng: Random) -> WorkloadSpec | None:
     """In some runs with invocations, operators act on chains of calls in batches."""
     if load is None or rng.random() >= BATCHES_PROBABILITY:
         return load
     return replace(load, has_batches=True)
 
 
-def with_streams(load: Load | None) -> Load:
+def with_streams(load: WorkloadSpec | None) -> WorkloadSpec:
     """For the simulator `streams`, whose runs all have invocations."""
-    return replace(load or Load((CallKind.ONCE,), 0.4), has_streams=True)
+    return replace(load or WorkloadSpec((CallKind.ONCE,), 0.4), has_streams=True)
 
 
 def _services(rng: Random) -> SimServiceOptions:

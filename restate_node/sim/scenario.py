@@ -22,7 +22,7 @@ from restate_node.roles.worker.replica import buffered_rows, replay, store_clean
 from restate_node.roles.worker.snapshots import exports
 from restate_node.roles.worker.snapshots import snapshotter as snapshots
 from restate_node.runtime.simulated.patching import Patch, replaced
-from restate_node.sim.load import Load
+from restate_node.sim.load import WorkloadSpec
 from restate_node.types.options.choices import DurabilityMode
 
 DESTINATION: Final = "s3://simulated/backup"
@@ -95,7 +95,7 @@ class Scenario:
     has_operator: bool = False
     partitions: int = 2
     hosts: int = 3
-    load: Load | None = None
+    load: WorkloadSpec | None = None
     """Invocations that run; None: the cluster is used for its logs and state only."""
     has_schedules: bool = False
     has_ingestion: bool = False

@@ -35,7 +35,7 @@ from restate_node.types.messages.log import (
     Status,
     Store,
     TrimLoglet,
-    Trimmed,
+    TrimReply,
 )
 from restate_node.types.nodes import StorageState
 from tests.bifrost.log_world import LOG, Host, World, batch, tell
@@ -227,7 +227,7 @@ def test_a_trim_that_only_one_peer_has_is_completed() -> None:
         await book.write(10)
         first, peer = segments(book.host)[0], world.hosts[1]
         trim = TrimLoglet(first.params.loglet_id, LogletOffset(10), LogletOffset(11))
-        assert (await peer.run(peer.fabric.call(peer.id, trim, Trimmed))).trim_point == 10
+        assert (await peer.run(peer.fabric.call(peer.id, trim, TrimReply))).trim_point == 10
         host = await lose(world, 3)
         assert (await repair(host)).phase is RepairPhase.DONE
         assert segments(host)[0].base_lsn == 11

@@ -22,7 +22,7 @@ from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Timeline
 from restate_node.sim.world import NodeIncarnation, World, WorldOptions
 from restate_node.types.data_format import Feature
-from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.partition_keys import partition_key_of_key
 
 KEYS = [f"k{number}" for number in range(12)]
@@ -59,7 +59,7 @@ class Cluster:
             def request(partition):
                 return PatchState(partition, "S", key, {"v": value})
 
-            await calls.call(partition_key_of_key(key), request, Proposed)
+            await calls.call(partition_key_of_key(key), request, ProposeReply)
 
         life = self.lives[host]
         calls = life.node.parts.calls

@@ -21,7 +21,7 @@ from restate_node.sim.faults.storage import (
     Rollback,
     StoreLoss,
 )
-from restate_node.sim.load import CallKind, Load
+from restate_node.sim.load import CallKind, WorkloadSpec
 from restate_node.sim.mutants.catalog import MUTANTS
 from restate_node.sim.mutants.killing_seeds import FIRST_SEEDS, RARE, SEEDS_MAX, TELLING, find_seed
 from restate_node.sim.run import Report, RunOptions, run_seed
@@ -102,7 +102,7 @@ def test_a_planted_bug_is_found_and_reported() -> None:
 EAGER_SNAPSHOTS = Scenario(
     SnapshotPolicy(every_ms=500), DurabilityMode.SNAPSHOT_ONLY, pace=PollIntervals(0.5, 0.2, 1, 0.4)
 )
-BUSY = Load((CallKind.PROGRAM, CallKind.COUNTER), pause_seconds=0.06, under_way_max=12)
+BUSY = WorkloadSpec((CallKind.PROGRAM, CallKind.COUNTER), pause_seconds=0.06, under_way_max=12)
 HOSTS = ("n1", "n2", "n3")
 
 
@@ -117,12 +117,12 @@ MEDDLED = (
     (),
 )
 MOVING = (
-    WorldOptions(scenario=Scenario(load=Load((CallKind.ONCE,), 0.2, has_moves=True))),
+    WorldOptions(scenario=Scenario(load=WorkloadSpec((CallKind.ONCE,), 0.2, has_moves=True))),
     FaultBudget(seconds=10),
     (),
 )
 BATCHED = (
-    WorldOptions(scenario=Scenario(load=Load((CallKind.ONCE,), 0.4, has_batches=True))),
+    WorldOptions(scenario=Scenario(load=WorkloadSpec((CallKind.ONCE,), 0.4, has_batches=True))),
     FaultBudget(seconds=5),
     (),
 )
@@ -167,7 +167,9 @@ OCCASIONS = {
         (),
     ),
     "update-forgets-waiting-run": (
-        WorldOptions(scenario=Scenario(load=Load((CallKind.ONCE,), 0.4), has_schedules=True)),
+        WorldOptions(
+            scenario=Scenario(load=WorkloadSpec((CallKind.ONCE,), 0.4), has_schedules=True)
+        ),
         FaultBudget(seconds=10),
         each_cut_off(Direction.BOTH),
     ),

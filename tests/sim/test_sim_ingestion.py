@@ -6,14 +6,16 @@ import pytest
 
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import FaultBudget
-from restate_node.sim.load import CallKind, Load
+from restate_node.sim.load import CallKind, WorkloadSpec
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import Scenario
 from restate_node.sim.world import WorldOptions
 
 
 def run(seed: int, mutant: str | None = None) -> Report:
-    scenario = Scenario(load=Load((CallKind.COUNTER,), pause_seconds=1.0), has_ingestion=True)
+    scenario = Scenario(
+        load=WorkloadSpec((CallKind.COUNTER,), pause_seconds=1.0), has_ingestion=True
+    )
     budget = FaultBudget(seconds=6.0, faults_min=2, faults_max=3, down_seconds_max=2.0)
     return run_seed(RunOptions(seed, mutant, WorldOptions(scenario=scenario), budget))
 

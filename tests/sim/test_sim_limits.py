@@ -6,7 +6,7 @@ import pytest
 
 from restate_node.sim.__main__ import failure_text
 from restate_node.sim.faults.budget import FaultBudget
-from restate_node.sim.load import CallKind, Load
+from restate_node.sim.load import CallKind, WorkloadSpec
 from restate_node.sim.run import Report, RunOptions, run_seed
 from restate_node.sim.scenario import Scenario
 from restate_node.sim.world import WorldOptions
@@ -15,7 +15,7 @@ SHORT = FaultBudget(seconds=4.0, faults_min=2, faults_max=4, down_seconds_max=2.
 
 
 def run(seed: int, mutant: str | None = None) -> Report:
-    load = Load((CallKind.ONCE,), outages_max=1, meddling_probability=0.2, limits_seed=seed)
+    load = WorkloadSpec((CallKind.ONCE,), outages_max=1, meddling_probability=0.2, limits_seed=seed)
     world = WorldOptions(scenario=Scenario(load=load))
     return run_seed(RunOptions(seed, mutant=mutant, budget=SHORT, world=world))
 

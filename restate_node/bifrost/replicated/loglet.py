@@ -42,7 +42,7 @@ from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.log import (
     TAIL_WAIT_MAX_S,
     Append,
-    Appended,
+    AppendReply,
     AppendStatus,
     GetRecords,
     GetSequencerState,
@@ -122,10 +122,10 @@ class ReplicatedLoglet:
 
     def _appended(self, reply: msgspec.Struct | RpcFailure, on_appended: OnAppended) -> None:
         match reply:
-            case Appended(status=AppendStatus.OK):
+            case AppendReply(status=AppendStatus.OK):
                 self._learned(reply.known_global_tail)
                 on_appended(AppendResult(AppendStatus.OK, reply.first_offset))
-            case Appended():
+            case AppendReply():
                 on_appended(AppendResult(reply.status, maybe_written=True))
             case RpcFailure():
                 overloaded = reply.code in (RpcCode.OVERLOADED, RpcCode.NOT_READY)

@@ -39,7 +39,7 @@ from restate_node.types.log.records import RecordBatch, check
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.log import (
     Append,
-    Appended,
+    AppendReply,
     AppendStatus,
     GetSequencerState,
     SequencerState,
@@ -165,11 +165,11 @@ class ReplicatedProvider:
         sequencer = self._find_sequencer(request)
         batch = RecordBatch(request.count, request.body)
         if sequencer is None:
-            reply(Appended(AppendStatus.NOT_SEQUENCER, _NOWHERE, OLDEST_OFFSET))
+            reply(AppendReply(AppendStatus.NOT_SEQUENCER, _NOWHERE, OLDEST_OFFSET))
         elif not check(batch):
-            reply(Appended(AppendStatus.MALFORMED, _NOWHERE, OLDEST_OFFSET))
+            reply(AppendReply(AppendStatus.MALFORMED, _NOWHERE, OLDEST_OFFSET))
         elif not sequencer.append(batch, lambda result: reply(_appended(sequencer, result))):
-            reply(Appended(AppendStatus.OVERLOADED, _NOWHERE, OLDEST_OFFSET))
+            reply(AppendReply(AppendStatus.OVERLOADED, _NOWHERE, OLDEST_OFFSET))
 
     def _on_get_sequencer_state(self, _: Peer, request: GetSequencerState, reply: Reply) -> None:
         sequencer = self._find_sequencer(request)
@@ -195,5 +195,5 @@ class ReplicatedProvider:
         return self._sequencers.get(request.loglet)
 
 
-def _appended(sequencer: LocalSequencer, result: AppendResult) -> Appended:
-    return Appended(result.status, result.first_offset, sequencer.known_tail.value.offset)
+def _appended(sequencer: LocalSequencer, result: AppendResult) -> AppendReply:
+    return AppendReply(result.status, result.first_offset, sequencer.known_tail.value.offset)

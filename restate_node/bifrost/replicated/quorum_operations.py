@@ -67,7 +67,7 @@ from restate_node.types.messages.log import (
     Store,
     StoredRun,
     TrimLoglet,
-    Trimmed,
+    TrimReply,
     WaitForTail,
 )
 
@@ -152,8 +152,8 @@ class QuorumOperations:
             return trim_point  # all were disabled or removed, so no record is left to delete
         trimmed: set[PlainNodeId] = set()
         request = TrimLoglet(self._loglet, trim_point, known_tail)
-        async for node, answer in self._ask_all(request, Trimmed):
-            if isinstance(answer, Trimmed) and answer.trim_point >= trim_point:
+        async for node, answer in self._ask_all(request, TrimReply):
+            if isinstance(answer, TrimReply) and answer.trim_point >= trim_point:
                 trimmed.add(node)
         checker = self._nodes.checker
         if not checker.write_quorum(trimmed) and not (trimmed and checker.exhausted_by(trimmed)):

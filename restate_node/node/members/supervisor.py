@@ -54,7 +54,7 @@ REMOVED: Final = "it was removed from the cluster: delete its data directory to 
 assert CHECK_INTERVAL_S + ANSWER_TIMEOUT_S <= CHECK_S_MAX, "all silence of a member counts"
 
 
-class _Member:
+class _SupervisedMember:
     """One process of a further member; see `SupervisedProcess`. With `leaving`, it runs only to
     retire.
     """
@@ -161,7 +161,7 @@ class MemberSupervisor:
         self._first = first
         self._plan = plan
         self._start_member = start_member
-        self._members: dict[int, _Member] = {}
+        self._members: dict[int, _SupervisedMember] = {}
         """The newest process of each."""
         self._starting = Watch(frozenset(plan.further))
         self._turn = 0
@@ -208,12 +208,12 @@ class MemberSupervisor:
         loads = {number: member.load() for number, member in self._members.items()}
         return {number: load for number, load in loads.items() if load is not None}
 
-    def _serving(self) -> list[_Member]:
+    def _serving(self) -> list[_SupervisedMember]:
         return [one for one in self._members.values() if one.has_served and not one.has_ended]
 
     async def _next_process(
         self, number: int, leaving: MemberRetirement, log: FilteringBoundLogger
-    ) -> _Member | None:
+    ) -> _SupervisedMember | None:
         """Wait until the member should run, and start it. None if it has retired for good."""
         has_started = partial(self._has_started, number)
         if number in self._members:
@@ -229,7 +229,7 @@ class MemberSupervisor:
             has_started()
             raise
         retiring = leaving if action is MemberAction.RETIRE else None
-        self._members[number] = _Member(self._first, process, retiring, has_started)
+        self._members[number] = _SupervisedMember(self._first, process, retiring, has_started)
         return self._members[number]
 
     async def _await_action(

@@ -55,7 +55,7 @@ CALL_OVERHEAD_BYTES: Final = 256
 
 
 @dataclass(slots=True)
-class _Round:
+class _WriteBatch:
     calls: list[OffsetCall] = field(default_factory=list[OffsetCall])
     bookmarks: dict[int, bytes] = field(default_factory=dict[int, bytes])
     """By offset."""
@@ -78,8 +78,8 @@ class IngestionStream:
         self._unannounced_bytes = self._window_bytes - FIRST_WINDOW_BYTES
         self._producer: bytes | None = None
         self._last_offset = -1
-        self._waiting: deque[_Round] = deque()
-        self._writing: _Round | None = None
+        self._waiting: deque[_WriteBatch] = deque()
+        self._writing: _WriteBatch | None = None
         self.committed: int | None = None
         self.held_bytes = 0
         """The size of the calls that are not committed yet."""
@@ -163,7 +163,7 @@ class IngestionStream:
             error.offset = record.offset
             raise
         if not self._waiting or self._waiting[-1].log_bytes + log_bytes > self._round_bytes_max:
-            self._waiting.append(_Round())
+            self._waiting.append(_WriteBatch())
         last = self._waiting[-1]
         last.calls.append((record.offset, call))
         last.bookmarks[record.offset] = record.bookmark

@@ -27,7 +27,12 @@ from restate_node.types.execution.invocations import Failure, Outcome, RawInvoca
 from restate_node.types.execution.stream_rows import Chunks, Reset
 from restate_node.types.execution.streams import END_ID
 from restate_node.types.ids import PartitionId
-from restate_node.types.messages.streams import Activity, ReadStatus, ReadStream, StreamPage
+from restate_node.types.messages.streams import (
+    InvocationActivity,
+    ReadStatus,
+    ReadStream,
+    StreamPage,
+)
 from restate_node.types.texts.decoding import UNDECODABLE
 
 MARK_BITS: Final = 32
@@ -81,7 +86,7 @@ class StreamCursor:
         self.has_begun = False
         """False until a page has fitted the reader's position."""
         self._wants_status = wants_status
-        self._status: tuple[Activity, bool] | None = None
+        self._status: tuple[InvocationActivity, bool] | None = None
         """What its last `status` has said."""
         self._reset_parts: set[str] | None = None
         """Only for a reader that starts over."""

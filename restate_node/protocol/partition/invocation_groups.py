@@ -131,14 +131,14 @@ def index_entry_of(invocation: RawInvocationId, row: bytes) -> IndexEntry | None
     return IndexEntry(traits, record.created_at_ms, record.modified_at_ms, lasted_ms)
 
 
-class Period(NamedTuple):
+class TimeRange(NamedTuple):
     """Times from `from_ms` on, and before `before_ms`."""
 
     from_ms: int = 0
     before_ms: int = _TIME_MAX
 
 
-ALWAYS: Final = Period()
+ALWAYS: Final = TimeRange()
 
 
 class IndexReader(TableReader, Protocol):
@@ -193,7 +193,7 @@ def in_order(
     groups: Iterable[InvocationGroup],
     order: SortOrder,
     after: IndexedInvocation | None = None,
-    period_of: Callable[[InvocationGroup], Period] = lambda _: ALWAYS,
+    period_of: Callable[[InvocationGroup], TimeRange] = lambda _: ALWAYS,
 ) -> Iterator[IndexedInvocation]:
     """The invocations of these groups that follow `after`, each group limited to its period."""
     waiting = sorted((group for group in groups if group.size), key=order.nearest)
@@ -224,7 +224,7 @@ def _walk(
     tables: IndexReader,
     group: InvocationGroup,
     order: SortOrder,
-    period: Period,
+    period: TimeRange,
     after: IndexedInvocation | None,
 ) -> Iterator[IndexedInvocation]:
     """Stops at the group's count of invocations, because deleted rows may follow the last one."""
@@ -249,7 +249,7 @@ def _walk(
 
 
 def _walk_invoked(
-    group: InvokedGroup, order: SortOrder, period: Period, after: IndexedInvocation | None
+    group: InvokedGroup, order: SortOrder, period: TimeRange, after: IndexedInvocation | None
 ) -> Iterator[IndexedInvocation]:
     if order.by_creation:
         found = sorted((entry.created_at_ms, one) for one, entry in group.entries.items())

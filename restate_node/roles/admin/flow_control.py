@@ -30,7 +30,7 @@ from restate_node.types.execution.rules import (
     RulesSynced,
     SyncRules,
 )
-from restate_node.types.messages.processors import Proposed
+from restate_node.types.messages.processors import ProposeReply
 from restate_node.types.partitions import Partition
 
 logger = structlog.get_logger(__name__)
@@ -76,7 +76,9 @@ class FlowControl:
         """Pause or resume a queue, if it exists. Raises LeaderTimeout."""
         self._check_format()
         key = partition_key_of_id(RawInvocationId(queue))
-        await self._calls.call(key, lambda number: PauseQueue(number, queue, is_paused), Proposed)
+        await self._calls.call(
+            key, lambda number: PauseQueue(number, queue, is_paused), ProposeReply
+        )
 
     async def _change(self, edit: Callable[[RuleBook], tuple[RuleBook, Result]]) -> Result:
         self._check_format()

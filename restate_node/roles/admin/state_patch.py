@@ -20,7 +20,7 @@ from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.scopes import NOT_UPGRADED
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.partition_keys import partition_key_of_key
 
 TIMEOUTS: Final = CallTimeouts(unanswered_s=10.0, pause_s=0.05, pause_s_max=0.05)
@@ -49,7 +49,7 @@ class StatePatcher:
             lambda partition: PatchState(
                 partition, service, key, new_state, expected_version, scope
             ),
-            Proposed,
+            ProposeReply,
             once=True,
         )
         return proposed.lsn

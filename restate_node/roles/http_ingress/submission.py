@@ -62,7 +62,7 @@ from restate_node.types.messages.invocations import (
     SubmitPiece,
     SubmitReply,
 )
-from restate_node.types.messages.processors import Proposed
+from restate_node.types.messages.processors import ProposeReply
 from restate_node.types.partition_keys import SERVICE_BUCKETS
 from restate_node.types.workers.link import SERIES_BYTES
 from restate_node.wire import journal_codec
@@ -198,7 +198,7 @@ class InvocationClient:
         await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: SubmitPiece(partition, invocation, piece),
-            Proposed,
+            ProposeReply,
         )
 
     async def read_result(
@@ -324,7 +324,7 @@ class InvocationClient:
         await self._calls.call(
             partition_key_of_id(invocation),
             lambda partition: NotifyInvocation(partition, invocation, signal),
-            Proposed,
+            ProposeReply,
         )
 
     def _id_of(self, target: Target, idempotency_key: str | None) -> RawInvocationId:

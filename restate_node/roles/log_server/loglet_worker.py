@@ -63,7 +63,7 @@ from restate_node.types.messages.log import (
     StoredRun,
     TailUpdate,
     TrimLoglet,
-    Trimmed,
+    TrimReply,
     WaitForTail,
 )
 
@@ -184,9 +184,9 @@ class LogletWorker:
                 point = persist.trim_point
                 self._write([row], lambda done: self._trim_written(point, reply, done))
             case AlreadyTrimmed():
-                reply(Trimmed(self.state.header(), self.state.trim_point))
+                reply(TrimReply(self.state.header(), self.state.trim_point))
             case Reject(status):
-                reply(Trimmed(self.state.header(status), self.state.trim_point))
+                reply(TrimReply(self.state.header(status), self.state.trim_point))
             case _:
                 assert_never(decision)
 
@@ -363,7 +363,7 @@ class LogletWorker:
             self._wake_tail_waiters()
             self._delete_below(trim_point)
         status = Status.OK if done else Status.DISABLED
-        reply(Trimmed(self.state.header(status), self.state.trim_point))
+        reply(TrimReply(self.state.header(status), self.state.trim_point))
 
     def _delete_below(self, trim_point: LogletOffset) -> None:
         """Delete the trimmed rows. If a damaged row prevents it, they stay: the trim is valid all

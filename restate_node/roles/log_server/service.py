@@ -43,7 +43,7 @@ from restate_node.types.messages.log import (
     Store,
     TailUpdate,
     TrimLoglet,
-    Trimmed,
+    TrimReply,
     WaitForTail,
 )
 
@@ -137,7 +137,7 @@ class LogServer:
         answered: asyncio.Future[msgspec.Struct | RpcFailure | None] = self._loop.create_future()
         self.worker(request.loglet).handle_trim(request, answered.set_result)
         answer = await answered
-        assert isinstance(answer, Trimmed), f"a trim is answered with {answer}"
+        assert isinstance(answer, TrimReply), f"a trim is answered with {answer}"
         return answer.header.status
 
     def delete(self, rows: DeleteRange) -> None:

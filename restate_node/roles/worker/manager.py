@@ -56,12 +56,7 @@ from restate_node.types.messages.checkpoints import OpenCheckpoint
 from restate_node.types.messages.comparisons import EndComparison, HashRows, HashRowsReply
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
-from restate_node.types.messages.invocations import (
-    Bounds,
-    ReadBounds,
-    ReadRows,
-    Rows,
-)
+from restate_node.types.messages.invocations import ReadBounds, ReadRows, Rows, TimeBounds
 from restate_node.types.messages.processors import (
     Assignment,
     ControlAccepted,
@@ -281,7 +276,7 @@ class PartitionManager:
                 await asyncio.sleep(clock.monotonic() - began_s)
         return page
 
-    async def _serve_read_bounds(self, _: Peer, request: ReadBounds) -> Bounds:
+    async def _serve_read_bounds(self, _: Peer, request: ReadBounds) -> TimeBounds:
         """Cancellation-safe: nothing is changed."""
         clock, budget = self._context.clock, self._context.turn_budget
         times_ms: dict[PartitionId, int] = {}
@@ -292,7 +287,7 @@ class PartitionManager:
                 if (at_ms := self.processor(read.partition).work.read_bound(read)) is not None:
                     times_ms[read.partition] = at_ms
             budget.spend(clock.monotonic() - began_s)
-        return Bounds(times_ms)
+        return TimeBounds(times_ms)
 
     # ------------------------------------------------------------ processors
 

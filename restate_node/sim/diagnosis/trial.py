@@ -30,7 +30,7 @@ from restate_node.sim.history.cluster import ClusterObserved
 from restate_node.sim.history.events import FaultsHealed, History, PatchAcknowledged
 from restate_node.sim.history.recorder import Recorder
 from restate_node.sim.history.timeline import Sink, Timeline
-from restate_node.sim.load import CallKind, Load
+from restate_node.sim.load import CallKind, WorkloadSpec
 from restate_node.sim.operators.cluster_observer import survey
 from restate_node.sim.operators.console import Console
 from restate_node.sim.runner import run_to_end
@@ -40,7 +40,7 @@ from restate_node.sim.workloads.handlers import Handlers
 from restate_node.sim.workloads.workload import WorkloadContext
 from restate_node.sim.world import NodeIncarnation, World, WorldOptions
 from restate_node.types.diagnosis.findings import Diagnosis, HealthStatus
-from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.partition_keys import partition_key_of_key
 
 FORMING_SECONDS: Final = 6.0
@@ -50,7 +50,7 @@ POLLS: Final = 2
 POLL_SECONDS: Final = 1.0
 WRITE_SECONDS: Final = 0.5
 KEYS: Final = 12
-LOAD: Final = Load((CallKind.COUNTER, CallKind.PROGRAM), pause_seconds=1.5)
+LOAD: Final = WorkloadSpec((CallKind.COUNTER, CallKind.PROGRAM), pause_seconds=1.5)
 CHECKERS: Final = (
     outage_recovery.CHECKER,
     nodeset_replication.CHECKER,
@@ -180,7 +180,7 @@ async def _write(life: NodeIncarnation) -> None:
         with suppress(LeaderTimeout, OutcomeUnknown, TimeoutError):
             async with asyncio.timeout(WRITE_SECONDS):
                 calls, to = life.node.parts.calls, partition_key_of_key(key)
-                done = await calls.call(to, lambda _, sent=request: sent, Proposed, once=True)
+                done = await calls.call(to, lambda _, sent=request: sent, ProposeReply, once=True)
                 life.record(PatchAcknowledged, partition.id, done.lsn)
 
 

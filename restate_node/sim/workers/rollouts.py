@@ -55,7 +55,7 @@ class _QuoteService:
 class _Pod:
     """One life of a worker. Without a version, it only calls."""
 
-    def __init__(self, run: Rollouts, host: str, version: str | None) -> None:
+    def __init__(self, run: RolloutScenario, host: str, version: str | None) -> None:
         self._run = run
         self.version = version
         self.attempts = 0
@@ -92,7 +92,7 @@ class _Pod:
         return b""
 
 
-class Rollouts:
+class RolloutScenario:
     """The last phase of a run."""
 
     def __init__(self, world: World, clock: SimClock) -> None:

@@ -33,7 +33,7 @@ from restate_node.sim.restoring.site import ConditionTimeout, Site, SiteOptions,
 from restate_node.sim.runner import run_to_end
 from restate_node.sim.workers.dialer import open_port
 from restate_node.sim.workers.processes import ShopProcess
-from restate_node.sim.workers.rollouts import Rollouts
+from restate_node.sim.workers.rollouts import RolloutScenario
 from restate_node.sim.workers.shop import FRAGILE, ORDERS, Shop
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.options.backup import BackupOptions
@@ -110,7 +110,7 @@ class _WorkersRun(HarnessRun):
         await self._under_load(ORDERS, self._inject_faults)
         await self._settle()
         self.findings += self.shop.wrong_bookings(await idle_stores(self._site))
-        await Rollouts(self._world, self.clock).play()
+        await RolloutScenario(self._world, self.clock).play()
 
     def _open_port(self, life: NodeIncarnation) -> None:
         open_port(life.node, life.incarnation, self._world.network)

@@ -6,7 +6,7 @@ import json
 from random import Random
 from typing import Final, assert_never
 
-from restate_node.sim.load import CallKind, Load
+from restate_node.sim.load import CallKind, WorkloadSpec
 from restate_node.sim.workloads.call_tracker import CallTracker, PlannedCall
 
 STEPS_MAX: Final = 5
@@ -23,7 +23,7 @@ SAME_PROBABILITY: Final = 0.6
 class CallPlanner:
     """The random calls of one client. `name` makes its tokens and values unique."""
 
-    def __init__(self, load: Load, tracker: CallTracker, rng: Random, name: str) -> None:
+    def __init__(self, load: WorkloadSpec, tracker: CallTracker, rng: Random, name: str) -> None:
         self._load = load
         self._tracker = tracker
         self._rng = rng

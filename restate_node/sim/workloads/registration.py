@@ -10,7 +10,7 @@ from typing import Final
 
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.sim.history.invocations import JOURNAL_KEPT_SECONDS
-from restate_node.sim.load import Load
+from restate_node.sim.load import WorkloadSpec
 from restate_node.sim.workloads.workload import WorkloadContext, pause
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.cluster.metadata import MetadataKind
@@ -77,7 +77,7 @@ _OVERRIDES: Final = Overrides(
 """Journals are deleted soon, because a probe hashes all rows of a store after each transaction."""
 
 
-def schema(load: Load) -> Schema:
+def schema(load: WorkloadSpec) -> Schema:
     """The schema with all services of the run."""
     overrides = replace(_OVERRIDES, enable_lazy_state=load.is_lazy)
     kept_ms = int(JOURNAL_KEPT_SECONDS * 1000) if load.meddling_probability else 0

@@ -17,7 +17,7 @@ from restate_node.sim.workloads.workload import WorkloadContext, pause
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.ids import PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import Partition
 
@@ -69,7 +69,7 @@ class StateWriter:
         state = {ID: f"{self._life.name}/{self._written}".encode()}
         request = PatchState(partition.id, SERVICE, key, state)
         try:
-            done = await node.fabric.call(target, request, Proposed, timeout_s=TIMEOUT_SECONDS)
+            done = await node.fabric.call(target, request, ProposeReply, timeout_s=TIMEOUT_SECONDS)
             self._life.record(PatchAcknowledged, partition.id, done.lsn)
             self._leaders[partition.id] = target
         except RpcFailure as failure:
@@ -88,7 +88,7 @@ async def write_to(
     state = {ID: f"{life.name}/to {partition.id}/{life.recorder.next_number()}".encode()}
     request = PatchState(partition.id, SERVICE, key, state | {"filling": filling})
     try:
-        await calls.call(partition_key_of_key(key), lambda _: request, Proposed, once=True)
+        await calls.call(partition_key_of_key(key), lambda _: request, ProposeReply, once=True)
     except (LeaderTimeout, OutcomeUnknown):
         return False
     return True

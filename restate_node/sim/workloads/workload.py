@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
-from restate_node.sim.load import Load
+from restate_node.sim.load import WorkloadSpec
 from restate_node.sim.workloads.call_tracker import CallTracker
 from restate_node.sim.world import NodeIncarnation
 from restate_node.types.execution.batches import BatchAction
@@ -27,7 +27,7 @@ class WorkloadContext:
     """The phase of the run. The runner changes it, and the clients read it."""
 
     writing: bool = True
-    load: Load | None = None
+    load: WorkloadSpec | None = None
     tracker: CallTracker = field(default_factory=CallTracker)
     trips: list[tuple[str, BatchAction]] = field(default_factory=list[tuple[str, BatchAction]])
     """The chains of calls in `batch_operations`, each with the action for it."""

@@ -15,7 +15,7 @@ from typing import Annotated, Final
 import msgspec
 
 from restate_node.types.ids import PlainNodeId
-from restate_node.types.messages.processors import Transfer
+from restate_node.types.messages.processors import StoreTransfer
 from restate_node.types.nodes import Node
 from restate_node.types.partitions import PARTITIONS_MAX
 
@@ -62,7 +62,7 @@ class ReplicaFacts(_Facts, frozen=True):
     obstacle: BlockedReason | None = None
     problem: str | None = None
     """The text of the obstacle. That of `RECORD` may contain users' text."""
-    transfer: Transfer | None = None
+    transfer: StoreTransfer | None = None
     differs_at_lsn: int | None = None
     untrimmed: str | None = None
     """Why this leader can never trim its log."""

@@ -41,7 +41,7 @@ class SubmitInvocation(Message, frozen=True):
 
 class SubmitPiece(Message, frozen=True):
     """Keep the next piece of a large argument or signal for this invocation. The answer is
-    `Proposed`. Since format 2 (`protocol.cluster_format`).
+    `ProposeReply`. Since format 2 (`protocol.cluster_format`).
     """
 
     partition: PartitionId
@@ -119,7 +119,7 @@ class AttachReply(Message, frozen=True):
 
 
 class NotifyInvocation(Message, frozen=True):
-    """Send a signal to an invocation, as a SIGNAL_NOTIFICATION entry. The answer is `Proposed`,
+    """Send a signal to an invocation, as a SIGNAL_NOTIFICATION entry. The answer is `ProposeReply`,
     even if the invocation does not exist: it confirms the sending, not the delivery.
     """
 
@@ -352,7 +352,7 @@ class ReadBounds(Message, frozen=True):
     reads: tuple[ReadRows, ...]
 
 
-class Bounds(Message, frozen=True):
+class TimeBounds(Message, frozen=True):
     """For each partition, an upper bound of its rows' times if the newest come first, else a lower
     bound. A partition is missing if the node does not lead it, or has no index of it.
     """

@@ -138,7 +138,7 @@ class TrimLoglet(Message, frozen=True):
     known_global_tail: LogletOffset
 
 
-class Trimmed(Message, frozen=True):
+class TrimReply(Message, frozen=True):
     header: LogletHeader
     trim_point: LogletOffset
 
@@ -226,7 +226,7 @@ class Append(Message, frozen=True):
     body: bytes
 
 
-class Appended(Message, frozen=True):
+class AppendReply(Message, frozen=True):
     """`first_offset` is valid only with status OK."""
 
     status: AppendStatus

@@ -39,7 +39,7 @@ class ReplayStatus(IntEnum):
     CATCHING_UP = 3
 
 
-class Transfer(Message, frozen=True):
+class StoreTransfer(Message, frozen=True):
     """A replica gets its store from that node. The log must keep the records above `applied`."""
 
     source: PlainNodeId
@@ -68,7 +68,7 @@ class ProcessorStatus(Message, frozen=True):
     archived_lsn: Lsn | None = None
     problem: str | None = None
     """Why the processor does not run, and what to do. Earlier releases ignore it."""
-    transfer: Transfer | None = None
+    transfer: StoreTransfer | None = None
     """From its beginning until the replica has caught up. Since format 3."""
     differs_at_lsn: Lsn | None = None
     """The last comparison found that the replicas differ there. Since format 3."""
@@ -131,7 +131,7 @@ class PatchState(Message, frozen=True):
     """Since format 2: an older leader would ignore it."""
 
 
-class Proposed(Message, frozen=True):
+class ProposeReply(Message, frozen=True):
     """The record is in the log, at this LSN."""
 
     lsn: Lsn

@@ -45,7 +45,7 @@ class WriteReply(Message, frozen=True):
     status: WriteStatus
 
 
-class Activity(IntEnum):
+class InvocationActivity(IntEnum):
     """What readers learn of an open invocation."""
 
     RUNNING = 0
@@ -64,7 +64,7 @@ class ReadStream(Message, frozen=True):
     mark: int | None
     start: int
     wait: bool
-    activity: Activity | None = None
+    activity: InvocationActivity | None = None
     """Any other one is news."""
 
 
@@ -92,5 +92,5 @@ class StreamPage(Message, frozen=True):
     """The invocation has ended, and this is the last page."""
     outcome: Outcome | None = None
     """On the last page, unless it is large."""
-    activity: Activity = Activity.RUNNING
+    activity: InvocationActivity = InvocationActivity.RUNNING
     is_incomplete: bool = False

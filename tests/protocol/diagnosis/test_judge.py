@@ -22,7 +22,7 @@ from restate_node.types.diagnosis.facts import (
 )
 from restate_node.types.diagnosis.findings import HealthStatus
 from restate_node.types.ids import GenerationalNodeId
-from restate_node.types.messages.processors import Transfer
+from restate_node.types.messages.processors import StoreTransfer
 from restate_node.types.nodes import (
     MEMBER_ROLES,
     MetadataServerState,
@@ -263,7 +263,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
     ([replica(2, 0, progress=BEHIND, earlier=ReplicaPosition(4, 9))], "", ""),
     ([replica(1, 0, progress=ReplicaPosition(10, 10))], "", ""),
     (
-        [replica(2, 0, is_active=False, transfer=Transfer(1, 5, 2 * GIB, GIB))],
+        [replica(2, 0, is_active=False, transfer=StoreTransfer(1, 5, 2 * GIB, GIB))],
         "warning replica-rebuilding, note one-more-failure",
         "1.0 GiB of 2.0 GiB from N1",
     ),

@@ -16,7 +16,7 @@ from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.gossip import NodeLiveness as Believed
-from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.partition_keys import partition_key_of_key
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
@@ -38,11 +38,11 @@ class Leading:
         host = self.world.hosts[1]
         self.patcher = StatePatcher(host.cache, self.liveness, host.fabric)
 
-    async def answer(self, _: Peer, request: PatchState) -> Proposed:
+    async def answer(self, _: Peer, request: PatchState) -> ProposeReply:
         self.asked.append(request)
         if self.failures:
             raise self.failures.pop(0)
-        return Proposed(Lsn(5))
+        return ProposeReply(Lsn(5))
 
     def lead(self, node: int) -> None:
         self.liveness.leaders.set(

@@ -51,7 +51,7 @@ from restate_node.types.messages.invocations import (
     SubmitPiece,
     SubmitReply,
 )
-from restate_node.types.messages.processors import Proposed
+from restate_node.types.messages.processors import ProposeReply
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
 BODY_BYTES_MAX = 1000
@@ -244,13 +244,13 @@ class Bench:
                 return AttachReply(ended, None, 1_000_000, target, large_outcome_bytes=size)
             return AttachReply(AttachStatus.ENDED, outcome, 1_000_000, target)
 
-        async def keep(_: Peer, request: SubmitPiece) -> Proposed:
+        async def keep(_: Peer, request: SubmitPiece) -> ProposeReply:
             self.pieces.append(request)
-            return Proposed(Lsn(1))
+            return ProposeReply(Lsn(1))
 
-        async def notify(_: Peer, request: NotifyInvocation) -> Proposed:
+        async def notify(_: Peer, request: NotifyInvocation) -> ProposeReply:
             self.signals.append(request)
-            return Proposed(Lsn(1))
+            return ProposeReply(Lsn(1))
 
         router.serve(SubmitInvocation, submit)
         router.serve(SubmitPiece, keep)

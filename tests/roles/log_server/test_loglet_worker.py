@@ -48,7 +48,7 @@ from restate_node.types.messages.log import (
     Store,
     StoredRun,
     TrimLoglet,
-    Trimmed,
+    TrimReply,
     WaitForTail,
 )
 
@@ -96,8 +96,8 @@ class Server:
         answered: asyncio.Future[LogletHeader] = self.loop.create_future()
 
         def reply(answer: msgspec.Struct | RpcFailure | None) -> None:
-            assert isinstance(answer, LogletHeader | Trimmed)
-            answered.set_result(answer.header if isinstance(answer, Trimmed) else answer)
+            assert isinstance(answer, LogletHeader | TrimReply)
+            answered.set_result(answer.header if isinstance(answer, TrimReply) else answer)
 
         match message:
             case Store():

@@ -66,7 +66,7 @@ from restate_node.types.messages.processors import (
     NodeState,
     PatchState,
     ProcessorStatus,
-    Proposed,
+    ProposeReply,
     ReplayStatus,
     SnapshotCreated,
 )
@@ -435,7 +435,7 @@ class Worker:
 
     async def patch(self, key: str, partition: PartitionId = P0, **state: str) -> Lsn:
         new_state = {name: value.encode() for name, value in state.items()}
-        answer: Proposed = await self.ask(PatchState(partition, "Box", key, new_state))
+        answer: ProposeReply = await self.ask(PatchState(partition, "Box", key, new_state))
         return answer.lsn
 
     async def status(self, partition: PartitionId = P0) -> ProcessorStatus | None:

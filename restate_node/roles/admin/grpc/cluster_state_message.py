@@ -21,7 +21,7 @@ from restate_node.roles.admin.controller.cluster_state import (
 )
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.log.offsets import Lsn
-from restate_node.types.messages.processors import ProcessorStatus, Transfer
+from restate_node.types.messages.processors import ProcessorStatus, StoreTransfer
 from restate_node.wire.pb import cluster_pb2, common_pb2
 
 Tails: TypeAlias = Mapping[PartitionId, Lsn]
@@ -102,7 +102,7 @@ def _processor(status: ProcessorStatus, tail: Lsn) -> cluster_pb2.PartitionProce
     )
 
 
-def _transfer(transfer: Transfer | None) -> cluster_pb2.Transfer | None:
+def _transfer(transfer: StoreTransfer | None) -> cluster_pb2.Transfer | None:
     if transfer is None:
         return None
     return cluster_pb2.Transfer(

@@ -122,37 +122,37 @@ class _Deployment(_DiscoveryInfo, kw_only=True):
     created_at: str
 
 
-class _Http(_Deployment, kw_only=True, tag="http"):
+class _HttpFields(_Deployment, kw_only=True, tag="http"):
     uri: str
     protocol_type: str
     http_version: str
 
 
-class _Lambda(_Deployment, kw_only=True, tag="lambda"):
+class _LambdaFields(_Deployment, kw_only=True, tag="lambda"):
     arn: str
     assume_role_arn: str | None = None
     compression: str | None = None
 
 
-class HttpDeployment(_Http, kw_only=True):
+class HttpDeployment(_HttpFields, kw_only=True):
     """A deployment at a URI, with the names of its services."""
 
     services: list[ServiceRevision]
 
 
-class LambdaDeployment(_Lambda, kw_only=True):
+class LambdaDeployment(_LambdaFields, kw_only=True):
     """A function on AWS Lambda, with the names of its services."""
 
     services: list[ServiceRevision]
 
 
-class DetailedHttpDeployment(_Http, kw_only=True):
+class DetailedHttpDeployment(_HttpFields, kw_only=True):
     """A deployment at a URI, with its services."""
 
     services: list[ServiceView]
 
 
-class DetailedLambdaDeployment(_Lambda, kw_only=True):
+class DetailedLambdaDeployment(_LambdaFields, kw_only=True):
     """A function on AWS Lambda, with its services."""
 
     services: list[ServiceView]

@@ -25,7 +25,7 @@ from restate_node.types.data_format import Feature
 from restate_node.types.ids import GenerationalNodeId, PartitionId
 from restate_node.types.introspection import FLOW_TABLES, PARTITION_TABLES
 from restate_node.types.messages.fabric import RpcFailure
-from restate_node.types.messages.invocations import Bounds, ReadBounds, Reading, ReadRows, Rows
+from restate_node.types.messages.invocations import ReadBounds, Reading, ReadRows, Rows, TimeBounds
 from restate_node.types.sql_table import SqlTable
 
 PAGE_TIMEOUT_S: Final = 5.0
@@ -72,7 +72,9 @@ class PartitionRows:
 
         async def ask(leader: GenerationalNodeId, request: ReadBounds) -> None:
             with suppress(RpcFailure):  # release 0.1.0 does not know the request
-                found = await self._fabric.call(leader, request, Bounds, timeout_s=BOUNDS_TIMEOUT_S)
+                found = await self._fabric.call(
+                    leader, request, TimeBounds, timeout_s=BOUNDS_TIMEOUT_S
+                )
                 times_ms.update(found.times_ms)
 
         async with asyncio.TaskGroup() as group:

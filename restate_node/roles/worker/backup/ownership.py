@@ -22,7 +22,7 @@ class ClaimPending(BackupError):
         self.wait_ms = wait_ms
 
 
-class Ownership:
+class OwnershipLease:
     """Claims the destination for one uploader. Methods raise BackupError if this cluster must not
     write, and ObjectStoreError.
     """

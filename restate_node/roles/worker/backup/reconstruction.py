@@ -69,7 +69,7 @@ async def fetch_store(
     return _result(copy, await workspace.jobs.run(ScanJob(path, copy.partition), ScanResult))
 
 
-class Reconstruction:
+class StoreRebuilder:
     """Rebuilds the stores from one full backup. Its owner closes it. Methods raise FAILURES; after
     CorruptBackup, an earlier full backup may work.
     """

@@ -23,7 +23,7 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.roles.worker.backup.archive import Archive, ClusterArchive, number_in
 from restate_node.roles.worker.backup.catalog import future_warnings
 from restate_node.roles.worker.backup.offline_store import OfflineStore, opened
-from restate_node.roles.worker.backup.reconstruction import Reconstruction
+from restate_node.roles.worker.backup.reconstruction import StoreRebuilder
 from restate_node.roles.worker.backup.repartitioning import deliver_outboxes, divide
 from restate_node.roles.worker.backup.workspace import Workspace
 from restate_node.runtime.cooperative import run_steps
@@ -80,7 +80,7 @@ async def restore(
     now_ms: int,
     marks: Mapping[PartitionId, Lsn] | None = None,
 ) -> RestoreResult:
-    """Rebuild the stores of all partitions in the workspace. `marks` are those of `Reconstruction`.
+    """Rebuild the stores of all partitions in the workspace. `marks` are those of `StoreRebuilder`.
     Raises `workspace.FAILURES`.
     """
     passed_over: list[str] = []
@@ -158,7 +158,7 @@ class _RestoreAttempt:
     async def run(self, factor: int, marks: Mapping[PartitionId, Lsn] | None) -> RestoreResult:
         result, window = self._result, self._window
         async with aclosing(
-            Reconstruction(self._history, window, self._workspace, marks)
+            StoreRebuilder(self._history, window, self._workspace, marks)
         ) as former:
             await self._reach(former, await former.find_cut(keeps_stores=True))
         if factor > 1:
@@ -174,7 +174,7 @@ class _RestoreAttempt:
 
     # ------------------------------------------------------------ stores
 
-    async def _reach(self, former: Reconstruction, cut: dict[PartitionId, Lsn]) -> None:
+    async def _reach(self, former: StoreRebuilder, cut: dict[PartitionId, Lsn]) -> None:
         workspace = self._workspace
         workspace.progress.begin("reaching the cut", len(cut))
         for number, partition in former.table.partitions.items():
@@ -190,7 +190,7 @@ class _RestoreAttempt:
         await run_steps(add_pending_work(self._result.outlook, offline.rows, self._now_ms))
         self._result.stores.append(RestoredStore(offline.partition, path, offline.applied))
 
-    async def _split(self, former: Reconstruction, factor: int) -> None:
+    async def _split(self, former: StoreRebuilder, factor: int) -> None:
         disk, progress = self._workspace.disk, self._workspace.progress
         parents, self._result.stores = self._result.stores, []
         self._result.outlook = PendingWork()

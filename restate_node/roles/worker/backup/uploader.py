@@ -27,7 +27,7 @@ from restate_node.roles.worker.backup.context import BackupContext
 from restate_node.roles.worker.backup.distributed_upload import UploadCoordinator
 from restate_node.roles.worker.backup.increments import IncrementWriter, WrittenIncrement
 from restate_node.roles.worker.backup.inventory import Inventory
-from restate_node.roles.worker.backup.ownership import ClaimPending, Ownership
+from restate_node.roles.worker.backup.ownership import ClaimPending, OwnershipLease
 from restate_node.roles.worker.backup.versions import MetadataHistory
 from restate_node.runtime.ports import PreconditionFailed
 from restate_node.runtime.waiters import wait_at_most
@@ -62,7 +62,7 @@ class Uploader:
         """Set while only the wait for the claim keeps it from uploading."""
         self._context = context
         self._versions = schemas, rule_books
-        self._ownership = Ownership(context)
+        self._ownership = OwnershipLease(context)
         self._coordinator = UploadCoordinator(context)
         self._reread_at_s = 0.0
         self._written: WrittenIncrement | None = None

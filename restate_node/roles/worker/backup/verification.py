@@ -16,7 +16,7 @@ from restate_node.protocol.backup.recovery_windows import BaseBackup, Catalog
 from restate_node.roles.worker.backup.archive import Archive, ClusterArchive, Folder
 from restate_node.roles.worker.backup.catalog import find_catalog
 from restate_node.roles.worker.backup.reconstruction import (
-    Reconstruction,
+    StoreRebuilder,
     fetch_store,
     stores_at_once,
 )
@@ -139,7 +139,7 @@ class _Verifier:
         history = self._archive.history(base.full.fingerprint)
         window = CutBounds(catalog, base, None, self._now_ms)
         await workspace.disk.discard(workspace.path)
-        async with aclosing(Reconstruction(history, window, workspace)) as former:
+        async with aclosing(StoreRebuilder(history, window, workspace)) as former:
             try:
                 await former.find_cut(keeps_stores=False)
                 for versions in (window.schemas, window.rule_books):

@@ -37,7 +37,7 @@ from restate_node.roles.worker.invoker.commands import (
     look_up,
 )
 from restate_node.roles.worker.invoker.context import Run, RunContext
-from restate_node.roles.worker.invoker.deadlines import Deadlines
+from restate_node.roles.worker.invoker.deadlines import AttemptTimeouts
 from restate_node.roles.worker.invoker.fan_out import FanOut
 from restate_node.roles.worker.invoker.preemption import Preemption
 from restate_node.roles.worker.invoker.sender import FrameSender
@@ -168,7 +168,7 @@ class Attempt:
         self._wakeups: WakeupSender | None = None
         self._preemption: Preemption | None = None
         self._last_activity = 0.0
-        self._deadlines = Deadlines(self, run.invocation, destination, context)
+        self._deadlines = AttemptTimeouts(self, run.invocation, destination, context)
         self._is_released = False
         self._pin = destination.pin
         self.has_reported = False
@@ -263,7 +263,7 @@ class Attempt:
             return None
         self._run.deployment = destination.deployment.id
         self._destination = destination
-        self._deadlines = Deadlines(self, self._run.invocation, destination, self._context)
+        self._deadlines = AttemptTimeouts(self, self._run.invocation, destination, self._context)
         self._pin = destination.pin
         return destination.address, destination.adopt(head)
 

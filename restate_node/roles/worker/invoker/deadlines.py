@@ -46,7 +46,7 @@ class TimeoutTarget(Protocol):
     def time_out(self) -> None: ...
 
 
-class Deadlines:
+class AttemptTimeouts:
     """Those of one attempt. Its one timer is set again only when it fires, to save work."""
 
     is_asked = False

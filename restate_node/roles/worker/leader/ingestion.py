@@ -38,7 +38,7 @@ DRAINING_S_MAX: Final = 1.0
 """A partition whose log is unavailable must not keep the turn."""
 
 
-class Backlogs:
+class BacklogDrainer:
     """The backlogs of a partition, during one term."""
 
     def __init__(

@@ -44,14 +44,14 @@ from restate_node.protocol.partition.rows.value_table import (
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.hooks import hook_of
 from restate_node.roles.worker.invoker.invoker import Invoker
-from restate_node.roles.worker.leader.ingestion import Backlogs
+from restate_node.roles.worker.leader.ingestion import BacklogDrainer
 from restate_node.roles.worker.leader.journal_pages import read_part
 from restate_node.roles.worker.leader.schedules import ScheduleRunner
 from restate_node.roles.worker.leader.step_results import completion_for
 from restate_node.roles.worker.leader.stream_readers import StreamReaders
-from restate_node.roles.worker.leader.submissions import Submissions
+from restate_node.roles.worker.leader.submissions import SubmissionTracker
 from restate_node.roles.worker.leader.term import OnCommitted, Term
-from restate_node.roles.worker.leader.unknown_invocations import UnknownInvocations
+from restate_node.roles.worker.leader.unknown_invocations import DeferredLookups
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.types import wal
 from restate_node.types.data_format import Feature
@@ -104,7 +104,7 @@ from restate_node.types.messages.journals import (
     PauseStrandedInvocation,
     ReadJournal,
 )
-from restate_node.types.messages.processors import PatchState, Proposed
+from restate_node.types.messages.processors import PatchState, ProposeReply
 from restate_node.types.messages.streams import (
     ReadStatus,
     ReadStream,
@@ -130,7 +130,7 @@ class LeaderRequests:
         term: Term,
         context: WorkerContext,
         invoker: Invoker,
-        backlogs: Backlogs,
+        backlogs: BacklogDrainer,
         schedules: ScheduleRunner,
     ) -> None:
         self._partition = partition
@@ -141,8 +141,8 @@ class LeaderRequests:
         self._backlogs = backlogs
         self._schedules = schedules
         self._loop = asyncio.get_running_loop()
-        self._submissions = Submissions()
-        self.unknown = UnknownInvocations(store)
+        self._submissions = SubmissionTracker()
+        self.unknown = DeferredLookups(store)
         self.readers = StreamReaders(store, invoker)
         self._patches_waiting = 0
 
@@ -237,7 +237,7 @@ class LeaderRequests:
 
     def attach(self, request: AttachInvocation, reply: Reply) -> None:
         """Answers by `reply`; raises RpcFailure. If the tables lack the invocation, a newer leader
-        may have accepted it: `UnknownInvocations` finds out.
+        may have accepted it: `DeferredLookups` finds out.
         """
         if self._find(request) is None:
             key = partition_key_of_id(request.invocation)
@@ -507,7 +507,7 @@ class LeaderRequests:
 
         def committed(result: Lsn | AppendFailed) -> None:
             failed = isinstance(result, AppendFailed)
-            reply(_failure_of(result) if failed else Proposed(result))
+            reply(_failure_of(result) if failed else ProposeReply(result))
 
         self._take(key, command, committed)
 

@@ -46,7 +46,7 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.context import RunContext, RunReport
 from restate_node.roles.worker.invoker.invoker import Invoker
 from restate_node.roles.worker.invoker.leases import TermLeases
-from restate_node.roles.worker.leader.ingestion import Backlogs
+from restate_node.roles.worker.leader.ingestion import BacklogDrainer
 from restate_node.roles.worker.leader.observer import InvocationObserver
 from restate_node.roles.worker.leader.outbox import Outbox
 from restate_node.roles.worker.leader.requests import LeaderRequests
@@ -111,7 +111,7 @@ class LeaderServices:
         runs = RunContext(store, services, self, context.tasks, context.clock, context.rng, leases)
         self.invoker = Invoker(runs, self._observer, term.over.set)
         self.rules = RuleSync(partition.key_range, store, term, context.rules)
-        self._backlogs = Backlogs(partition, store, term, self.invoker, context)
+        self._backlogs = BacklogDrainer(partition, store, term, self.invoker, context)
         self.requests = LeaderRequests(
             partition, store, term, context, self.invoker, self._backlogs, self._schedules
         )
@@ -271,5 +271,5 @@ class LeaderServices:
         return read_rows(view, request, lambda: clock.monotonic() > due_s)
 
     def read_bound(self, request: ReadRows) -> int | None:
-        """The partition's time for `Bounds`; None if the index cannot tell."""
+        """The partition's time for `TimeBounds`; None if the index cannot tell."""
         return read_bound(self._store.index, request)

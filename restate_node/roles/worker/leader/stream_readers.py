@@ -34,7 +34,12 @@ from restate_node.runtime.timeouts import Timeouts
 from restate_node.types.execution.invocations import Outcome, RawInvocationId, Success
 from restate_node.types.execution.stream_rows import Chunks, StreamRow, size_of
 from restate_node.types.messages.fabric import RpcCode, RpcFailure
-from restate_node.types.messages.streams import Activity, ReadStatus, ReadStream, StreamPage
+from restate_node.types.messages.streams import (
+    InvocationActivity,
+    ReadStatus,
+    ReadStream,
+    StreamPage,
+)
 
 ROUND_S: Final = 15.0
 """Shorter than a round of `PartitionClient`, and than the time that proxies allow for silence."""
@@ -127,16 +132,18 @@ class StreamReaders:
         if record is not None and known != {self._activity(invocation, record)}:
             self.wake(invocation)
 
-    def _activity(self, invocation: RawInvocationId, record: InvocationRecord) -> Activity:
+    def _activity(
+        self, invocation: RawInvocationId, record: InvocationRecord
+    ) -> InvocationActivity:
         if record.stage is Stage.PAUSED:
-            return Activity.PAUSED
+            return InvocationActivity.PAUSED
         if record.stage is Stage.READY:
             ticket = read_ticket(self._store, invocation)
             is_retrying = ticket is not None and ticket.phase is Phase.BACKING_OFF
         else:
             run = self._invoker.find(invocation) if record.stage is Stage.INVOKED else None
             is_retrying = run is not None and run.is_retrying
-        return Activity.RETRYING if is_retrying else Activity.RUNNING
+        return InvocationActivity.RETRYING if is_retrying else InvocationActivity.RUNNING
 
     def _take(self, invocation: RawInvocationId) -> list[tuple[Reply, ReadStream]]:
         readers = self.waiting.pop(invocation, {})

@@ -61,7 +61,7 @@ class _ResultWaiter(msgspec.Struct, frozen=True):
             self.reply(AttachReply(status, ended.outcome, expires, ended.target, large=large))
 
 
-class Submissions:
+class SubmissionTracker:
     """The open requests of one term. `now` is monotonic time in seconds."""
 
     def __init__(self) -> None:

@@ -31,7 +31,7 @@ Answer = Callable[[], None]
 Question = tuple[Answer, Reply]
 
 
-class UnknownInvocations:
+class DeferredLookups:
     """The open requests of one term."""
 
     def __init__(self, store: PartitionStore) -> None:

@@ -19,8 +19,8 @@ from restate_node.protocol.partition.invocation_groups import (
     IndexedInvocation,
     InvocationGroup,
     InvokedGroup,
-    Period,
     SortOrder,
+    TimeRange,
     in_order,
     index_entry_of,
     one_of_each_key,
@@ -99,7 +99,7 @@ def read_listed(
 
 
 def read_bound(index: InvocationIndex, request: ReadRows) -> int | None:
-    """The partition's time for `Bounds`; None if the index cannot tell. This reads no row."""
+    """The partition's time for `TimeBounds`; None if the index cannot tell. This reads no row."""
     order = _ORDERS.get(request.reading)
     if order is None or request.table not in LISTED_TABLES or not index.is_complete:
         return None
@@ -151,7 +151,7 @@ def _expected(group: InvocationGroup, request: ReadRows) -> float:
     return group.size * wanted_ms / (end_ms - group.oldest_ms)
 
 
-def _created(group: InvocationGroup, request: ReadRows) -> Period:
+def _created(group: InvocationGroup, request: ReadRows) -> TimeRange:
     """The period in which the matching invocations of a group may have been created."""
     from_ms = request.created_from_ms
     if request.ended_from_ms is not None:
@@ -159,7 +159,7 @@ def _created(group: InvocationGroup, request: ReadRows) -> Period:
     before_ms = ALWAYS.before_ms
     if request.created_before_ms is not None:
         before_ms = request.created_before_ms
-    return Period(from_ms, before_ms)
+    return TimeRange(from_ms, before_ms)
 
 
 # ---------------------------------------------------------------- by time

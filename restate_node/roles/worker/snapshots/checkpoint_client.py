@@ -38,7 +38,7 @@ from restate_node.types.messages.processors import (
     GetNodeState,
     NodeState,
     ProcessorStatus,
-    Transfer,
+    StoreTransfer,
 )
 
 logger = structlog.get_logger(__name__)
@@ -60,7 +60,7 @@ class CheckpointClient:
         disk: Disk,
         others: Callable[[], Iterable[PlainNodeId]],
     ) -> None:
-        self.transfer: Transfer | None = None
+        self.transfer: StoreTransfer | None = None
         """The one that runs, or the last one if it was completed."""
         self._partition = partition
         self._fabric = fabric
@@ -75,7 +75,7 @@ class CheckpointClient:
 
     async def fetch(
         self, source: PlainNodeId, directory: DiskDirectory, *, is_chosen: bool = False
-    ) -> Transfer | None:
+    ) -> StoreTransfer | None:
         """Fill an empty directory. Returns None if the source fails. Raises StoreError."""
         try:
             return await self._fetch(source, OpenCheckpoint(self._partition, is_chosen), directory)
@@ -102,12 +102,14 @@ class CheckpointClient:
 
     async def _fetch(
         self, source: PlainNodeId, request: OpenCheckpoint, directory: DiskDirectory
-    ) -> Transfer:
+    ) -> StoreTransfer:
         opened = await self._fabric.call(
             source, request, CheckpointOpened, timeout_s=OPEN_TIMEOUT_S
         )
         try:
-            self.transfer = Transfer(source, opened.applied, sum(size for _, size in opened.files))
+            self.transfer = StoreTransfer(
+                source, opened.applied, sum(size for _, size in opened.files)
+            )
             stream = _Stream(self._fabric, source, opened)
             for file in opened.files:
                 await directory.write(_checked(*file).name, partial(self._fill, stream, *file))

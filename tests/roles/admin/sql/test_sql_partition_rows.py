@@ -18,7 +18,7 @@ from restate_node.types.introspection import SYS_KEYED_SERVICE_STATUS
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.gossip import Leadership
 from restate_node.types.messages.gossip import NodeLiveness as Believed
-from restate_node.types.messages.invocations import Bounds, ReadBounds, ReadRows, Rows
+from restate_node.types.messages.invocations import ReadBounds, ReadRows, Rows, TimeBounds
 from restate_node.types.sql_table import SqlTable
 from tests.roles.admin.admin_world import HandLiveness, World, life
 
@@ -235,9 +235,9 @@ def test_bounds_are_left_out_if_a_leader_has_none() -> None:
     async def scenario(bench: Workers) -> None:
         asked: list[ReadBounds] = []
 
-        async def serve(_: Peer, request: ReadBounds) -> Bounds:
+        async def serve(_: Peer, request: ReadBounds) -> TimeBounds:
             asked.append(request)
-            return Bounds({read.partition: 7 for read in request.reads})
+            return TimeBounds({read.partition: 7 for read in request.reads})
 
         bench.world.hosts[2].fabric.router.serve(ReadBounds, serve)
         bench.lead(2)
