@@ -6,10 +6,15 @@ RENAMED: Final = {
     "access.audit": "Change=AuditRecord Refusals=DenialLog",
     "access.auth_middleware": "Denied=AccessDenied Gate=Authenticator Visit=AuthContext "
         "Gates=Authenticators Authenticator.visit=authenticate",
+    "application.api.blocking_node": "NodeThread=LoopThread",
     "application.api.bootstrap": "Opening=ClientConfig",
     "application.api.client": "IngressAnswer=SdkResponse LinkedIngress=IngressClient",
+    "application.connection.cluster_dialer": "ClusterDialer.first_patience_s=connect_timeout_s "
+        "ClusterDialer.patience_s=reconnect_timeout_s",
     "application.connection.connect_options": "ClusterAccess=ConnectOptions",
     "application.connection.dialer": "LinkOwner=DialerCallbacks",
+    "application.connection.local_dialer": "LocalDialer.first_patience_s=connect_timeout_s "
+        "LocalDialer.patience_s=reconnect_timeout_s",
     "application.connection.reconnecting_client": "KeptLink=ReconnectingClient",
     "application.errors": "NotNow=TransientConnectError",
     "application.host.graceful_shutdown": "OrderlyEnd=GracefulShutdown",
@@ -18,7 +23,8 @@ RENAMED: Final = {
     "application.steps.stale_attempts": "LateAttempts=StaleAttemptFilter",
     "application.steps.threads": "StepThreads=StepThreadPool",
     "application.streams.chunk_batcher": "Passage=ChunkBatcher",
-    "application.streams.transports": "Carrier=StreamTransport HttpCarrier=HttpStreamTransport",
+    "application.streams.transports": "Carrier=StreamTransport HttpCarrier=HttpStreamTransport "
+        "CARRIER=TRANSPORT",
     "application.streams.writers": "StreamBlock=StreamContextManager",
     "bifrost.append_coalescer": "Gathering=AppendCoalescer",
     "bifrost.auto_reconfiguration": "AutoImprovement=AutoReconfigurer",
@@ -108,13 +114,16 @@ RENAMED: Final = {
     "node.reloading.jwks_refresher": "ProviderKeys=JwksRefresher",
     "node.restore": "HasCluster=AlreadyProvisioned Founding=PendingRestore",
     "node.running_node": "LogParts=LogComponents LogServerParts=LogServerComponents "
-        "WorkerParts=WorkerComponents AdminParts=AdminComponents",
+        "WorkerParts=WorkerComponents AdminParts=AdminComponents "
+        "LogComponents.improvement=reconfigurer RunningNode.contact=isolation",
     "node.serving.node_rows": "OwnRows=LocalRowReader",
     "node.shutdown_deadlines": "StopTimes=ShutdownDeadlines",
     "node.worker_gateway.admission": "Candidate=AdmissionRequest Admission=AdmissionController",
     "node.worker_gateway.compatibility_check": "FirstChecks=CompatibilityChecker",
-    "node.worker_gateway.link_handler": "LinkGuest=LinkHandler",
-    "node.worker_gateway.port": "Guest=ConnectionHandler",
+    "node.worker_gateway.link_handler": "LinkGuest=LinkHandler LinkHandler.hire=register",
+    "node.worker_gateway.port": "Guest=ConnectionHandler GUESTS_MAX=CLIENTS_MAX "
+        "STRANGERS_MAX=UNAUTHENTICATED_MAX STRANGER_TICKS_MAX=AUTH_TICKS_MAX "
+        "WorkersPort.dismiss=remove_worker WorkersPort.employ=add_worker WorkersPort.welcome=admit",
     "node.worker_gateway.session": "NotAdmitted=AdmissionError Employer=WorkerRegistrar",
     "node.worker_gateway.tunnel_handler": "TunnelGuest=TunnelHandler Tunnels=TunnelContext",
     "protocol.access.denial_sampling": "RefusalLines=DenialLogSampler",
@@ -139,6 +148,7 @@ RENAMED: Final = {
     "protocol.diagnosis.cluster_analysis": "ClusterAnalysis.members=nodes "
         "Situation=ClusterAnalysis",
     "protocol.diagnosis.redundancy": "members_without_vote=voters_without_vote",
+    "protocol.diagnosis.workload": "PATIENCE_MS=GRACE_PERIOD_MS",
     "protocol.disk_health": "DiskJudge=DiskFailureDetector",
     "protocol.formation": "AskedAddress=ProbedAddress Poll=PollResult Join=JoinCluster "
         "Claim=ClaimBootstrap Found=BootstrapCluster",
@@ -154,7 +164,8 @@ RENAMED: Final = {
     "protocol.invocation.input_compatibility": "input_misfit=input_mismatch",
     "protocol.invocation.interruptions": "Interruptions=InterruptionCounter",
     "protocol.invocation.preload": "Preload=PreloadMode",
-    "protocol.invocation.replay_continuation": "Goes=Continuation Raises=RetryableFailure",
+    "protocol.invocation.replay_continuation": "Goes=Continuation Raises=RetryableFailure "
+        "RetryableFailure.misfit=mismatch",
     "protocol.invocation.retry_progress": "Course=ProgressStatus Headway=ProgressTracker",
     "protocol.invocation.session": "Awaiting=AwaitHint",
     "protocol.invocation.stream_cursor": "NoStream=StreamUnavailable StreamReading=StreamCursor",
@@ -269,7 +280,7 @@ RENAMED: Final = {
     "roles.log_server.reclaim": "Mergeable=CompactableStore Reclaim=SpaceReclaimer",
     "roles.log_server.repair": "NotReturned=RepairStateError RepairedLogServer=RepairTarget",
     "roles.log_server.salvage": "Salvage=SalvageReader",
-    "roles.log_server.start": "CannotStart=StartupError",
+    "roles.log_server.start": "CannotStart=StartupError update_me_patiently=update_me_with_retries",
     "roles.log_server.writer": "Staged=StagedWrite",
     "roles.metadata_server.participant": "Member=Participant WrongStorage=StorageMismatchError",
     "roles.metadata_server.reconciler": "MembershipKeeper=VoterReconciler "
@@ -379,6 +390,7 @@ RENAMED: Final = {
     "runtime.real.services.send_buffer": "Outgoing=SendBuffer",
     "runtime.real.services.stream": "PoolSide=PoolCallbacks",
     "runtime.real.services.transport": "ServicesAndFunctions=RoutingTransport",
+    "runtime.real.services.tunnel": "STRANGER_BYTES_MAX=HANDSHAKE_BYTES_MAX",
     "runtime.real.sockets.certificate_expiry": "Validity=ValidityPeriod",
     "runtime.real.sockets.certificates": "Contexts=TlsContexts Certificates=CertificateStore",
     "runtime.real.sockets.data_plane": "LonePlane=LoopbackTransport",
@@ -469,6 +481,8 @@ RENAMED: Final = {
     "sim.restoring.verification": "ProvingRun=VerificationRun HABITS=QUIRKS",
     "sim.run": "STRAIN_SECONDS=TIMING_FAULTS_SECONDS SimulatedRun.substitutions=patches",
     "sim.scenario": "Losses=DataLossKind Pace=PollIntervals PollIntervals.substitutions=patches",
+    "sim.workers.dialer": "SimDialer.first_patience_s=connect_timeout_s "
+        "SimDialer.patience_s=reconnect_timeout_s",
     "sim.workloads.attempt_errors": "Suspends=SuspendedError Hangs=HungStepError "
         "Fails=TerminalError Stumbles=RetryableError Broken=ProtocolViolation "
         "Differs=NondeterminismError",
@@ -555,16 +569,16 @@ RENAMED: Final = {
         "DropDrafts=DiscardUncommitted PassEvent=PropagateEvent Operate=ApplyControl "
         "OperateAs=ApplyControlAs OperateInBatch=ApplyBatchControl Repinning=RepinTarget "
         "Strand=PauseStranded CarryOver=TransferWorkflowPart Unreadable=UndecodableRecord",
-    "types.workers.embedding": "LocalJoining=LocalJoinRequest",
+    "types.workers.embedding": "LocalJoining=LocalJoinRequest Joining=JoinRequest",
     "types.workers.link": "Joining=JoinRequest Joined=JoinResponse Offer=ServeRequest "
         "Accepted=ServeResponse",
     "types.workers.worker_models": "UsedVersion=UseVersionResponse",
     "wire.journal_rendering": "Called=CalleeInfo EntryText=RenderedEntry",
     "wire.schema": "KnownServices=ServiceCache",
     "wire.value_splitter": "ValueCutter=ValueSplitter",
-    "workers.claims": "SlotHolder=SlotProvider Claim=SlotClaim",
+    "workers.claims": "SlotHolder=SlotProvider Claim=SlotClaim Wanted=SlotRequest",
     "workers.stalls": "StallWatch=StallDetector",
-    "workers.wait_queue": "WaitingLine=WaitQueue",
+    "workers.wait_queue": "WaitingLine=WaitQueue WaitQueue.dismiss=fail_all",
     "workers.worker": "Wanted=SlotRequest GiveWay=PreemptionReason WorkerOrigin=WorkerInfo",
 }  # fmt: skip
 """For each module, `former=current` or `Class.former=current`."""

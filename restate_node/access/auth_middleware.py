@@ -44,17 +44,15 @@ class AccessDenied(Exception):
 class Authenticator:
     """Lets all callers pass until `Authenticators.configure` gives it a mode."""
 
-    def __init__(
-        self, port: str, clock: Clock, meters: Meters, *, is_for_page: bool = False
-    ) -> None:
+    def __init__(self, port: str, clock: Clock, meters: Meters, *, is_for_ui: bool = False) -> None:
         """An authenticator for the web UI also accepts its cookie, and never passes
         credentials on.
         """
         self.mode = AuthMode.OFF
         self.keyring = Keyring(AuthOptions())
-        self.is_idle = not is_for_page
+        self.is_idle = not is_for_ui
         """Requests need no `AuthContext`: there is nothing to check, and nothing to remove."""
-        self.is_for_page = is_for_page
+        self.is_for_ui = is_for_ui
         self.refusals = DenialLog(port, clock, meters)
         self._unix_ms = clock.unix_ms
 
@@ -73,10 +71,10 @@ class Authenticator:
             elif authorization is None:
                 authorization = header[1]
         caller: Principal | Unauthenticated = NO_TOKEN
-        is_ours = self.is_for_page or self.mode is _REQUIRE
+        is_ours = self.is_for_ui or self.mode is _REQUIRE
         if self.mode is not _OFF:
             token = None if authorization is None else bearer_token(authorization)
-            if token is None and has_cookie and self.is_for_page:
+            if token is None and has_cookie and self.is_for_ui:
                 token = cookie_token(others)
             if token is not None:
                 caller = self.identify(token)
@@ -149,17 +147,17 @@ class Authenticators:
     """The authenticators of one process."""
 
     def __init__(self, clock: Clock, meters: Meters) -> None:
-        self.admin = Authenticator("admin", clock, meters, is_for_page=True)
+        self.admin = Authenticator("admin", clock, meters, is_for_ui=True)
         self.ingress = Authenticator("ingress", clock, meters)
-        self.page_calls = Authenticator("admin", clock, meters, is_for_page=True)
+        self.ui_calls = Authenticator("admin", clock, meters, is_for_ui=True)
         """For calls that the web UI starts. They use both ports, so the stricter mode applies."""
         self.workers = Authenticator("workers", clock, meters)
 
     def configure(self, options: NodeOptions, keyring: Keyring) -> None:
         """Applies to the next request, also on open connections."""
         self.admin.mode, self.ingress.mode = options.auth_modes
-        self.page_calls.mode = max(options.auth_modes, key=list(AuthMode).index)
-        self.ingress.is_idle = self.page_calls.mode is AuthMode.OFF
-        self.admin.keyring = self.ingress.keyring = self.page_calls.keyring = keyring
+        self.ui_calls.mode = max(options.auth_modes, key=list(AuthMode).index)
+        self.ingress.is_idle = self.ui_calls.mode is AuthMode.OFF
+        self.admin.keyring = self.ingress.keyring = self.ui_calls.keyring = keyring
         self.workers.mode = AuthMode.REQUIRE if options.workers_need_tokens else AuthMode.OFF
         self.workers.is_idle, self.workers.keyring = not options.workers_need_tokens, keyring

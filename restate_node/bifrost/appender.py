@@ -5,7 +5,7 @@
 
 While streaming, the appender joins the batches that are submitted until the node's
 `AppendCoalescer` ends, and then sends them to the loglet. This needs no task, and the layers below
-work once for all of them (with 1024 small batches in flight, 2 µs of processor time for each
+work once for all of them (with 1024 small batches in flight, 2 µs of CPU time for each
 instead of 10). When a loglet ends, every batch that it did not acknowledge is appended to the next
 loglet, in the old order. So a batch can be in the log twice (written, but the acknowledgement was
 lost), but a later batch never overtakes it. The deduplication of the readers relies on this.
@@ -97,10 +97,10 @@ class Appender:
         reopen: Reopen,
         rng: Random,
         backoff: Backoff,
-        gathering: AppendCoalescer | None = None,
+        coalescer: AppendCoalescer | None = None,
     ) -> None:
         """`backoff`: between attempts to find an open segment."""
-        self._gathering = gathering or AppendCoalescer()
+        self._coalescer = coalescer or AppendCoalescer()
         self._log = log
         self._reopen = reopen
         self._rng = rng
@@ -115,7 +115,7 @@ class Appender:
         self._outstanding = 0
         self._must_pause = False
         self._bytes = 0
-        self._is_gathering = False
+        self._is_coalescing = False
         self._was_joined = False
         """Whether the last submission had several batches."""
         self._retry_send: asyncio.TimerHandle | None = None
@@ -162,9 +162,9 @@ class Appender:
             self._bytes += size + BATCH_OVERHEAD_BYTES
             if self._segment is None:
                 self._wake.set()
-            elif not self._is_gathering:
-                self._is_gathering = True
-                self._gathering.join(self._gathered, self._outstanding > 0 or self._was_joined)
+            elif not self._is_coalescing:
+                self._is_coalescing = True
+                self._coalescer.join(self._gathered, self._outstanding > 0 or self._was_joined)
 
     async def append(self, batch: RecordBatch) -> Lsn:
         """Append and wait for the commit. Raises AppendFailed if the appender rejects the batch or
@@ -203,7 +203,7 @@ class Appender:
     # ------------------------------------------------------------ streaming
 
     def _gathered(self) -> None:
-        self._is_gathering = False
+        self._is_coalescing = False
         self._send()
 
     def _send(self) -> None:
@@ -260,7 +260,7 @@ class Appender:
             self._fall_back(None if self._must_pause else segment.index)
         if self._state is _State.SETTLING and self._outstanding == 0:
             self._settled()
-        elif self._unsent and not self._is_gathering:
+        elif self._unsent and not self._is_coalescing:
             self._send()
 
     def _acknowledge(self, base: Lsn, joined: list[_PendingAppend], offset: LogletOffset) -> None:

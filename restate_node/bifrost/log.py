@@ -115,7 +115,7 @@ class Bifrost:
     def __init__(
         self,
         metadata: MetadataCache,
-        keeper: ChainWriter,
+        chain_writer: ChainWriter,
         provider: ReplicatedProvider,
         clock: Clock,
         rng: Random,
@@ -127,7 +127,7 @@ class Bifrost:
         that cannot store a seal now.
         """
         self._metadata = metadata
-        self._keeper = keeper
+        self._chain_writer = chain_writer
         self._provider = provider
         self._clock = clock
         self._rng = rng
@@ -137,7 +137,7 @@ class Bifrost:
         self._use = Counter[PlainNodeId]()
         self._hung_disks = hung_disks
         self._memory: dict[int, MemoryLoglet] = {}
-        self._gathering = AppendCoalescer()
+        self._coalescer = AppendCoalescer()
         self._readers: WeakSet[LogReader] = WeakSet()
 
     # ------------------------------------------------------------ use
@@ -145,7 +145,7 @@ class Bifrost:
     def appender(self, log: LogId) -> Appender:
         """Create an appender. Its owner runs `Appender.run` as a task."""
         reopen = partial(self.open_segment, log)
-        return Appender(log, reopen, self._rng, self._append_backoff, self._gathering)
+        return Appender(log, reopen, self._rng, self._append_backoff, self._coalescer)
 
     def reader(self, log: LogId, from_lsn: Lsn) -> LogReader:
         """Create a reader. If the log does not exist yet, the reader waits for it."""
@@ -171,7 +171,7 @@ class Bifrost:
                 return FindTailResult(segment.index, LogTail(TailState.SEALED, segment.base_lsn))
             tail = await self.loglet_of(segment).find_tail()
             if tail.is_sealed:  # the chain may already have a next segment
-                await self._keeper.refresh()
+                await self._chain_writer.refresh()
             if self._chain(log).tail == segment:
                 lsn = to_lsn(segment.base_lsn, tail.offset)
                 return FindTailResult(segment.index, LogTail(tail.state, lsn))
@@ -188,14 +188,14 @@ class Bifrost:
         point = min(trim_point, Lsn(tail - 1))
         for segment in chain.segments:
             await self._trim_segment(log, chain, segment, point)
-        await self._keeper.edit(TrimLog(log, point))
+        await self._chain_writer.edit(TrimLog(log, point))
         return point
 
     async def drop_trimmed(self, log: LogId, trim_point: Lsn) -> None:
         """Complete a trim that a log server has applied: drop the segments up to that LSN from the
         chain. Raises LogUnavailable.
         """
-        await self._keeper.edit(TrimLog(log, trim_point))
+        await self._chain_writer.edit(TrimLog(log, trim_point))
 
     async def trim_point(self, log: LogId) -> Lsn:
         """The highest trimmed LSN, 0 if nothing was trimmed. Raises UnknownLog, LogUnavailable."""
@@ -223,7 +223,7 @@ class Bifrost:
 
     async def chains(self) -> Logs:
         """Read all chains from the metadata store. Raises LogUnavailable."""
-        await self._keeper.refresh()
+        await self._chain_writer.refresh()
         return self._metadata.logs.value
 
     # ------------------------------------------------------------ segments
@@ -232,7 +232,7 @@ class Bifrost:
         """Create the log unless it exists. Raises LogUnavailable."""
         if self._metadata.logs.value.chain(log) is None:
             params = self._params(log, None, ANY_SEGMENT)
-            await self._keeper.edit(AddLog(log, params, hlc(self.unix_ms())))
+            await self._chain_writer.edit(AddLog(log, params, hlc(self.unix_ms())))
 
     async def open_segment(self, log: LogId, failed: SegmentIndex | None) -> OpenSegment:
         """Return the open segment. If the chain ends with a marker or with the failed segment, open
@@ -283,7 +283,7 @@ class Bifrost:
             params = self._params(log, chain, request)
             base = await self._sealed_tail(former)
             edit = ExtendLog(log, expected, base, params, hlc(self.unix_ms()))
-            outcome = await self._keeper.edit(edit)
+            outcome = await self._chain_writer.edit(edit)
             match outcome:
                 case ChainEdited(extended) | ChainUnchanged(extended):
                     logger.info("log reconfigured", log=log, base_lsn=base)
@@ -295,7 +295,7 @@ class Bifrost:
                 case LogMissing():
                     raise UnknownLog(f"unknown log '{log}'")
                 case BaseMismatch():
-                    await self._keeper.refresh()
+                    await self._chain_writer.refresh()
                 case _:
                     assert_never(outcome)
         raise LogUnavailable(f"the chain of log {log} keeps changing; retry")
@@ -363,7 +363,7 @@ class Bifrost:
         self, log: LogId, segment: SegmentIndex, tail: Lsn, context: Mapping[str, str]
     ) -> Lsn:
         marker = SealLog(log, segment, tail, self._clock.unix_ms(), context)
-        if isinstance(await self._keeper.edit(marker), ChainEdited | ChainUnchanged):
+        if isinstance(await self._chain_writer.edit(marker), ChainEdited | ChainUnchanged):
             return tail
         raise LogUnavailable(f"the chain of log {log} changed meanwhile; retry")
 

@@ -50,21 +50,21 @@ SETTLE_S: Final = 0.5
 
 
 class Rereplicator:
-    """Serves the logs of `improvement`, and adds to its events. `run` is a task of the node."""
+    """Serves the logs of `reconfigurer`, and adds to its events. `run` is a task of the node."""
 
     def __init__(
         self,
         metadata: MetadataCache,
-        keeper: ChainWriter,
+        chain_writer: ChainWriter,
         fabric: Fabric,
-        improvement: AutoReconfigurer,
+        reconfigurer: AutoReconfigurer,
         membership: Membership,
         rng: Random,
     ) -> None:
         self._metadata = metadata
-        self._keeper = keeper
+        self._chain_writer = chain_writer
         self._fabric = fabric
-        self._improvement = improvement
+        self._reconfigurer = reconfigurer
         self._membership = membership
         self._rng = rng
         self._problems: dict[LogId, str] = {}
@@ -74,7 +74,7 @@ class Rereplicator:
         """Run until cancelled. Cancellation is safe at any point."""
         while True:
             seen = revisions(self._metadata.logs, self._metadata.nodes)
-            for log in sorted(self._improvement.logs):
+            for log in sorted(self._reconfigurer.logs):
                 await self._move_all(log, follows_replication)
             await wait_at_most(ROUND_S, first_change(*seen))
             await asyncio.sleep(SETTLE_S)
@@ -96,7 +96,7 @@ class Rereplicator:
     def _next(
         self, log: LogId, before: Lsn | None, follows_replication: bool
     ) -> RereplicationPlan | None:
-        if log not in self._improvement.logs:
+        if log not in self._reconfigurer.logs:
             return None
         states = self._membership.states.value
         return next_move(
@@ -117,7 +117,7 @@ class Rereplicator:
         last = LogletOffset(work.end - 1)
         if trim_point >= last:
             # An empty log server cannot keep a trim point, and the chain needs no such segment.
-            await self._keeper.edit(TrimLog(work.log, to_lsn(work.base_lsn, last)))
+            await self._chain_writer.edit(TrimLog(work.log, to_lsn(work.base_lsn, last)))
         elif trim_point == 0 or await self._trim(move, trim_point):
             if self._generations(move) != generations:
                 raise LogUnavailable("a log server restarted, and may have lost its new copies")
@@ -161,7 +161,7 @@ class Rereplicator:
     async def _commit(self, move: RereplicationPlan) -> None:
         log, params = move.work.log, move.params
         if isinstance(
-            await self._keeper.edit(MoveSegment(log, move.work.params, params)), ChainEdited
+            await self._chain_writer.edit(MoveSegment(log, move.work.params, params)), ChainEdited
         ):
             copies = f"{params.replication} on {nodes_text(params.nodeset)}"
             logger.info("segment moved", loglet=_name(move), to=copies, reason=move.reason)
@@ -173,7 +173,7 @@ class Rereplicator:
 
     def _record(self, log: LogId, decision: str, reason: str) -> None:
         event = DecisionEvent(self._membership.clock.unix_ms(), decision, reason)
-        self._improvement.events.append((log, event))
+        self._reconfigurer.events.append((log, event))
 
 
 def _name(move: RereplicationPlan) -> str:

@@ -11,7 +11,7 @@ from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.roles.log_server import log_store
-from restate_node.roles.log_server.start import update_me_patiently
+from restate_node.roles.log_server.start import update_me_with_retries
 from restate_node.roles.metadata_server import storage
 from restate_node.runtime.ports import Clock
 
@@ -27,6 +27,6 @@ async def record_generation(
     generation = cache.me.generation
     generations.learn(cache.stores_generation_of(cache.me.id))
     await generations.record_start(STORES, generation)
-    await update_me_patiently(
+    await update_me_with_retries(
         cache, client, clock, lambda node: replace(node, stores_generation=generation)
     )

@@ -20,7 +20,7 @@ def start_reconciler(node: ComposedNode) -> None:
     controller = parts.admin.controller
 
     def has_turn() -> bool:
-        if parts.contact.cut_off() is not None:
+        if parts.isolation.cut_off() is not None:
             node.workers.versions.forget()
             return False
         return controller.is_controller

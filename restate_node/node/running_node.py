@@ -37,7 +37,7 @@ class LogComponents:
 
     bifrost: Bifrost
     provider: ReplicatedProvider
-    improvement: AutoReconfigurer
+    reconfigurer: AutoReconfigurer
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class RunningNode:
 
     membership: Membership
     calls: PartitionClient
-    contact: IsolationMonitor
+    isolation: IsolationMonitor
     disk: DiskMonitor
     log: LogComponents
     log_server: LogServerComponents | None

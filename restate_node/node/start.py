@@ -58,8 +58,8 @@ async def boot(node: BaseNode, restorer: Restorer) -> RunningNode:
     node.workers.join_cluster(me, node.fabric, membership.alive, node.ports.disk)
     calls = PartitionClient(node.cache, membership, node.fabric)
     calls.start(node.tasks)
-    contact = IsolationMonitor(node.cache, membership)
-    node.tasks.spawn(TaskKind.MEMBERSHIP, "contact", contact.run())
+    isolation = IsolationMonitor(node.cache, membership)
+    node.tasks.spawn(TaskKind.MEMBERSHIP, "contact", isolation.run())
     opened = await start_roles.open_log_server(node)
     await membership.compare_clocks()
     log = _start_log(node, membership)
@@ -67,7 +67,7 @@ async def boot(node: BaseNode, restorer: Restorer) -> RunningNode:
     running = RunningNode(
         membership,
         calls,
-        contact,
+        isolation,
         disk,
         log,
         log_server=opened and start_roles.with_repairs(node, membership, log, opened),
@@ -174,7 +174,7 @@ def _store_wait_s(running: RunningNode) -> float:
 
 def _start_log(node: BaseNode, membership: Membership) -> LogComponents:
     options = node.options.bifrost
-    keeper = ChainWriter(node.cache, node.client, node.ports.stream())
+    chain_writer = ChainWriter(node.cache, node.client, node.ports.stream())
     provider = ReplicatedProvider(
         node.cache,
         node.fabric,
@@ -191,7 +191,7 @@ def _start_log(node: BaseNode, membership: Membership) -> LogComponents:
     )
     bifrost = Bifrost(
         node.cache,
-        keeper,
+        chain_writer,
         provider,
         membership.clock,
         node.ports.stream(),
@@ -199,17 +199,17 @@ def _start_log(node: BaseNode, membership: Membership) -> LogComponents:
         membership.full_disks,
         lambda: hung_disks(membership.disk_reports()),
     )
-    improvement = AutoReconfigurer(
+    reconfigurer = AutoReconfigurer(
         bifrost, node.cache, node.ports.stream(), membership.full_disks, lambda: provider.dead
     )
-    mover = Rereplicator(
-        node.cache, keeper, node.fabric, improvement, membership, node.ports.stream()
+    rereplicator = Rereplicator(
+        node.cache, chain_writer, node.fabric, reconfigurer, membership, node.ports.stream()
     )
     failover = Failover(membership, provider, node.fabric)
-    node.tasks.spawn(TaskKind.BIFROST, "chain keeper", keeper.run())
+    node.tasks.spawn(TaskKind.BIFROST, "chain writer", chain_writer.run())
     node.tasks.spawn(TaskKind.BIFROST, "log fail-over", failover.run())
-    moving = mover.run(follows_replication=not options.disable_auto_improvement)
+    moving = rereplicator.run(follows_replication=not options.disable_auto_improvement)
     node.tasks.spawn(TaskKind.BIFROST, "segment mover", moving)
     if not options.disable_auto_improvement:
-        node.tasks.spawn(TaskKind.BIFROST, "log improvement", improvement.run())
-    return LogComponents(bifrost, provider, improvement)
+        node.tasks.spawn(TaskKind.BIFROST, "log improvement", reconfigurer.run())
+    return LogComponents(bifrost, provider, reconfigurer)

@@ -149,7 +149,7 @@ def start_worker(
     snapshots = _snapshot_repository(node, membership.clock)
     listeners = LeadershipListeners(
         announce=membership.announce_leadership,
-        on_leader=lambda log_id, _: log.improvement.maintain(log_id),
+        on_leader=lambda log_id, _: log.reconfigurer.maintain(log_id),
         on_follower=partial(_stop_leading, membership, log),
     )
     context = WorkerContext(
@@ -227,7 +227,7 @@ def _backup_agent(
 def _stop_leading(
     membership: Membership, log: LogComponents, log_id: LogId, partition: PartitionId
 ) -> None:
-    log.improvement.leave(log_id)
+    log.reconfigurer.leave(log_id)
     membership.withdraw_leadership(partition)
 
 
@@ -301,7 +301,7 @@ def _count_workers(node: BaseNode) -> int:
 
 
 def _log_damage(opened: OpenLogServer | None) -> str | None:
-    return None if opened is None else opened.store.damage.text
+    return None if opened is None else opened.store.corruption.text
 
 
 def _report_without_processors(

@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeAlias
 
-from restate_node.application.streams.transports import CARRIER
+from restate_node.application.streams.transports import TRANSPORT
 from restate_node.runtime.asgi import Message
 from restate_node.runtime.asgi_calls import request_scope, response_headers, why_no_application
 from restate_node.runtime.simulated.hosts import Incarnation
@@ -88,7 +88,7 @@ class AsgiService:
         """Call the application as a task of its process."""
         if self._virtual_ms is not None:
             request.shift = TimestampRewriter(begin_attempt(), self._virtual_ms)
-        CARRIER.set(request.carrier)
+        TRANSPORT.set(request.transport)
         try:
             if self.delay_s:
                 await asyncio.sleep(self.delay_s)
@@ -97,7 +97,7 @@ class AsgiService:
         except Exception as error:
             _settle(over, error)
         finally:
-            request.carrier.close()
+            request.transport.close()
 
 
 class AsgiRequest:
@@ -106,7 +106,7 @@ class AsgiRequest:
     def __init__(self, call: ServiceCall, service: AsgiService) -> None:
         self.shift: TimestampRewriter | None = None
         self.has_ended = False
-        self.carrier = MemoryStreamTransport(service.post)
+        self.transport = MemoryStreamTransport(service.post)
         self._call = call
         self._service = service
         self._is_read = False
@@ -146,7 +146,7 @@ class AsgiRequest:
         self._call.start(message["status"], headers)
 
     async def _body(self, message: Message) -> None:
-        await self.carrier.catch_up()
+        await self.transport.catch_up()
         data = bytes(message.get("body", b""))
         if self.shift is not None:
             data = self.shift.shift(data)

@@ -236,9 +236,9 @@ class Cluster(Client):
         timeout_s = None if self._time is None else REPLAY_S_MAX  # A breakpoint may take long.
         lines: list[str] = []
         for journal in journals_in(path):
-            misfit = await self._ask(partial(mismatch_of, journal=journal, timeout_s=timeout_s))
-            if misfit is not None:
-                lines.append(mismatch_line(journal, misfit))
+            mismatch = await self._ask(partial(mismatch_of, journal=journal, timeout_s=timeout_s))
+            if mismatch is not None:
+                lines.append(mismatch_line(journal, mismatch))
         if lines:
             error = DoesNotFit(lines[0])
             for line in lines[1:]:

@@ -43,7 +43,7 @@ async def mismatch_of(node: Node, journal: Journal, timeout_s: float | None) -> 
     return verdict
 
 
-def mismatch_line(journal: Journal, misfit: Mismatch) -> str:
+def mismatch_line(journal: Journal, mismatch: Mismatch) -> str:
     """The invocation, and why it does not fit."""
-    detail = f" ({misfit.detail})" if misfit.detail else ""
-    return f"{journal.target} {id_text(journal.invocation)}: {misfit}{detail}"
+    detail = f" ({mismatch.detail})" if mismatch.detail else ""
+    return f"{journal.target} {id_text(journal.invocation)}: {mismatch}{detail}"

@@ -39,7 +39,7 @@ class Feature(Enum):
     LARGE_RESULTS = Format.SECOND, "results in rows of their own (`partition.rows.large_results`)"
     PIECES = Format.SECOND, "values above 1 MiB in pieces (`types.execution.large_values`)"
     ATTACH_BY_SEED = Format.SECOND, "`AttachInvocation.random_seed`"
-    QUEUED_PATCHES = Format.SECOND, "state patches that wait in inboxes (`wal.PatchStateInTurn`)"
+    QUEUED_PATCHES = Format.SECOND, "state patches that wait in inboxes (`wal.EnqueueStatePatch`)"
     SCOPES = Format.SECOND, "scopes and limit keys (`types.execution.scopes`)"
     FLOW_CONTROL = Format.SECOND, "rules and queues (`protocol.partition.flow`)"
     SCHEDULES = Format.SECOND, "schedules (`types.execution.schedules`)"

@@ -597,4 +597,4 @@ class UndecodableRecord:
 
     reason: str
     is_newer: bool = False
-    """A newer release wrote it: nothing is damaged, and this release must not continue."""
+    """A newer release wrote it: nothing is corrupted, and this release must not continue."""

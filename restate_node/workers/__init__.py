@@ -1,11 +1,11 @@
 """The pool of workers: processes that have dialed a node, and run handlers on that connection.
 
     leader ─▶ pool ─▶ wait_queue ─ claims ─┬▶ local_workers ─▶ worker ─▶ a link, or a tunnel
-                                             └▶ relay ═ fabric_pipe ═▶ another node's local_workers
+                                           └▶ relay ═ fabric_pipe ═▶ another node's local_workers
 
     pool           the `ServiceTransport` for their deployments
     wait_queue     the attempts of this node that wait for a slot of one handler
-    claims         what a line asks of a node that has workers
+    claims         what a queue asks of a node that has workers
     local_workers  the workers of this node, whose slots it hands out
     worker         one of them, and an exchange that holds a slot
     link_exchange  exchanges over a link

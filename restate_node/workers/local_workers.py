@@ -1,6 +1,6 @@
 """Hands out the slots of the workers that are connected to this node, to leaders on all nodes.
 
-While claims wait, the attempts that hold the slots are asked to give way if they only wait.
+While claims wait, the attempts that hold the slots are preempted if they only wait.
 
 Drives `protocol.workers.slots`.
 """
@@ -165,7 +165,7 @@ class LocalWorkers:
         worker.exchanges[exchange] = claim.wanted
         exchange.at_end.append(partial(self._ended, claim, exchange))
         if not worker.is_in_pool:
-            exchange.ask(worker.give_way)
+            exchange.ask(worker.preemption)
         elif claim.wanted.holder and worker.slots is not None and worker.taken > worker.slots:
             worker.ask_all(PreemptionReason.IF_WAITING)
         elif (claims := self._queues[worker.uri].claims) and any(

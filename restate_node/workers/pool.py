@@ -78,7 +78,7 @@ class WorkerPool:
         self._presence: Presence | None = None
         self._pipes: FabricPipes | None = None
         self._relays: dict[GenerationalNodeId, RemoteWorkers] = {}
-        self._lines: dict[SlotRequest, WaitQueue] = {}
+        self._queues: dict[SlotRequest, WaitQueue] = {}
         self._rerouted: dict[str, float] = {}
         """Invocations that the last change of the schema has rerouted keep their waiting time."""
         self._loads: dict[str, Counter[SlotProvider]] = {}
@@ -120,8 +120,8 @@ class WorkerPool:
     async def close(self) -> None:
         """See the port. The owners of the workers close their connections."""
         self._is_closed = True
-        for line in self._lines.values():
-            line.dismiss(FailureCause.CLOSED, "this node is stopping")
+        for queue in self._queues.values():
+            queue.fail_all(FailureCause.CLOSED, "this node is stopping")
         for exchange in [one for worker in self.local for one in worker.exchanges]:
             exchange.abort()
         if self._pipes is not None:
@@ -149,26 +149,28 @@ class WorkerPool:
 
     def waiting(self) -> Iterator[WaitingAttempts]:
         by_service: dict[tuple[str, str], list[WaitQueue]] = {}
-        for wanted, line in self._lines.items():
-            if wanted.needs_slot and wanted.service is not None and line:
-                by_service.setdefault((wanted.uri, wanted.service), []).append(line)
-        for (uri, service), lines in by_service.items():
-            longest_s = max(line.waiting_s for line in lines)
-            has_workers = any(line.has_workers for line in lines)
-            yield WaitingAttempts(uri, service, sum(map(len, lines)), longest_s, has_workers)
+        for wanted, queue in self._queues.items():
+            if wanted.needs_slot and wanted.service is not None and queue:
+                by_service.setdefault((wanted.uri, wanted.service), []).append(queue)
+        for (uri, service), queues in by_service.items():
+            longest_s = max(queue.waiting_s for queue in queues)
+            has_workers = any(queue.has_workers for queue in queues)
+            yield WaitingAttempts(uri, service, sum(map(len, queues)), longest_s, has_workers)
 
     def waiting_handlers(self, uri: str, service: str) -> set[str]:
         """Those of the attempts that `waiting` counts, as `Order/run`."""
         return {
             wanted.path.removeprefix(INVOKE)
-            for wanted, line in self._lines.items()
-            if line and wanted.path and (wanted.uri, wanted.service) == (uri, service)
+            for wanted, queue in self._queues.items()
+            if queue and wanted.path and (wanted.uri, wanted.service) == (uri, service)
         }
 
     def waiting_suspects(self, uri: str) -> int:
         """How many attempts of this node wait for isolation."""
-        lines = self._lines.items()
-        return sum(len(line) for wanted, line in lines if wanted.is_isolated and wanted.uri == uri)
+        queues = self._queues.items()
+        return sum(
+            len(queue) for wanted, queue in queues if wanted.is_isolated and wanted.uri == uri
+        )
 
     def _all_groups(self) -> Iterator[WorkerGroup]:
         yield from self.local.groups
@@ -187,40 +189,40 @@ class WorkerPool:
         if self._is_closed:
             raise ServiceUnreachable(address, FailureCause.CLOSED, "this node is stopping")
         wanted = _wanted_by(address, head)
-        line = self._lines.get(wanted)
-        if line is None:
-            line = WaitQueue(wanted, self.local, self._loads.setdefault(wanted.uri, Counter()))
-            line.use(self._holders(wanted))
-        if not line.has_workers and (cause := _cause_without_workers(wanted)):
+        queue = self._queues.get(wanted)
+        if queue is None:
+            queue = WaitQueue(wanted, self.local, self._loads.setdefault(wanted.uri, Counter()))
+            queue.use(self._holders(wanted))
+        if not queue.has_workers and (cause := _cause_without_workers(wanted)):
             raise ServiceUnreachable(address, cause, NO_WORKER)
-        self._lines[wanted] = line
+        self._queues[wanted] = queue
         if self._following is None:
             following = self._follow_schema(self._schema.value)
             self._following = self._tasks.spawn(TaskKind.WORKER, "waiting attempts", following)
         if redirect is None or wanted.holder:
-            return line.open(address, head)
+            return queue.open(address, head)
         if self._overflow_timer is None:
             self._check_overflow_later()
         since_s = self._rerouted.pop(invocation_of(head), None) if self._rerouted else None
-        return line.open(address, head, redirect, since_s)
+        return queue.open(address, head, redirect, since_s)
 
     def _check_overflow_later(self) -> None:
         def check() -> None:
             self._overflow_timer = None
             self._overflow()
-            if any(line.may_overflow for line in self._lines.values()):
+            if any(queue.may_overflow for queue in self._queues.values()):
                 self._check_overflow_later()
 
         self._overflow_timer = asyncio.get_running_loop().call_later(OVERFLOW_TICK_S, check)
 
     def _overflow(self) -> None:
-        for wanted, line in [
-            one for one in self._lines.items() if one[0].path and one[1].may_overflow
+        for wanted, queue in [
+            one for one in self._queues.items() if one[0].path and one[1].may_overflow
         ]:
             service, _, handler = wanted.path.removeprefix(INVOKE).partition("/")
             uri = self.versions.overflow(wanted.uri, service, handler)
             previous = None if uri is None else wanted._replace(uri=uri)
-            line.overflow_to(previous, self._holders(previous) if previous else {})
+            queue.overflow_to(previous, self._holders(previous) if previous else {})
 
     def _holders(self, wanted: SlotRequest) -> dict[SlotProvider, int]:
         """The nodes that have workers for it, with their number."""
@@ -269,7 +271,7 @@ class WorkerPool:
         self._refresh()
 
     def _refresh(self) -> None:
-        """Follow a change of workers or nodes. Lines in which nothing waits are built again."""
+        """Follow a change of workers or nodes. Queues in which nothing waits are built again."""
         if self._is_closed:
             return
         if self.leases is not None:
@@ -278,13 +280,13 @@ class WorkerPool:
         if self._presence is not None and self._pipes is not None:
             self.versions.observe(self._presence)
             self._pipes.close(is_kept=self._presence.alive.value.__contains__)
-        self._lines = {wanted: line for wanted, line in self._lines.items() if line}
-        used = {wanted.uri for wanted in self._lines}
+        self._queues = {wanted: queue for wanted, queue in self._queues.items() if queue}
+        used = {wanted.uri for wanted in self._queues}
         self._loads = {uri: loads for uri, loads in self._loads.items() if loads or uri in used}
-        for wanted, line in list(self._lines.items()):
-            line.use(self._holders(wanted))
-            if not line.has_workers and (cause := _cause_without_workers(wanted)):
-                line.dismiss(cause, NO_WORKER)
+        for wanted, queue in list(self._queues.items()):
+            queue.use(self._holders(wanted))
+            if not queue.has_workers and (cause := _cause_without_workers(wanted)):
+                queue.fail_all(cause, NO_WORKER)
 
     async def _follow_schema(self, before: Schema) -> None:
         """An attempt that has not begun belongs to the latest deployment. So when that changes, the
@@ -294,12 +296,12 @@ class WorkerPool:
             now = await self._schema.until(lambda schema, known=before: schema is not known)
             uris = {deployment.uri for deployment in now.deployments.values()}
             self._rerouted = {}
-            for (uri, service, needs_slot, *_), line in list(self._lines.items()):
+            for (uri, service, needs_slot, *_), queue in list(self._queues.items()):
                 latest = _latest(now, service)
                 has_moved = latest != _latest(before, service) and (latest and latest[0]) != uri
                 if needs_slot and (has_moved or uri not in uris):
-                    self._rerouted |= line.waiting_since()
-                    line.dismiss(FailureCause.LEFT, "new calls go to another deployment")
+                    self._rerouted |= queue.waiting_since()
+                    queue.fail_all(FailureCause.LEFT, "new calls go to another deployment")
             self._overflow()
             before = now
 

@@ -5,7 +5,7 @@ link between the two nodes, and then carries the exchange.
     head: what is wanted ───────────────────▶  claims a slot
                         ◀─────────────────────  notes: `QUEUED`, then `GRANTED`
     note: the head of the request ──────────▶  opens the exchange
-    body ◀══════════════════════════════════▶  passes both directions on, and notes to give way
+    body ◀══════════════════════════════════▶  passes both directions on, and preemption requests
     reset ──────────────────────────────────▶  frees the slot, and only then may stop
 
 The loss of a relay is no fault of the handler, so its attempts end with `LEFT`.
@@ -128,9 +128,9 @@ class RelayedRequest:
             stream.abort(relayed_reason(error))
             return
         stream.on_end = lambda: self._end(exchange)
-        exchange.on_give_way = lambda: stream.note(exchange.give_way or "")
-        if exchange.give_way is not None:
-            stream.note(exchange.give_way)
+        exchange.on_preemption = lambda: stream.note(exchange.preemption or "")
+        if exchange.preemption is not None:
+            stream.note(exchange.preemption)
         for pump in (self._pass_request(exchange), self._pass_response(exchange)):
             self._pumps.append(self._tasks.spawn(TaskKind.CONNECTION, "relay", pump))
 

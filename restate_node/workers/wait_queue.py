@@ -3,8 +3,8 @@
 Invariant: while a request waits, each node that has a worker for it either has a claim, or is not
 needed yet because other claims are still unanswered.
 
-A request that overflows also waits in a second line, for the previous version. It takes the first
-slot that either line gets.
+A request that overflows also waits in a second queue, for the previous version. It takes the first
+slot that either queue gets.
 
 Drives `protocol.workers.load_balancing`.
 """
@@ -87,7 +87,7 @@ class WaitQueue:
         self._waiters = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
         self._overflow: WaitQueue | None = None
         self._unshared = OrderedDict[asyncio.Future[SlottedExchange], _Waiter]()
-        """The requests that may overflow, and are not in that line yet."""
+        """The requests that may overflow, and are not in that queue yet."""
 
     def __len__(self) -> int:
         return len(self._waiters)
@@ -127,7 +127,7 @@ class WaitQueue:
         self._overflow.use(holders)
 
     def use(self, holders: Mapping[SlotProvider, int]) -> None:
-        """From now on, these nodes have so many workers."""
+        """From now on, these nodes have this many workers."""
         for holder in [holder for holder in self._sources if holder not in holders]:
             self._sources.pop(holder).cancel_claims()
         for holder, count in holders.items():
@@ -171,7 +171,7 @@ class WaitQueue:
         if self._overflow is not None:
             self._overflow._forget(opened)
 
-    def dismiss(self, cause: FailureCause, detail: str) -> None:
+    def fail_all(self, cause: FailureCause, detail: str) -> None:
         """End the wait of all requests with an error."""
         while (first := self._pop_waiter()) is not None:
             first[0].set_exception(ServiceUnreachable(first[1].address, cause, detail))

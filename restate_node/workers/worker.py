@@ -66,20 +66,20 @@ class SlottedExchange:
         """The worker, if its steps outlive this exchange."""
         self.send, self.drained, self.finish = inner.send, inner.drained, inner.finish
         self.response, self.receive = inner.response, inner.receive
-        self.give_way: PreemptionReason | None = None
-        self.on_give_way: Callable[[], None] | None = None
+        self.preemption: PreemptionReason | None = None
+        self.on_preemption: Callable[[], None] | None = None
         self.at_end: list[Callable[[], None]] = []
 
     @property
     def unsent_bytes(self) -> int:
         return self._inner.unsent_bytes
 
-    def ask(self, give_way: PreemptionReason) -> None:
+    def ask(self, preemption: PreemptionReason) -> None:
         """Pass the request to the attempt, unless it has got this one or a stronger one."""
-        if _URGENCY.index(give_way) > _URGENCY.index(self.give_way):
-            self.give_way = give_way
-            if self.on_give_way is not None:
-                self.on_give_way()
+        if _URGENCY.index(preemption) > _URGENCY.index(self.preemption):
+            self.preemption = preemption
+            if self.on_preemption is not None:
+                self.on_preemption()
 
     def release(self) -> None:
         self._inner.release()
@@ -96,7 +96,7 @@ class SlottedExchange:
         self.abort()
 
     def _end(self) -> None:
-        self.on_give_way = None
+        self.on_preemption = None
         while self.at_end:
             self.at_end.pop()()
 
@@ -135,7 +135,7 @@ class Worker:
     ends: Waiters = field(default_factory=Waiters)
     process: LinkedProcess | None = field(init=False)
     """Its connection, if that is the link of a process with a step runner."""
-    give_way: PreemptionReason = PreemptionReason.NOW
+    preemption: PreemptionReason = PreemptionReason.NOW
     """What its attempts are asked for once it has left the pool."""
     departure: WorkerState = WorkerState.CRASHED
     """Why it has left the pool. Whoever knows better sets this before the removal."""
@@ -184,13 +184,13 @@ class Worker:
     def owes_answer(self) -> bool:
         return self.connection.owes_answer
 
-    def ask_all(self, give_way: PreemptionReason) -> None:
+    def ask_all(self, preemption: PreemptionReason) -> None:
         for exchange in list(self.exchanges):
-            exchange.ask(give_way)
+            exchange.ask(preemption)
 
-    async def drain(self, give_way: PreemptionReason = PreemptionReason.NOW) -> None:
+    async def drain(self, preemption: PreemptionReason = PreemptionReason.NOW) -> None:
         """Ask all attempts to suspend, and wait for their ends. Remove it from the pool first."""
-        self.give_way = give_way
-        self.ask_all(give_way)
+        self.preemption = preemption
+        self.ask_all(preemption)
         while self.exchanges:
             await self.ends.wait()

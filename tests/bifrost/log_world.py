@@ -135,8 +135,8 @@ class Host:
         self.repaired = RepairTarget(self.log_server, store, self.cache, metadata, self.clock)
         self.sync = MetadataSync(self.cache, self.fabric, self._read, 1.0)
         self.tasks.spawn(TaskKind.METADATA_SYNC, "sync", self.sync.run())
-        self.keeper = ChainWriter(self.cache, metadata)
-        self.tasks.spawn(TaskKind.BIFROST, "keeper", self.keeper.run())
+        self.chain_writer = ChainWriter(self.cache, metadata)
+        self.tasks.spawn(TaskKind.BIFROST, "keeper", self.chain_writer.run())
         self.provider = ReplicatedProvider(
             self.cache,
             self.fabric,
@@ -148,7 +148,7 @@ class Host:
         )
         self.bifrost = Bifrost(
             self.cache,
-            self.keeper,
+            self.chain_writer,
             self.provider,
             self.clock,
             rng,

@@ -65,10 +65,10 @@ class Book:
         bifrost = self.host.bifrost
         (*_, tail) = (await self.host.run(bifrost.chains())).chains[LOG].segments
         request = SegmentRequest(nodeset=tuple(PlainNodeId(number) for number in nodeset))
-        await patiently(lambda: self.host.run(bifrost.reconfigure(LOG, tail.index, request)))
+        await with_retries(lambda: self.host.run(bifrost.reconfigure(LOG, tail.index, request)))
 
 
-async def patiently(attempt: Callable[[], Awaitable[T]]) -> T:
+async def with_retries(attempt: Callable[[], Awaitable[T]]) -> T:
     """Retry until it succeeds. After the loss of a host, quorums need a moment to recover."""
     for _ in range(100):
         try:
@@ -261,7 +261,7 @@ def test_a_server_awaiting_repair_promises_nothing() -> None:
                 more.count,
                 more.body,
             )
-            header = await patiently(
+            header = await with_retries(
                 lambda: former.run(former.fabric.call(host.id, request, LogletHeader))
             )
             return header.status

@@ -50,7 +50,7 @@ async def read(loglet: Loglet, first: int, tail: int) -> list[str]:
     raise AssertionError(f"could not read {first}..{tail}: {found}")
 
 
-async def patiently_sealed(loglet: Loglet) -> LogletTail:
+async def with_retries_sealed(loglet: Loglet) -> LogletTail:
     for _ in range(50):
         try:
             return await loglet.seal()
@@ -101,14 +101,14 @@ def test_the_tail_of_a_dead_sequencer_covers_what_it_acknowledged(death: CrashKi
         world.kill(1, death)
         survivor = world.hosts[2]
         loglet = survivor.loglet(params)
-        tail = await survivor.run(patiently_sealed(loglet))
+        tail = await survivor.run(with_retries_sealed(loglet))
         assert tail.is_sealed
         assert acknowledged, "the burst had begun"
         assert max(acknowledged) < tail.offset
         expected = [f"r{number}" for number in range(1, tail.offset)]
         assert await survivor.run(read(loglet, 1, tail.offset)) == expected
         third = world.hosts[3]
-        again = await third.run(patiently_sealed(third.loglet(params)))
+        again = await third.run(with_retries_sealed(third.loglet(params)))
         assert max(acknowledged) < again.offset
 
     tell(story, range(6))
@@ -149,7 +149,7 @@ def test_a_half_stored_group_is_repaired() -> None:
         world.kill(1)
         third = world.hosts[3]
         loglet = third.loglet(params)
-        tail = await third.run(patiently_sealed(loglet))
+        tail = await third.run(with_retries_sealed(loglet))
         assert tail == LogletTail(TailState.SEALED, LogletOffset(3)), "the half is within reach"
         world.kill(2)
         assert await third.run(read(loglet, 1, 3)) == ["a", "half"]
@@ -175,7 +175,7 @@ def test_a_sealed_tail_that_was_only_proven_leads_no_reader() -> None:
         world.kill(1)
         second = world.hosts[2]
         loglet = second.loglet(params)
-        tail = await second.run(patiently_sealed(loglet))
+        tail = await second.run(with_retries_sealed(loglet))
         assert tail.offset == 2
         assert loglet.known_tail.value == LogletTail(TailState.SEALED, OLDEST_OFFSET)
         assert await second.run(loglet.find_tail()) == tail, "asked again, it says the same"
@@ -235,7 +235,7 @@ def test_restarted_log_servers_still_have_what_they_acknowledged(death: CrashKin
             await world.restart(number)
         host = world.hosts[2]
         loglet = host.loglet(params)
-        tail = await host.run(patiently_sealed(loglet))
+        tail = await host.run(with_retries_sealed(loglet))
         assert tail.offset == 21
         expected = [f"r{number}" for number in range(3, 20)]
         assert await host.run(read(loglet, 4, 21)) == expected

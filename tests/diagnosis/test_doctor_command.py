@@ -16,7 +16,7 @@ from tests.diagnosis.doctor_calls import WITHIN_S, be_healthy, diagnose, first_f
 from tests.page.shop import cluster
 from tests.process.node_processes import NodeProcess, eventually, http, run
 from tests.process.sdk_services import serve_here
-from tests.protocol.diagnosis.test_judge import TABLE, changed
+from tests.protocol.diagnosis.test_evaluation import TABLE, changed
 
 pytestmark = pytest.mark.process
 

@@ -272,7 +272,7 @@ def test_a_node_that_is_gone_retires(nodeset_size: int) -> None:
         (leader,) = (name for name in world.nodes if world.leads(name))
         victim, at = int(leader[-1]), f"node-{int(leader[-1]) % 3 + 1}"
         bifrost = world.nodes[leader].parts.log.bifrost
-        world.nodes[leader].parts.log.improvement.leave(LOG)
+        world.nodes[leader].parts.log.reconfigurer.leave(LOG)
         nodeset = tuple(PlainNodeId((victim + n - 1) % 3 + 1) for n in range(nodeset_size))
         index = world.nodes[leader].cache.logs.value.chains[LOG].tail.index
         await world.run(leader, bifrost.reconfigure(LOG, index, SegmentRequest(nodeset=nodeset)))

@@ -76,8 +76,8 @@ def spoil(world: NodeWorld, name: str, how: str, chosen: slice) -> None:
             image.families[DATA].put(key, row[:-1] + bytes([row[-1] ^ 1]))
 
 
-def damage(world: NodeWorld, name: str) -> CorruptionTracker:
-    return world.nodes[name].parts.log_server.server.damage
+def corruption(world: NodeWorld, name: str) -> CorruptionTracker:
+    return world.nodes[name].parts.log_server.server.corruption
 
 
 def is_readable(world: NodeWorld, name: str) -> bool:
@@ -88,7 +88,7 @@ def is_readable(world: NodeWorld, name: str) -> bool:
 
 
 async def healed(world: NodeWorld, name: str) -> None:
-    found = damage(world, name)
+    found = corruption(world, name)
     await until(lambda: found.found > 0)
     await until(lambda: not found and is_readable(world, name))
     await until(lambda: rewrite.DAMAGED not in world.volume(name).stores)
@@ -146,7 +146,7 @@ def test_damage_is_reported_until_a_copy_returns(how: str) -> None:
         world.kill("node-1")
         world.kill("node-3")
         spoil(world, VICTIM, how, slice(5, 6))
-        await until(lambda: "Start one" in (damage(world, VICTIM).text or ""))
+        await until(lambda: "Start one" in (corruption(world, VICTIM).text or ""))
         assert "LSN 6 of log 0" in await reported(world, VICTIM)
         assert (rewrite.DAMAGED in world.volume(VICTIM).stores) is (how == "block")
         await start_three(world, 1, 3)
@@ -164,7 +164,7 @@ def test_damage_of_the_only_copy_ends_with_a_trim(how: str) -> None:
         await start(world, 1, log_server=OFTEN, worker=WorkerOptions(trim_delay_interval_ms=8000))
         await write_keys(world)
         spoil(world, "node-1", how, slice(5, 6))
-        await until(lambda: "trimmed" in (damage(world, "node-1").text or ""))
+        await until(lambda: "trimmed" in (corruption(world, "node-1").text or ""))
         await write_key(world, "k1")
         await healed(world, "node-1")
         assert has_all_keys(world, "node-1")
@@ -180,7 +180,7 @@ def test_damaged_seals_leave_the_store_as_it_is() -> None:
         await write_keys(world)
         image = world.volume(VICTIM).stores[DIRECTORY]
         image.bad_blocks.add((METADATA, keys(world, VICTIM, METADATA)[0]))
-        await until(lambda: "move the directory" in (damage(world, VICTIM).text or ""))
+        await until(lambda: "move the directory" in (corruption(world, VICTIM).text or ""))
         await write_keys(world)
         assert world.volume(VICTIM).stores[DIRECTORY] is image
 

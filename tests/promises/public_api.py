@@ -156,7 +156,10 @@ def _documents() -> Listing:
     yield "journal file", files._Line.__struct_encode_fields__
     yield "journal file, entry", files._EntryInFile.__struct_encode_fields__
     yield "event of a hook", incidents.Incident.__struct_encode_fields__
-    yield "codes of findings", (code.text for code in _module("protocol.diagnosis.catalog").Code)
+    yield (
+        "codes of findings",
+        (code.text for code in _module("protocol.diagnosis.catalog").FindingCode),
+    )
 
 
 def _testing() -> Listing:

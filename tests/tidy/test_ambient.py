@@ -58,7 +58,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/node/process.py": "the one seed of a real node comes from the machine",
     "restate_node/application/connection/cluster_dialer.py": "it shuffles addresses",
     "restate_node/application/api/bootstrap.py": "it draws the id of its process",
-    "restate_node/application/host/temporary_worker.py": "it watches real processes, without a loop",
+    "restate_node/application/host/temporary_worker.py": "it watches processes, without a loop",
     "restate_node/application/api/node.py": "it draws the number of a batch",
     "restate_node/application/streams/destination.py": "it names a block",
 }

@@ -126,7 +126,7 @@ def test_a_renamed_thing_keeps_its_former_name() -> None:
     modules = {path: import_module(PACKAGE + path) for path in RENAMED}
     raft, nodes = modules["types.raft"], modules["types.nodes"].NodesConfiguration
     assert raft.Members is raft.Voters and nodes.members is nodes.all_nodes
-    situation = object.__new__(modules["protocol.diagnosis.situation"].Situation)
+    situation = object.__new__(modules["protocol.diagnosis.cluster_analysis"].ClusterAnalysis)
     situation.nodes = {}
     assert situation.members is situation.nodes
 

@@ -140,7 +140,7 @@ async def test_a_forward_proxy(site: Site, monkeypatch: pytest.MonkeyPatch) -> N
         async with site.connect(None, address=hidden):
             assert requests[-1].startswith(f"CONNECT {HOST}:{closed} ".encode())
         monkeypatch.setenv("https_proxy", f"ada:secret@{HOST}:{port}")
-        monkeypatch.setattr(ClusterDialer, "first_patience_s", 0)
+        monkeypatch.setattr(ClusterDialer, "connect_timeout_s", 0)
         with pytest.raises(EmbeddingError, match=r"through HTTPS_PROXY .*407") as caught:
             await site.connect(None, address=hidden).__aenter__()
         assert "secret" not in str(caught.value)

@@ -133,7 +133,7 @@ async def test_a_silent_address_delays_no_other(site: Site, monkeypatch) -> None
 @pytest.mark.process
 async def test_mistakes_get_one_line(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Goal: with the remedy. How: a wrong token, name, authority, scheme and port."""
-    monkeypatch.setattr(ClusterDialer, "first_patience_s", 0)
+    monkeypatch.setattr(ClusterDialer, "connect_timeout_s", 0)
     plain = {"ca_file": None}
     for given, expected in (
         ({"token": "wrong"}, "the token is not known"),

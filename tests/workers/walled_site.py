@@ -256,7 +256,7 @@ async def main(directory: Path) -> None:
         site.start_node(one)
     for one in site.workers:
         site.start_worker(one, "v1")
-    ClusterDialer.first_patience_s = WITHIN_S
+    ClusterDialer.connect_timeout_s = WITHIN_S
     async with restate_node.connect(None, site.addresses, token=token("operator")) as site.node:
         await site.has_workers(v1=6)
         await site.has_healed()

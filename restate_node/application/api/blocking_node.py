@@ -39,8 +39,8 @@ Result = TypeVar("Result")
 class BlockingNode:
     """`EmbeddedNode` without `await`. Any thread may use it."""
 
-    def __init__(self, opening: ClientConfig) -> None:
-        self._opening = opening
+    def __init__(self, config: ClientConfig) -> None:
+        self._config = config
         self._threads: dict[int, LoopThread] = {}
         self._locks: dict[int, threading.Lock] = {}
         """Both by process id: a fork must not use those of its parent."""
@@ -177,7 +177,7 @@ class BlockingNode:
                     raise ConfigurationError(CLOSED)
                 return closing  # The link stays for this step, which may still send.
             if pid not in self._threads or not self._threads[pid].is_alive:
-                self._threads[pid] = LoopThread(self._opening)
+                self._threads[pid] = LoopThread(self._config)
             return self._threads[pid]
 
     def _note_end(self, error: object) -> None:
@@ -201,25 +201,25 @@ class StartedNode(BlockingNode):
     _serving: ClassVar[dict[object, StartedNode]] = {}
     """The one that runs this program's handlers, for each destination."""
 
-    def __init__(self, opening: ClientConfig) -> None:
-        super().__init__(opening)
-        self._handlers = opening.handlers
+    def __init__(self, config: ClientConfig) -> None:
+        super().__init__(config)
+        self._handlers = config.handlers
 
     def take_over(self) -> None:
         """Replace the handlers of an earlier start."""
         if self._handlers is not None:
-            if (former := self._serving.get(self._opening.destination)) is not None:
+            if (former := self._serving.get(self._config.destination)) is not None:
                 former.retire()
-            self._serving[self._opening.destination] = self
+            self._serving[self._config.destination] = self
 
     def thread(self) -> LoopThread:
         """Once the later start is closed, a retired node that is used serves again."""
-        destination = self._opening.destination
-        if self._opening.handlers is not self._handlers and not self._is_closed:
+        destination = self._config.destination
+        if self._config.handlers is not self._handlers and not self._is_closed:
             with self._locks.setdefault(os.getpid(), threading.Lock()):
                 if self._serving[destination]._is_closed:
                     self._serving[destination] = self
-                    self._opening = replace(self._opening, handlers=self._handlers)
+                    self._config = replace(self._config, handlers=self._handlers)
                     former = self._threads.pop(os.getpid(), None)
                     if former is not None and not former.calls:
                         former.close()
@@ -236,7 +236,7 @@ class StartedNode(BlockingNode):
 
     def retire(self) -> None:
         """Leave the handlers to a later start. The program may still use this node for calls."""
-        self._opening = replace(self._opening, handlers=None)
+        self._config = replace(self._config, handlers=None)
         with self._locks.setdefault(os.getpid(), threading.Lock()):
             thread = self._threads.get(os.getpid())
         if thread is not None and thread.is_alive:

@@ -71,7 +71,7 @@ class IngressClient:
     """Makes requests to the ingress of the node."""
 
     def __init__(self, link: ReconnectingClient, draw: Callable[[int], bytes] = os.urandom) -> None:
-        """`draw` returns so many random bytes."""
+        """`draw` returns this many random bytes."""
         self._link = link
         self._draw = draw
         self.calling = link.calling

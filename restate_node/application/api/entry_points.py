@@ -223,26 +223,26 @@ class Embedding:
         NotSentError: On entering, if no node can be started or reached.
     """
 
-    def __init__(self, opening: ClientConfig) -> None:
-        self._opening = opening
+    def __init__(self, config: ClientConfig) -> None:
+        self._config = config
         self._blocks: list[tuple[ReconnectingClient, AsyncExitStack]] = []
         self._blocking_blocks: list[tuple[BlockingNode, ExitStack]] = []
 
     @property
     def runs_handlers(self) -> bool:
         """False for a process that only makes calls."""
-        return self._opening.handlers is not None
+        return self._config.handlers is not None
 
     async def __aenter__(self) -> EmbeddedNode:
         async with AsyncExitStack() as block:
             end = GracefulShutdown()
             block.enter_context(end.handling())
-            opening = self._opening
-            link = opening.new_link()
-            opened = opening.opened(link, partial(hand_over_threads, opening))
+            config = self._config
+            link = config.new_link()
+            opened = config.opened(link, partial(hand_over_threads, config))
             node = await block.enter_async_context(opened)
             end.opened()
-            if opening.is_lazy:
+            if config.is_lazy:
                 link.spawn(end.follow_sdk(link))
             self._blocks.append((link, block.pop_all()))
         return node
@@ -253,7 +253,7 @@ class Embedding:
         await block.aclose()
 
     def __enter__(self) -> BlockingNode:
-        node = BlockingNode(self._opening)
+        node = BlockingNode(self._config)
         self._blocking_blocks.append((node, _opened(node)))
         return node
 
@@ -274,8 +274,8 @@ class Embedding:
         """
         check_server()
         outlast_uvicorn()
-        master = master_node(self._opening)
-        node = master or StartedNode(self._opening)
+        master = master_node(self._config)
+        node = master or StartedNode(self._config)
         node.take_over()
 
         def open_until_exit() -> None:

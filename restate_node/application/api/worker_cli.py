@@ -88,7 +88,7 @@ def _configure_log() -> None:
 def _block(given: argparse.Namespace) -> Embedding:
     target: ImportTarget = given.application
     application = load_application(target)
-    ClusterDialer.first_patience_s = math.inf  # This program has nothing else to do.
+    ClusterDialer.connect_timeout_s = math.inf  # This program has nothing else to do.
     return connect(
         application,
         ",".join(given.connect),
@@ -169,7 +169,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--name", help="The name of the application. [that of MODULE]")
     add("--version", help="Names the code, such as a commit. [a digest of its files]")
     add("--token-file", metavar="FILE", help=f"Has the token. [the variable {TOKEN_VARIABLE}]")
-    add("--ca-file", metavar="FILE", help="The authority of the nodes' certificates.")
+    add("--ca-file", metavar="FILE", help="The CA of the nodes' certificates.")
     add("--concurrency", type=_count, metavar="N", help="The most attempts at once. [no limit]")
     add(
         "--stop-timeout",

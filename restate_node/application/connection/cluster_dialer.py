@@ -51,9 +51,9 @@ Result = TypeVar("Result")
 class ClusterDialer:
     """The `Dialer` of one process, for a cluster."""
 
-    first_patience_s = 15.0
+    connect_timeout_s = 15.0
     """Nodes that start together with their workers are ready by then."""
-    patience_s = 60.0
+    reconnect_timeout_s = 60.0
     takes_attempts_back = True
 
     def __init__(self, access: ConnectOptions, application: str) -> None:

@@ -94,13 +94,13 @@ class ConnectOptions:
         return f"Bearer {words[0]}"
 
     def tls_context(self) -> ssl.SSLContext:
-        """Trusts the authorities of `ca_file`, or else those of the system."""
+        """Trusts the CAs of `ca_file`, or else those of the system."""
         try:
             return client_context(self.ca_file)
         except OSError as error:
             raise ConfigurationError(
                 f"ca_file={self.ca_file!r} cannot be used ({error.strerror}): give a PEM file with "
-                "the authority of the nodes' certificates"
+                "the CA of the nodes' certificates"
             ) from None
 
 

@@ -25,9 +25,9 @@ class DialerCallbacks(Protocol):
 class Dialer(Protocol):
     """The way to one node, or to the nodes of one cluster."""
 
-    first_patience_s: float
+    connect_timeout_s: float
     """How long the block tries to join before it raises."""
-    patience_s: float
+    reconnect_timeout_s: float
     """How long calls wait for a new link before they raise."""
     takes_attempts_back: bool
     """Whether its nodes do that when the loop is blocked."""

@@ -40,13 +40,13 @@ from restate_node.version import __version__
 
 NODE_PROGRAM: Final = "restate_node.node.embedded"
 STARTS_MAX: Final = 3
-"""So many nodes in a row may end without a reason before the start has failed."""
+"""This many nodes in a row may end without a reason before the start has failed."""
 
 
 class LocalDialer:
     """The `Dialer` of one process, for the node of a directory."""
 
-    first_patience_s = patience_s = 90.0
+    connect_timeout_s = reconnect_timeout_s = 90.0
     """Longer than a node takes to stop."""
     pause_s = 0.02
     takes_attempts_back = False

@@ -33,7 +33,7 @@ from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.attempt_runner import AttemptRunner, HandlerConfig
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.stale_attempts import StaleAttemptFilter
-from restate_node.application.streams.transports import CARRIER, run_on
+from restate_node.application.streams.transports import TRANSPORT, run_on
 from restate_node.application.versions.code_version import CodeVersion
 from restate_node.protocol.workers.backpressure import FIRST_LIMIT
 from restate_node.runtime.link.connection import LinkConnection
@@ -104,7 +104,7 @@ class ReconnectingClient:
         self._version = version
         self.loop = asyncio.get_running_loop()
         self._context = copy_context()
-        self._context.run(CARRIER.set, self)
+        self._context.run(TRANSPORT.set, self)
         self._state = Watch[LinkConnection | _Disconnected](_Disconnected())
         self._unlinked_s = self.loop.time()
         self._problem = NO_ANSWER
@@ -128,7 +128,7 @@ class ReconnectingClient:
         """Join a node. Raises EmbeddingError. Call `close` in any case."""
         if self._version is not None:
             self.spawn(_read_during_join(self._version))
-        self._state.set(await self._join(self._dialer.first_patience_s))
+        self._state.set(await self._join(self._dialer.connect_timeout_s))
         self.spawn(self._keep())
 
     def open_lazily(self) -> None:
@@ -232,7 +232,7 @@ class ReconnectingClient:
             self._has_failed = isinstance(error, Exception)
 
     async def drain(self) -> None:
-        """Take no further attempts. Running steps have no time limit before `leave`."""
+        """Take no further attempts. Running steps have no timeout before `leave`."""
         if self._attempts is not None:
             self._announce_leave()
             self._attempts.drain()
@@ -337,14 +337,14 @@ class ReconnectingClient:
             self._state.set(_Disconnected())
 
     async def _keep(self, *, has_joined: bool = True) -> None:
-        patience_s = max(self._dialer.patience_s, self._request_timeout_s or 0)
+        reconnect_timeout_s = max(self._dialer.reconnect_timeout_s, self._request_timeout_s or 0)
         while True:
             await self._state.until(lambda state: isinstance(state, _Disconnected))
             is_lost = self._state.value != _Disconnected() or (has_joined and not self._links)
             if self._state.value == _Disconnected() and is_lost:
                 self._dialer.report_loss(None)
             try:
-                self._state.set(await self._join(patience_s))
+                self._state.set(await self._join(reconnect_timeout_s))
             except EmbeddingError as error:
                 if self._state.value != (failed := _Disconnected(str(error), type(error))):
                     logger.error("this process has no node: %s", error)
@@ -355,10 +355,10 @@ class ReconnectingClient:
                 if is_lost:
                     self._dialer.report_return()
 
-    async def _join(self, patience_s: float) -> LinkConnection:
+    async def _join(self, reconnect_timeout_s: float) -> LinkConnection:
         """An open link, on which the handlers are offered. Raises EmbeddingError."""
         deadline_s, is_reported = (
-            self.loop.time() + patience_s,
+            self.loop.time() + reconnect_timeout_s,
             self._state.value != _Disconnected(),
         )
         while True:

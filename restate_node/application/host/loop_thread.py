@@ -40,7 +40,7 @@ _outlasting: Final = WeakSet[threading.Thread]()
 class LoopThread:
     """The thread of one process."""
 
-    def __init__(self, opening: ClientConfig) -> None:
+    def __init__(self, config: ClientConfig) -> None:
         """Wait until the node is open. Raises EmbeddingError."""
         self._left = threading.Event()
         self._opened = Future[tuple[ReconnectingClient, EmbeddedNode]]()
@@ -48,7 +48,7 @@ class LoopThread:
         self.calls: set[Future[Any]] = set()
         """Those for which a thread waits."""
         self._thread = threading.Thread(
-            target=self._run_loop, args=[opening], name="restate_node", daemon=True
+            target=self._run_loop, args=[config], name="restate_node", daemon=True
         )
         self._thread.start()
         try:
@@ -86,20 +86,20 @@ class LoopThread:
         if self._thread not in _outlasting:
             self._thread.join()
 
-    def _run_loop(self, opening: ClientConfig) -> None:
+    def _run_loop(self, config: ClientConfig) -> None:
         """Only `close` ends the loop: no callback of a handler can take it from the others."""
         with _within_own_greenlet(), asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
             loop = runner.get_loop()
-            serving = loop.create_task(self._serve(opening))
+            serving = loop.create_task(self._serve(config))
             while not serving.done():
                 try:
                     loop.run_until_complete(serving)
                 except (SystemExit, KeyboardInterrupt, RuntimeError):
                     logger.exception("a handler has tried to end the loop of all handlers")
 
-    async def _serve(self, opening: ClientConfig) -> None:
+    async def _serve(self, config: ClientConfig) -> None:
         try:
-            async with opening.opened(link := opening.new_link(), self._keep_threads) as node:
+            async with config.opened(link := config.new_link(), self._keep_threads) as node:
                 self._opened.set_result((link, node))
                 await asyncio.wait([asyncio.wrap_future(self._closing)])
         except Exception as error:
@@ -116,18 +116,18 @@ class LoopThread:
         await link.outlast_threads()
 
 
-async def hand_over_threads(opening: ClientConfig, former: ReconnectingClient) -> None:
+async def hand_over_threads(config: ClientConfig, former: ReconnectingClient) -> None:
     """Give the running `def` steps to a link in a thread: the program may end its loop next."""
-    opening = replace(opening, handlers=former.successor(), is_lazy=False)
+    config = replace(config, handlers=former.successor(), is_lazy=False)
     adopted, opened = threading.Event(), Future[None]()
     opened.set_running_or_notify_cancel()
 
     async def serve() -> None:
         try:
-            link = opening.new_link()
+            link = config.new_link()
             link.adopt(former.in_threads)
             adopted.set()
-            async with opening.opened(link, ReconnectingClient.outlast_threads):
+            async with config.opened(link, ReconnectingClient.outlast_threads):
                 opened.set_result(None)
                 await link.outlast_threads()
         except EmbeddingError as error:

@@ -52,11 +52,11 @@ def is_uwsgi_master() -> bool:
     return hasattr(uwsgi, "worker_id") and not (uwsgi.worker_id() or uwsgi.mule_id())
 
 
-def master_node(opening: ClientConfig) -> PreforkNode | None:
+def master_node(config: ClientConfig) -> PreforkNode | None:
     """None unless this process is the master of a server's workers."""
     if is_uwsgi_master():
-        return UwsgiNode(opening)
-    return GunicornNode(opening) if _is_gunicorn_master() else None
+        return UwsgiNode(config)
+    return GunicornNode(config) if _is_gunicorn_master() else None
 
 
 class PreforkNode(StartedNode, ABC):
@@ -75,13 +75,13 @@ class PreforkNode(StartedNode, ABC):
 
     def link_workers(self, open_node: Callable[[], None]) -> None:
         """Register the handlers, and let each worker link later. Raises EmbeddingError."""
-        if not self._opening.is_lazy:
+        if not self._config.is_lazy:
             with self._brief_thread():
                 pass
 
         def in_worker() -> None:
             # An error would end the server, if it replaces a worker during an outage.
-            self._opening = replace(self._opening, is_lazy=True)
+            self._config = replace(self._config, is_lazy=True)
             if not self._is_closed:
                 open_node()
 
@@ -94,8 +94,8 @@ class PreforkNode(StartedNode, ABC):
             yield from super().stream(invocation_id, after=after, status=status)
             return
         with (
-            self._brief_opening(needs_handlers=True) as opening,
-            closing(BlockingNode(opening)) as node,
+            self._brief_config(needs_handlers=True) as config,
+            closing(BlockingNode(config)) as node,
         ):
             yield from node.stream(invocation_id, after=after, status=status)
 
@@ -110,17 +110,17 @@ class PreforkNode(StartedNode, ABC):
     @contextmanager
     def _brief_thread(self, *, needs_handlers: bool = False) -> Generator[LoopThread]:
         with (
-            self._brief_opening(needs_handlers=needs_handlers) as opening,
-            closing(LoopThread(opening)) as thread,
+            self._brief_config(needs_handlers=needs_handlers) as config,
+            closing(LoopThread(config)) as thread,
         ):
             yield thread
 
-    def _brief_opening(self, *, needs_handlers: bool) -> AbstractContextManager[ClientConfig]:
-        handlers = self._opening.handlers
+    def _brief_config(self, *, needs_handlers: bool) -> AbstractContextManager[ClientConfig]:
+        handlers = self._config.handlers
         if handlers is None or not self._delays_workers():
-            return nullcontext(replace(self._opening, handlers=None))
+            return nullcontext(replace(self._config, handlers=None))
         handlers = replace(handlers, offer=replace(handlers.offer, slots=0))
-        without_slots = replace(self._opening, handlers=handlers)
+        without_slots = replace(self._config, handlers=handlers)
         return self._served(without_slots) if needs_handlers else nullcontext(without_slots)
 
     def _delays_workers(self) -> bool:
@@ -142,7 +142,7 @@ class UwsgiNode(PreforkNode):
     """Without `--lazy-apps`."""
 
     def _served(self, without_slots: ClientConfig) -> AbstractContextManager[ClientConfig]:
-        return nullcontext(self._opening)
+        return nullcontext(self._config)
 
     def _is_master(self) -> bool:
         return is_uwsgi_master()

@@ -75,12 +75,12 @@ class Attempt:
         job.follow(thread)
         self.execution.add_job(job, CURRENT_STEP.get())
 
-    def carrier_for_step(self, carrier: StreamTransport) -> StreamTransport:
+    def transport_for_step(self, transport: StreamTransport) -> StreamTransport:
         """What the calling code writes to the stream with."""
         step = CURRENT_STEP.get()
         if step is None or not step.is_running:
-            return carrier
-        step.output = step.output or StepOutput(carrier, self.execution.stream_address)
+            return transport
+        step.output = step.output or StepOutput(transport, self.execution.stream_address)
         return step.output
 
     # ------------------------------------------------------------ `StepHost`

@@ -34,8 +34,8 @@ _FULL: Final = LinkResponse(
 class StepOutput:
     """The `StreamTransport` for the writers of one step."""
 
-    def __init__(self, carrier: StreamTransport, address: str) -> None:
-        self._carrier = carrier
+    def __init__(self, transport: StreamTransport, address: str) -> None:
+        self._transport = transport
         self._address = address
         self._stale_address = ""
         self._requests: list[bytes] = []
@@ -57,7 +57,7 @@ class StepOutput:
             return _DONE if answer.status in TRANSIENT else answer
 
     def run_for_thread(self, work: Coroutine[Any, Any, None]) -> None:
-        self._carrier.run_for_thread(work)
+        self._transport.run_for_thread(work)
 
     async def flush(self, address: str) -> None:
         """Wait until the attempt with this address has all requests, or has ended."""
@@ -79,7 +79,7 @@ class StepOutput:
         while self._is_behind:
             address, body = self._address, self._requests[self._sent]
             try:
-                answer = await self._carrier.post(address[address.rfind(ADDRESSES) :], body)
+                answer = await self._transport.post(address[address.rfind(ADDRESSES) :], body)
             except StreamError:  # Without a link, the attempt has ended.
                 answer = LinkResponse(STALE, b"")
             if address != self._address:

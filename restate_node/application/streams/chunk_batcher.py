@@ -42,7 +42,7 @@ _numbers: Final = count()
 _latest: Final[WeakValueDictionary[tuple[str, str, str | None], ChunkBatcher]] = (
     WeakValueDictionary()
 )
-"""The passage that has written last, by address, part and step."""
+"""The batcher that has written last, by address, part and step."""
 
 
 class ChunkBatcher:
@@ -57,7 +57,7 @@ class ChunkBatcher:
 
     def __init__(
         self,
-        carrier: StreamTransport,
+        transport: StreamTransport,
         destination: StreamDestination,
         part: str,
         step: str | None,
@@ -65,9 +65,9 @@ class ChunkBatcher:
         name: str | None = None,
     ) -> None:
         """`step` and `number` are as `running_step` and `step_number` of `python_sdk` return.
-        `name` is that of an earlier passage, to amend it.
+        `name` is that of an earlier batcher, to amend it.
         """
-        self._carrier = carrier
+        self._transport = transport
         self._destination = destination
         self.name = destination.name_block(part, step) if name is None else name
         fields = {"part": part, "writer": str(next(_numbers)), "step": self.name}
@@ -117,14 +117,14 @@ class ChunkBatcher:
             self._set_tick()
 
     async def send_gathered(self) -> None:
-        """Wait until the node has the chunks so far. An error stays for this passage's writer."""
+        """Wait until the node has the chunks so far. An error stays for this batcher's writer."""
         if self._sending is not None:
             await asyncio.wait([self._sending])
         if self._gathered and self._error is None:
             await asyncio.wait([self._sending or self._begin_sending()])
 
     async def end(self, amendment: Amendment | None = None) -> None:
-        """Send the rest, and tell the node that the passage is whole."""
+        """Send the rest, and tell the node that the batcher is whole."""
         while self._sending is not None:
             await asyncio.shield(self._sending)
         self._cancel_tick()
@@ -223,7 +223,7 @@ class ChunkBatcher:
         deadline_s = loop.time() + RETRY_TIMEOUT_S
         while True:
             try:
-                answer = await self._carrier.post(self._destination.path, body)
+                answer = await self._transport.post(self._destination.path, body)
                 if answer.status not in TRANSIENT or loop.time() >= deadline_s:
                     return answer
             except OSError:

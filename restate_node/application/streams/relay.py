@@ -79,8 +79,8 @@ async def open_relay(
     last_id = given.get(RESUME_HEADER, "")
     if last_id and not (is_name(last_id) and last_id.isascii()):
         return _error(400, "bad Last-Event-ID: send the id of an event of this stream")
-    opening = _open(link, path, last_id, given.get("accept-encoding", ""))
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(opening, link.loop))
+    config = _open(link, path, last_id, given.get("accept-encoding", ""))
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(config, link.loop))
 
 
 async def _open(

@@ -40,7 +40,7 @@ class StreamTransport(Protocol):
         ...
 
 
-CARRIER: Final = ContextVar[StreamTransport | None]("carrier", default=None)
+TRANSPORT: Final = ContextVar[StreamTransport | None]("transport", default=None)
 """Set for the attempts that come on a link, or from the cluster of a test."""
 
 

@@ -17,7 +17,7 @@ from restate_node.application.streams.chunk_batcher import ChunkBatcher
 from restate_node.application.streams.chunks import SerializationError, chunks_of
 from restate_node.application.streams.destination import StreamDestination
 from restate_node.application.streams.transports import (
-    CARRIER,
+    TRANSPORT,
     HttpStreamTransport,
     StreamTransport,
 )
@@ -102,7 +102,7 @@ class BlockingStreamWriter:
     def write(self, chunk: object) -> None:
         """See `StreamWriter`."""
         if (opened := self._block.opened) is not None:
-            opened.carrier.run_for_thread(opened.prepare_write(chunk))
+            opened.transport.run_for_thread(opened.prepare_write(chunk))
 
 
 class StreamContextManager:
@@ -135,7 +135,7 @@ class StreamContextManager:
         self, kind: type[BaseException] | None, _: BaseException | None, __: TracebackType | None
     ) -> None:
         if self.opened is not None:
-            self.opened.carrier.run_for_thread(self.opened.end(kind))
+            self.opened.transport.run_for_thread(self.opened.end(kind))
 
     async def on_own_loop(self, work: Coroutine[Any, Any, None]) -> None:
         """Run the work on the handler's loop, also for a thread that uses `asyncio.run`."""
@@ -148,7 +148,7 @@ class StreamContextManager:
         headers = python_sdk.request_of(self._ctx).attempt_headers
         if (address := headers.get(STREAM_HEADER)) is not None:
             self.opened = WriterSession(self._ctx, self._part, address)
-        elif CARRIER.get() is not None and CHECK_HEADER not in headers:
+        elif TRANSPORT.get() is not None and CHECK_HEADER not in headers:
             _warn_once(NOT_UPGRADED)
 
 
@@ -162,14 +162,14 @@ class WriterSession:
         self._part = part
         self._step = python_sdk.running_step(ctx)
         self._number = python_sdk.step_number(ctx)
-        given = CARRIER.get()
+        given = TRANSPORT.get()
         if given is not None and (attempt := CURRENT.get()) is not None:
-            given = attempt.carrier_for_step(given)
-        self.carrier: StreamTransport = given or HttpStreamTransport(
+            given = attempt.transport_for_step(given)
+        self.transport: StreamTransport = given or HttpStreamTransport(
             address, python_sdk.loop_of_steps(ctx)
         )
         self._destination = _destinations.setdefault(ctx, StreamDestination(address))
-        self._passage = self._new_passage()
+        self._batcher = self._new_batcher()
         if self._is_cancelled:  # A retry within the step must not replace its text.
             raise _cancellation()
         self._replaced = self._destination.broken.pop((part, self._step), [])
@@ -197,12 +197,12 @@ class WriterSession:
             raised = None
         if raised is GeneratorExit and self._step and not self._has_attempt_ended:
             _warn_once(LEFT_OPEN)
-        if self._passage.is_cancelled:
+        if self._batcher.is_cancelled:
             if self._step:
                 self._destination.cancelled_steps.add(self._step)
         elif raised not in (None, GeneratorExit) and self._step is not None:
             broken = self._destination.broken.setdefault((self._part, self._step), [])
-            broken.append(self._passage.name)
+            broken.append(self._batcher.name)
         return self._end(raised)
 
     def _warn_of_replay(self) -> None:
@@ -216,8 +216,8 @@ class WriterSession:
         if self._replaced:
             await self._retract()
         for chunk in chunks:
-            await self._passage.write(chunk)
-        if self._passage.is_cancelled:
+            await self._batcher.write(chunk)
+        if self._batcher.is_cancelled:
             raise _cancellation()
 
     async def _end(self, raised: type[BaseException] | None) -> None:
@@ -228,17 +228,17 @@ class WriterSession:
                 with suppress(Exception):
                     await asyncio.wait_for(self._send_rest(is_whole=False), INTERRUPTED_S_MAX)
         finally:
-            self._passage.close()
-            if isinstance(self.carrier, HttpStreamTransport):
-                self.carrier.close()
+            self._batcher.close()
+            if isinstance(self.transport, HttpStreamTransport):
+                self.transport.close()
 
     async def _send_rest(self, *, is_whole: bool) -> None:
-        passage, destination = self._passage, self._destination
+        batcher, destination = self._batcher, self._destination
         await self._retract()
-        awaits_commit = is_whole and python_sdk.is_session(self._ctx) and not passage.is_empty
-        await passage.end(Amendment.KEEP_AT_COMMIT if awaits_commit else None)
-        if self._has_dropped or passage.is_refused:  # A proxy may have refused it.
-            await self._new_passage("").end(Amendment.INCOMPLETE)
+        awaits_commit = is_whole and python_sdk.is_session(self._ctx) and not batcher.is_empty
+        await batcher.end(Amendment.KEEP_AT_COMMIT if awaits_commit else None)
+        if self._has_dropped or batcher.is_refused:  # A proxy may have refused it.
+            await self._new_batcher("").end(Amendment.INCOMPLETE)
         if destination.is_unreachable and destination.takes_message and not self._has_attempt_ended:
             with suppress(Exception):  # Each web server has its own error for a closed response.
                 await python_sdk.send_message(self._ctx, INCOMPLETE_MESSAGE)
@@ -246,18 +246,18 @@ class WriterSession:
     async def _retract(self) -> None:
         async with self._amending:
             while self._replaced:
-                await self._new_passage(self._replaced[-1]).end(Amendment.RETRACT)
+                await self._new_batcher(self._replaced[-1]).end(Amendment.RETRACT)
                 self._replaced.pop()
 
-    def _new_passage(self, name: str | None = None) -> ChunkBatcher:
+    def _new_batcher(self, name: str | None = None) -> ChunkBatcher:
         return ChunkBatcher(
-            self.carrier, self._destination, self._part, self._step, self._number, name
+            self.transport, self._destination, self._part, self._step, self._number, name
         )
 
     @property
     def _is_cancelled(self) -> bool:
         return (
-            self._passage.is_cancelled
+            self._batcher.is_cancelled
             or self._step in self._destination.cancelled_steps
             or (step_context.should_stop() and self._is_in_step)
         )

@@ -1,7 +1,7 @@
 """Keeps the SDK from logging a traceback for each replay of a check.
 
 A replay ends in a mismatch even if the code fits: that keeps it from running a step. The node logs
-one line for each kind of real misfit. Records of attempts pass unchanged.
+one line for each kind of real mismatch. Records of attempts pass unchanged.
 """
 
 from __future__ import annotations

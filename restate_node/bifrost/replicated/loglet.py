@@ -89,13 +89,13 @@ class ReplicatedLoglet:
         self._is_alive = is_alive
         self._sequencer = sequencer
         self._counts = (meters or Meters()).counts
-        self._procedures = QuorumOperations(nodes, fabric, rng)
+        self._quorum = QuorumOperations(nodes, fabric, rng)
         self._remote_tail = Watch(LogletTail(TailState.OPEN, OLDEST_OFFSET))
         self._proven_end: LogletTail | None = None
         self._prefer_own = True
         self._confirmed_tail: LogletOffset | None = None
         """The tail, if the sequencer had nothing new when a poll last asked it."""
-        self._patience = AdaptiveReadTimeout(READ_TIMEOUT_S)
+        self._read_timeout = AdaptiveReadTimeout(READ_TIMEOUT_S)
         self.params = nodes.params
         self.id = nodes.params.loglet_id
         self.keeps_order = self.tells_tail = sequencer is not None
@@ -144,15 +144,15 @@ class ReplicatedLoglet:
         tail = None if self._sequencer is not None else await self._ask_sequencer()
         if tail is None:
             alive = self._sequencer is None and self._is_alive(self._nodes.params.sequencer)
-            tail = await self._procedures.find_tail(sequencer_is_gone=not alive)
+            tail = await self._quorum.find_tail(sequencer_is_gone=not alive)
         self._found(tail)
         return tail
 
     async def seal(self) -> LogletTail:
         if self._sequencer is not None:
             self._sequencer.seal()
-        await self._procedures.seal()
-        tail = await self._procedures.find_tail(sequencer_is_gone=True)
+        await self._quorum.seal()
+        tail = await self._quorum.find_tail(sequencer_is_gone=True)
         if not tail.is_sealed:
             raise LogletUnavailable(f"loglet {loglet_text(self.id)} is not sealed yet")
         self._found(tail)
@@ -277,7 +277,7 @@ class ReplicatedLoglet:
     async def _read_remote(self, window: OffsetRange, bytes_max: int) -> Records:
         request = GetRecords(self.id, window.first, window.tail, bytes_max, beyond_global_tail=True)
         for node in self._nodes.reading_order(self._rng):
-            answer = await self._patience.read(self._fabric, node, request)
+            answer = await self._read_timeout.read(self._fabric, node, request)
             if answer is None:
                 continue
             if answer.trim_point >= window.first:
@@ -292,7 +292,7 @@ class ReplicatedLoglet:
         )
 
     async def trim(self, trim_point: LogletOffset) -> LogletOffset:
-        return await self._procedures.trim(trim_point, self.known_tail.value.offset)
+        return await self._quorum.trim(trim_point, self.known_tail.value.offset)
 
     async def trim_point(self) -> LogletOffset:
-        return await self._procedures.trim_point()
+        return await self._quorum.trim_point()

@@ -1,13 +1,13 @@
 """Finding the tail of a replicated loglet, sealing it, and repairing it. Any node can do this, with
 or without the loglet's sequencer.
 
-Each procedure sends one round of questions to the nodeset, and a pure tally evaluates the answers
+Each procedure sends one round of questions to the nodeset, and a pure tracker evaluates the answers
 (`protocol.log.tail`, `seal`, `repair`). A procedure can be interrupted, repeated, and run by
 several nodes at once. If a round cannot decide, it raises an exception, and the caller retries
 later.
 
     seal      Seal to all ─▶ f-majority sealed ─▶ find_tail
-    find_tail GetLogletInfo to all ─▶ OpenTail | Sealed | repair, then SealedTail | seal first | wait
+    find_tail GetLogletInfo to all ─▶ open | sealed | repair, then sealed | seal first | wait
     repair    GetDigest to all ─▶ plan ─▶ per step: GetRecords from one, Store to others
 
 The nodes configuration determines which log servers count, and it may change meanwhile. A round and
@@ -89,7 +89,7 @@ class QuorumOperations:
         self._fabric = fabric
         self._rng = rng
         self._loglet = nodes.params.loglet_id
-        self._patience = AdaptiveReadTimeout(ROUND_TIMEOUT_S)
+        self._read_timeout = AdaptiveReadTimeout(ROUND_TIMEOUT_S)
         self._failed_targets: set[PlainNodeId] = set()
         """Log servers that did not store a repair. A disk that hangs still answers questions."""
 
@@ -132,15 +132,15 @@ class QuorumOperations:
         request = Seal(self._loglet, self._nodes.params.sequencer)
         reason = "no answer"
         for _ in range(SEAL_ATTEMPTS_MAX):
-            tally = SealQuorumTracker(self._nodes.checker, self._nodes.effective)
+            tracker = SealQuorumTracker(self._nodes.checker, self._nodes.effective)
             async for node, answer in self._ask_all(request, LogletHeader):
                 if isinstance(answer, RpcFailure):
-                    progress = tally.failed(node, str(answer.code.name.lower()))
+                    progress = tracker.failed(node, str(answer.code.name.lower()))
                 else:
-                    progress = tally.add(node, answer)
+                    progress = tracker.add(node, answer)
                 if isinstance(progress, SealDone):
                     return
-            outcome = tally.progress()
+            outcome = tracker.progress()
             reason = outcome.reason if isinstance(outcome, SealImpossible) else "no answer"
         raise LogletUnavailable(f"loglet {self._name} cannot be sealed: {reason}")
 
@@ -183,15 +183,15 @@ class QuorumOperations:
     async def _tail_round(self, checker: NodesetChecker) -> TailDecision:
         """Run one round. Returns early when further answers cannot change the decision."""
         nodes = self._nodes
-        tally = TailQuorumTracker(
+        tracker = TailQuorumTracker(
             checker, nodes.all_provisioning, nodes.under_repair, nodes.lowered
         )
-        decision = tally.decide()
+        decision = tracker.decide()
         if isinstance(decision, OpenTail):
             return decision
         async for node, answer in self._ask_all(GetLogletInfo(self._loglet), LogletInfo):
             if isinstance(answer, LogletInfo):
-                decision = tally.add(node, answer)
+                decision = tracker.add(node, answer)
             if isinstance(decision, OpenTail | SealedTail):
                 return decision
         return decision
@@ -260,7 +260,7 @@ class QuorumOperations:
             self._loglet, position, step.tail, REPAIR_READ_BYTES, beyond_global_tail=True
         )
         for source in step.sources:
-            answer = await self._patience.read(self._fabric, source, request)
+            answer = await self._read_timeout.read(self._fabric, source, request)
             if answer is not None and (runs := contiguous(answer.runs, position)):
                 return runs, span(runs[-1]).tail
         raise LogletUnavailable(f"offset {position} of loglet {self._name} cannot be read now")

@@ -21,7 +21,7 @@ SLOW_BYTES_PER_S: Final = 8 * 1024 * 1024
 
 
 def transfer_s(size_bytes: int) -> float:
-    """Time for the transfer of so many bytes, in addition to the normal timeout of a call."""
+    """Time for the transfer of this many bytes, in addition to the normal timeout of a call."""
     return size_bytes / SLOW_BYTES_PER_S
 
 

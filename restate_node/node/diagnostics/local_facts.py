@@ -163,4 +163,4 @@ def _peers(me: PlainNodeId, membership: Membership) -> PeerFacts:
 def _log_store(server: LogServer) -> LogStoreFacts:
     has_failed = server.state is LogServerState.FAIL_SAFE
     syncing_ms = round(server.writer.syncing_s * 1000)
-    return LogStoreFacts(has_failed, syncing_ms, server.damage.text, server.writer.is_paused)
+    return LogStoreFacts(has_failed, syncing_ms, server.corruption.text, server.writer.is_paused)

@@ -64,7 +64,7 @@ async def remove_former_sockets(home: Path) -> None:
 async def watch_files(home: Path, lock: int, sockets: Path, stop: Callable[[str], None]) -> None:
     """End the node when its directory or its socket is removed.
 
-    People remove the directory to start afresh, maybe while this node lingers. An orderly stop
+    People remove the directory to start afresh, maybe while this node lingers. A graceful stop
     would then write into the directory of the next node, so the process ends at once. A cleaner of
     temporary files may remove only the socket: then the application starts another node.
     """

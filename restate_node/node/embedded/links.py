@@ -3,8 +3,8 @@
     first `JOIN` ─▶ `first` ─▶ the process builds its node ─▶ `serve` ─▶ all joins are answered
                                         └─ that fails ─▶ `refuse` ─▶ all joins get the reason
 
-A node without a process that runs handlers gives way to one with other options. One that is in use
-keeps its options. Only a node without any process gives way to another release.
+A node without a process that runs handlers yields to one with other options. One that is in use
+keeps its options. Only a node without any process yields to another release.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class _LocalRegistrar:
         self.worker: Worker | None = None
         """Also after it was withdrawn: its last steps may still run."""
 
-    async def hire(
+    async def register(
         self, process: LinkedProcess, offer: ServeRequest
     ) -> tuple[Worker, ServeResponse]:
         self.stop_timeout_s = offer.stop_timeout_s
@@ -126,12 +126,12 @@ class LinkServer:
             respond(stream, *self._last_answer)
 
     async def drain(self) -> None:
-        """Begin no further attempt, and give the running steps their time to end."""
+        """Begin no further attempt, and give the running steps a grace period."""
         for session, _ in self._sessions.values():
             session.withdraw()
-        employers = [employer for _, employer in self._sessions.values()]
-        time_s = max((employer.stop_timeout_s for employer in employers), default=0)
-        drains = (employer.worker.drain() for employer in employers if employer.worker)
+        registrars = [registrar for _, registrar in self._sessions.values()]
+        time_s = max((registrar.stop_timeout_s for registrar in registrars), default=0)
+        drains = (registrar.worker.drain() for registrar in registrars if registrar.worker)
         await wait_at_most(time_s, asyncio.gather(*drains))
 
     async def close(self) -> None:
@@ -178,7 +178,7 @@ class LinkServer:
             raise AdmissionError(*self._last_answer)
         if (release := msgspec.json.decode(body, type=JoinRequest).release) != __version__:
             if not self._users:
-                raise self._give_way("an application of another release has started")
+                raise self._step_down("an application of another release has started")
             raise AdmissionError(
                 REFUSED,
                 f"processes with restate-node {__version__} use this directory, and this one has "
@@ -197,16 +197,16 @@ class LinkServer:
             raise StreamBroken
         if joining.options is not None and not serving.runs_with(joining.options):
             if not is_in_use:
-                raise self._give_way("the application has other options")
+                raise self._step_down("the application has other options")
             if joining.options != EmbeddedOptions():
                 logger.warning(
                     "the node keeps the options that it was started with",
                     remedy="stop all processes of the application, and start them again",
                 )
-        employer = _LocalRegistrar(serving, joining)
-        self._sessions[link] = LinkSession(link, serving.apis, employer, self._tasks), employer
+        registrar = _LocalRegistrar(serving, joining)
+        self._sessions[link] = LinkSession(link, serving.apis, registrar, self._tasks), registrar
 
-    def _give_way(self, reason: str) -> AdmissionError:
+    def _step_down(self, reason: str) -> AdmissionError:
         self._stop(reason)
         self._last_answer = NOT_NOW, ""
         return AdmissionError(*self._last_answer)

@@ -76,15 +76,17 @@ PORT_POLLS_MAX: Final = 60
 
 async def run_embedded(home: Path, lock: int) -> None:
     """Run the node of this data directory until it stops. The processes get all errors."""
-    log, ending = LogRelay(), ShutdownMonitor()
-    links = LinkServer(log, lock, ending.stop)
+    log, shutdown = LogRelay(), ShutdownMonitor()
+    links = LinkServer(log, lock, shutdown.stop)
     await accept_starter(links.accept)
     while links.count.value and links.first.value is None:
         await first_change(*revisions(links.count, links.first))
     if (first := links.first.value) is not None:
         try:
             with ExitStack() as resources:
-                await _EmbeddedServer(home, lock, first.options, log, links, ending).run(resources)
+                await _EmbeddedServer(home, lock, first.options, log, links, shutdown).run(
+                    resources
+                )
             links.refuse(None)
         except (StartError, *CANNOT_BUILD, *EXPECTED) as error:
             links.refuse(str(error))
@@ -104,7 +106,7 @@ class _EmbeddedServer:
         given: EmbeddedOptions | None,
         log: LogRelay,
         links: LinkServer,
-        ending: ShutdownMonitor,
+        shutdown: ShutdownMonitor,
     ) -> None:
         """Without options, a process that only calls has started the node."""
         self._home = home
@@ -112,11 +114,11 @@ class _EmbeddedServer:
         self._given = given
         self._log = log
         self._links = links
-        self._ending = ending
+        self._shutdown = shutdown
 
     async def run(self, resources: ExitStack) -> None:
         """Run the node. Raises the reason if it cannot start, or fails."""
-        home, ending = self._home, self._ending
+        home, shutdown = self._home, self._shutdown
         if reason := why_not_embedded(home):
             raise StartError(reason)
         make_durable(home)
@@ -137,12 +139,12 @@ class _EmbeddedServer:
         resources.callback((await accept_links(sockets / LINK_SOCKET, self._links.accept)).close)
         paths = {"fabric": sockets / FABRIC_SOCKET}
         hosting = ProcessHooks(
-            plane, security, config.addresses, paths, config.file, on_signal=ending.signalled
+            plane, security, config.addresses, paths, config.file, on_signal=shutdown.signalled
         )
         node.tasks.spawn(TaskKind.BOOT, "links", self._serve(node, hosting))
         node.tasks.spawn(TaskKind.BOOT, "other nodes", _refuse_cluster(node))
         node.tasks.spawn(TaskKind.BOOT, "ending", self._end(node, lingers=not config.addresses))
-        watching = watch_files(home, self._lock, sockets, ending.stop)
+        watching = watch_files(home, self._lock, sockets, shutdown.stop)
         node.tasks.spawn(TaskKind.BACKGROUND, "directory", watching)
         cause = await host_node(node, hosting)
         if cause.error is not None:
@@ -179,7 +181,7 @@ class _EmbeddedServer:
         self._links.serve(NodeComponents(apis, VersionManager(node), runs_with))
 
     async def _end(self, node: Node, *, lingers: bool) -> None:
-        node.tasks.request_shutdown(await self._ending.wait(self._links, lingers=lingers))
+        node.tasks.request_shutdown(await self._shutdown.wait(self._links, lingers=lingers))
 
 
 async def _wait_for_ports(config: EmbeddedConfig) -> None:

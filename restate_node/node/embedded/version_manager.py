@@ -1,6 +1,6 @@
 """Gives the attempts to the processes with the current code, and registers that code.
 
-    a process joins or leaves ─▶ choose the version ─▶ register its processes ─▶ `CompatibilityChecker`
+    a process joins or leaves ─▶ choose the version ─▶ register it ─▶ `CompatibilityChecker`
 
 There is one deployment, whose code changes under its open invocations.
 
@@ -61,7 +61,7 @@ class _CodeFile(msgspec.Struct):
 
 
 def read_code_file(content: bytes) -> _CodeFile:
-    """Of a file from 0.5.0, the order of the named versions counts. A damaged one is empty."""
+    """Of a file from 0.5.0, the order of the named versions counts. A corrupted one is empty."""
     try:
         stored = msgspec.json.decode(content, type=_CodeFile)
         former = msgspec.json.decode(content)["history"].get("versions", ())

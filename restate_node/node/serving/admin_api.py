@@ -112,7 +112,7 @@ def admin_api_with_page(node: Node) -> AsgiApplication:
             ),
             clock=node.clock,
             authenticators=node.live.authenticators,
-            ingress=ingress_api(node, node.live.authenticators.page_calls),
+            ingress=ingress_api(node, node.live.authenticators.ui_calls),
             admin_api=admin_api(node),
         )
     )

@@ -140,7 +140,7 @@ def _operator(node: Node) -> OperatorHandlers:
         return _running(node).membership.alive.value
 
     def log_events(log: LogId) -> Iterable[DecisionEvent]:
-        return () if node.running is None else node.running.log.improvement.events_of(log)
+        return () if node.running is None else node.running.log.reconfigurer.events_of(log)
 
     def partition_events(partition: PartitionId) -> Iterable[DecisionEvent]:
         admin = node.running and node.running.admin

@@ -139,8 +139,8 @@ def _cluster(node: Node) -> Readings:
     yield metrics.RECORDS_COMMITTED, running.log.provider.committed_records
     if running.log_server is not None:
         yield metrics.LOG_SERVER_READY, int(running.log_server.server.is_ready)
-        yield metrics.LOG_STORE_DAMAGE, running.log_server.server.damage.found
-        yield metrics.LOG_STORE_DAMAGED, int(bool(running.log_server.server.damage))
+        yield metrics.LOG_STORE_DAMAGE, running.log_server.server.corruption.found
+        yield metrics.LOG_STORE_DAMAGED, int(bool(running.log_server.server.corruption))
     states = Counter(running.membership.states.value.values())
     yield from (((metrics.NODES, one.name.lower()), states[one]) for one in NodeLiveness)
     yield from (((metrics.FORMER_NODES, one.value), states[one]) for one in states)

@@ -14,7 +14,7 @@ from typing import Final
 
 from restate_node.node.node import Node
 from restate_node.node.worker_gateway.link_handler import LinkHandler
-from restate_node.node.worker_gateway.port import GUESTS_MAX, STRANGERS_MAX, WorkersPort
+from restate_node.node.worker_gateway.port import CLIENTS_MAX, UNAUTHENTICATED_MAX, WorkersPort
 from restate_node.node.worker_gateway.tunnel_handler import TunnelContext, TunnelHandler
 from restate_node.runtime.link.websocket import WebSocketPipe
 from restate_node.runtime.real.host.open_files import open_files_max
@@ -33,8 +33,8 @@ WRONG_PORT: Final = b"this is the port for workers: send calls to the ingress po
 
 async def serve_workers(node: Node, address: ListenAddress, tls: ServerTls | None) -> None:
     """Open the port of a node that is ready. Returns when it listens."""
-    port = WorkersPort(node, min(GUESTS_MAX, open_files_max() // FILES_PART))
-    options = MultiplexerOptions(unidentified_max=STRANGERS_MAX)
+    port = WorkersPort(node, min(CLIENTS_MAX, open_files_max() // FILES_PART))
+    options = MultiplexerOptions(unidentified_max=UNAUTHENTICATED_MAX)
     accept_other = partial(_accept_other, TunnelContext(port))
     multiplexer = PortMultiplexer(
         address, partial(_accept_link, port), accept_other, options, MAGIC, tls=tls

@@ -135,7 +135,7 @@ class AdmissionController:
     ) -> None:
         """A known version needs no metadata server, so its workers can return while none runs."""
         granted = caller.takeovers(candidate.application)
-        applicant = WorkerRegistration(
+        registration = WorkerRegistration(
             candidate.application,
             candidate.version,
             granted,
@@ -144,7 +144,7 @@ class AdmissionController:
         served = self._node.workers.served().get(candidate.uri, set())
 
         def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
-            return admit(schema, found, applicant, served=served)
+            return admit(schema, found, registration, served=served)
 
         if self._registry.has(decide):
             return

@@ -1,4 +1,4 @@
-"""What linked processes can ask of a node, behind one gate."""
+"""What linked processes can ask of a node, behind one authenticator."""
 
 from __future__ import annotations
 

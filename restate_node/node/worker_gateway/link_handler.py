@@ -83,7 +83,7 @@ class LinkHandler:
 
     async def move(self) -> None:
         """See `ConnectionHandler`. The process repeats its open calls on its next link."""
-        assert self._session is not None, "a guest has joined"
+        assert self._session is not None, "the link has joined"
         worker = self._session.withdraw()
         self.link.open("POST", paths.MOVE).finish()
         for stream in list(self.link.served.values()):
@@ -118,7 +118,7 @@ class LinkHandler:
             self._joining = msgspec.json.decode(body, type=JoinRequest)
             if not self.link.is_open:
                 return
-            port.welcome(self)
+            port.admit(self)
         except AdmissionError as refusal:
             respond(stream, refusal.status, str(refusal))
         except (StreamBroken, BodyTooLarge, msgspec.DecodeError):
@@ -149,7 +149,7 @@ class LinkHandler:
 
     # ------------------------------------------------------------ `WorkerRegistrar`
 
-    async def hire(
+    async def register(
         self, process: LinkedProcess, offer: ServeRequest
     ) -> tuple[Worker, ServeResponse]:
         joining, credentials, version = self._joining, self._credentials, offer.version or ""
@@ -166,12 +166,12 @@ class LinkHandler:
         )
         worker = await self._port.admission.admit(candidate)
         if not offer.has_failed:  # It returns only for its leases, and its crash still counts.
-            self._port.employ(self, worker)
+            self._port.add_worker(self, worker)
         found = application_named(self._node.cache.schema.value, name)
         return worker, ServeResponse(notice=found.why_no_new_calls(version) if found else "")
 
     def withdraw(self, worker: Worker) -> None:
-        self._port.dismiss(worker)
+        self._port.remove_worker(worker)
 
     async def until_idle(self, scope: Scope, stream: LinkStream) -> None:
         """Two polls in a row cover a call that is on its way between partitions."""

@@ -1,9 +1,9 @@
 """The connections of the workers' port, of any kind.
 
-    accepted ─▶ a stranger ─ shows a token ─▶ a guest ─▶ may serve
-                  └ too many, or too slow: closed   └ silent, or its token is revoked: closed
+    accepted ─▶ unauthenticated ─── a valid token ─▶ authenticated ─▶ may serve
+                  └ too many, or too slow: closed      └ silent, or its token is revoked: closed
 
-A node that stops, or is cut off from the others, asks its guests to move to another node. Their
+A node that stops, or is cut off from the others, asks its clients to move to another node. Their
 running steps may end first.
 
 `node.serving.workers_port` gives it the sockets.
@@ -32,9 +32,9 @@ logger = structlog.get_logger(__name__)
 
 TICK_S: Final = 1.0
 TICKS_PER_TURN_MAX: Final = 256
-STRANGERS_MAX: Final = 256
-STRANGER_TICKS_MAX: Final = 5
-GUESTS_MAX: Final = 10_000
+UNAUTHENTICATED_MAX: Final = 256
+AUTH_TICKS_MAX: Final = 5
+CLIENTS_MAX: Final = 10_000
 UNSENT_BYTES_MAX: Final = 256 * 1024 * 1024
 NAME_CHARACTERS_MAX: Final = 128
 MOVE_S_MAX: Final = 60.0
@@ -50,7 +50,7 @@ class ConnectionHandler(Protocol):
         ...
 
     def tick(self) -> None:
-        """Check its token and its silence. Called each second, once it has shown a token."""
+        """Check its token and its silence. Called each second, once it has authenticated."""
         ...
 
     async def move(self) -> None:
@@ -65,60 +65,62 @@ class ConnectionHandler(Protocol):
 class WorkersPort:
     """The port of a node that is ready."""
 
-    def __init__(self, node: Node, guests_max: int = GUESTS_MAX) -> None:
+    def __init__(self, node: Node, clients_max: int = CLIENTS_MAX) -> None:
         self.node = node
         self.admission = AdmissionController(node)
         self.apis = LinkApis(node, node.live.authenticators.workers)
-        self._first_checks = CompatibilityChecker(node)
-        self._guests_max = guests_max
-        self._strangers = ConnectionSlots[ConnectionHandler](STRANGERS_MAX)
+        self._checker = CompatibilityChecker(node)
+        self._clients_max = clients_max
+        self._unauthenticated = ConnectionSlots[ConnectionHandler](UNAUTHENTICATED_MAX)
         self._ticks: dict[ConnectionHandler, int] = {}
-        """Of each stranger."""
-        self._guests: dict[ConnectionHandler, None] = {}
+        """Of each unauthenticated connection."""
+        self._clients: dict[ConnectionHandler, None] = {}
         self._moving: set[ConnectionHandler] = set()
         self._is_stopping = False
 
-    def receive(self, stranger: ConnectionHandler) -> None:
-        """Count a new connection. With one too many, the oldest stranger is closed."""
-        self._ticks[stranger] = 0
-        if (oldest := self._strangers.take(stranger)) is not None:
+    def receive(self, connection: ConnectionHandler) -> None:
+        """Count a new connection. With one too many, the oldest unauthenticated connection is
+        closed.
+        """
+        self._ticks[connection] = 0
+        if (oldest := self._unauthenticated.take(connection)) is not None:
             oldest.close()
 
-    def welcome(self, guest: ConnectionHandler) -> None:
-        """Keep a connection that has shown its token. Raises AdmissionError."""
+    def admit(self, client: ConnectionHandler) -> None:
+        """Keep a connection that has authenticated. Raises AdmissionError."""
         if self._is_stopping:
             raise AdmissionError(NOT_NOW, "this node is stopping")
-        if (reason := self.node.parts.contact.cut_off()) is not None:
+        if (reason := self.node.parts.isolation.cut_off()) is not None:
             raise AdmissionError(NOT_NOW, reason)
-        if len(self._guests) >= self._guests_max:
-            text = f"this node has {self._guests_max} workers: add nodes, or raise `ulimit -n`"
+        if len(self._clients) >= self._clients_max:
+            text = f"this node has {self._clients_max} workers: add nodes, or raise `ulimit -n`"
             raise AdmissionError(NOT_NOW, text)
-        self.forget(guest)
-        self._guests[guest] = None
+        self.forget(client)
+        self._clients[client] = None
 
-    def employ(self, guest: ConnectionHandler, worker: Worker) -> None:
+    def add_worker(self, client: ConnectionHandler, worker: Worker) -> None:
         """Give attempts to a worker that `admission` has admitted. Raises AdmissionError."""
-        if guest in self._moving or guest not in self._guests:
+        if client in self._moving or client not in self._clients:
             raise AdmissionError(NOT_NOW, "this node gives up its workers")
-        self._first_checks.add(worker)
+        self._checker.add(worker)
         logger.info("worker connected", **_described(worker))
 
-    def dismiss(self, worker: Worker) -> None:
+    def remove_worker(self, worker: Worker) -> None:
         """Give the worker no further attempts. Idempotent."""
-        self._first_checks.cancel(worker)
+        self._checker.cancel(worker)
         if worker.is_in_pool:
             self.node.workers.local.remove(worker)
             logger.info("worker has left", **_described(worker))
 
-    def forget(self, guest: ConnectionHandler) -> None:
+    def forget(self, client: ConnectionHandler) -> None:
         """Its connection has ended. Idempotent."""
-        self._strangers.leave(guest)
-        self._ticks.pop(guest, None)
-        self._guests.pop(guest, None)
-        self._moving.discard(guest)
+        self._unauthenticated.leave(client)
+        self._ticks.pop(client, None)
+        self._clients.pop(client, None)
+        self._moving.discard(client)
 
     async def run(self) -> None:
-        """Watch the connections until cancelled. Then let the guests move."""
+        """Watch the connections until cancelled. Then let the clients move."""
         if self.node.workers.leases is not None:
             self.node.workers.leases.open_port()
         try:
@@ -127,38 +129,38 @@ class WorkersPort:
                 await self._tick()
         finally:
             self._is_stopping = True
-            for stranger in list(self._ticks):
-                stranger.close()
+            for connection in list(self._ticks):
+                connection.close()
             time_s = ShutdownDeadlines.of(self.node.options).requests_s
-            if moves := [self._move(guest, time_s) for guest in self._guests]:
+            if moves := [self._move(client, time_s) for client in self._clients]:
                 await asyncio.wait(moves)
 
     async def _tick(self) -> None:
-        for stranger in list(self._ticks):
-            self._ticks[stranger] += 1
-            if self._ticks[stranger] > STRANGER_TICKS_MAX:
-                stranger.close()
-        guests = list(self._guests)
-        for start in range(0, len(guests), TICKS_PER_TURN_MAX):
-            self._watch(guests[start : start + TICKS_PER_TURN_MAX])
+        for connection in list(self._ticks):
+            self._ticks[connection] += 1
+            if self._ticks[connection] > AUTH_TICKS_MAX:
+                connection.close()
+        clients = list(self._clients)
+        for start in range(0, len(clients), TICKS_PER_TURN_MAX):
+            self._watch(clients[start : start + TICKS_PER_TURN_MAX])
             await asyncio.sleep(0)
 
-    def _watch(self, guests: list[ConnectionHandler]) -> None:
-        is_cut_off = self.node.parts.contact.cut_off() is not None
+    def _watch(self, clients: list[ConnectionHandler]) -> None:
+        is_cut_off = self.node.parts.isolation.cut_off() is not None
         registered = {one.uri for one in self.node.cache.schema.value.deployments.values()}
-        for guest in filter(self._guests.__contains__, guests):
-            guest.tick()
+        for client in filter(self._clients.__contains__, clients):
+            client.tick()
             # A worker whose deployment was removed registers it again when it returns.
-            is_lost = guest.worker is not None and guest.worker.uri not in registered
-            if (is_cut_off or is_lost) and guest in self._guests and guest not in self._moving:
-                self._move(guest, MOVE_S_MAX)
+            is_lost = client.worker is not None and client.worker.uri not in registered
+            if (is_cut_off or is_lost) and client in self._clients and client not in self._moving:
+                self._move(client, MOVE_S_MAX)
 
-    def _move(self, guest: ConnectionHandler, time_s: float) -> asyncio.Task[None]:
+    def _move(self, client: ConnectionHandler, time_s: float) -> asyncio.Task[None]:
         async def move() -> None:
-            await wait_at_most(time_s, guest.move())
+            await wait_at_most(time_s, client.move())
 
-        self._moving.add(guest)
-        return self.node.tasks.spawn(TaskKind.CONNECTION, "move", move(), lambda _: guest.close())
+        self._moving.add(client)
+        return self.node.tasks.spawn(TaskKind.CONNECTION, "move", move(), lambda _: client.close())
 
 
 def _described(worker: Worker) -> dict[str, object]:

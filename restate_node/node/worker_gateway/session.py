@@ -1,8 +1,8 @@
 """One link after its join. It passes the requests of the process on, and makes it a worker.
 
-    joined ─ SERVE ─▶ discover ─▶ the `WorkerRegistrar` admits it ─▶ worker ─ LEAVE ─▶ its attempts end
-       ▲                                                                              │
-       └──────────────────────────────────────────────────────────────────────────────┘
+    connected ─ SERVE ─▶ discover ─▶ `WorkerRegistrar` ─▶ worker ─ LEAVE ─▶ its attempts end
+        ▲                                                                          │
+        └──────────────────────────────────────────────────────────────────────────┘
 
 Invariant: whatever ends a session, its worker is withdrawn.
 """
@@ -58,7 +58,7 @@ class AdmissionError(Exception):
 class WorkerRegistrar(Protocol):
     """Decides whether a process gets attempts."""
 
-    async def hire(
+    async def register(
         self, process: LinkedProcess, offer: ServeRequest
     ) -> tuple[Worker, ServeResponse]:
         """Discover and register its services. Raises AdmissionError."""
@@ -75,7 +75,7 @@ class WorkerRegistrar(Protocol):
 
 @dataclass(slots=True)
 class Credentials:
-    """What the gate gets to see with each request of a link on TCP."""
+    """What the authenticator gets to see with each request of a link on TCP."""
 
     address: str
     authorization: str | None
@@ -88,13 +88,13 @@ class LinkSession:
         self,
         link: LinkConnection,
         apis: LinkApis,
-        employer: WorkerRegistrar,
+        registrar: WorkerRegistrar,
         tasks: TaskCenter,
         credentials: Credentials | None = None,
     ) -> None:
         self._link = link
         self._apis = apis
-        self._employer = employer
+        self._registrar = registrar
         self._tasks = tasks
         self._credentials = credentials
         self._process = LinkedProcess(link, apis.node.ports.signer)
@@ -127,7 +127,7 @@ class LinkSession:
         worker, self.worker = self.worker, None
         if worker is not None:
             worker.departure = why
-            self._employer.withdraw(worker)
+            self._registrar.withdraw(worker)
         return worker
 
     def _closed(self) -> None:
@@ -166,7 +166,7 @@ class LinkSession:
             elif path == paths.RESULT:
                 respond(stream, await self._store_result(stream))
             elif path == paths.IDLE:
-                await self._employer.until_idle(self._scope(stream, path), stream)
+                await self._registrar.until_idle(self._scope(stream, path), stream)
             elif path == paths.METRICS:
                 await self._apis.metrics(self._scope(stream, path), stream)
             elif path.startswith(f"{paths.ADMIN}/"):
@@ -196,14 +196,14 @@ class LinkSession:
         self._departure = WorkerState.REGISTERED if offer.only_registers else WorkerState.LEFT
         if offer.process:
             self._process.use_leases(offer)
-        self.worker, accepted = await self._employer.hire(self._process, offer)
+        self.worker, accepted = await self._registrar.register(self._process, offer)
         if offer.process and (leases := self._apis.node.workers.leases) is not None:
             self._holder = self.worker
             leases.connect(self.worker, offer.leases)
         if not self._link.is_open:
             self._closed()
         elif offer.is_leaving:
-            self.worker.give_way = self._at_shutdown(self.worker)
+            self.worker.preemption = self._at_shutdown(self.worker)
             self.withdraw(WorkerState.LEFT)
         else:
             await self._apis.node.workers.versions.until_routed(self.worker.uri)

@@ -50,7 +50,7 @@ _FINAL_VERDICTS: Final = {400: BAD_NAME, 401: UNAUTHORIZED, 403: UNAUTHORIZED}
 
 @dataclass(frozen=True, slots=True)
 class _AuthenticatedWorker:
-    """A worker that has shown its token. It is the same in its next handshake."""
+    """A worker that has authenticated. It is the same in its next handshake."""
 
     token: str
     application: str
@@ -117,7 +117,7 @@ class TunnelHandler:
         """See `ConnectionHandler`."""
         if self.worker is not None:
             self.worker.departure = WorkerState.RECONNECTING
-            self._port.dismiss(self.worker)
+            self._port.remove_worker(self.worker)
             self.tunnel.ask_to_move()
             await self.worker.drain()
 
@@ -131,7 +131,7 @@ class TunnelHandler:
             self._port.forget(self)
         if worker is not None and tunnel.is_leaving:
             worker.departure = WorkerState.LEFT if tunnel.is_open else WorkerState.CRASHED
-            self._port.dismiss(worker)
+            self._port.remove_worker(worker)
             worker.ask_all(PreemptionReason.NOW)
         elif worker is not None:
             worker.slots = tunnel.capacity
@@ -142,7 +142,7 @@ class TunnelHandler:
             caller = self._check(await self.tunnel.introduction())
             if not self.tunnel.is_open:
                 return
-            self._port.welcome(self)
+            self._port.admit(self)
         except ServiceError:
             self.close()
             return
@@ -186,7 +186,7 @@ class TunnelHandler:
         worker = await self._port.admission.admit(
             AdmissionRequest(tunnel, credentials, caller.application, caller.name, uri, 0, origin)
         )
-        self._port.employ(self, worker)
+        self._port.add_worker(self, worker)
         self.worker = worker
         self._follow_tunnel()
 

@@ -95,7 +95,7 @@ class _Assignment:
     view: ClusterView
     replication: ReplicationProperty
     eligible: Mapping[PlainNodeId, Node] = field(init=False)
-    keepers: Mapping[PlainNodeId, Node] = field(init=False)
+    retainable: Mapping[PlainNodeId, Node] = field(init=False)
     hosts: Mapping[PlainNodeId, str] = field(init=False)
     free: list[PartitionId] = field(init=False)
     sets: dict[PartitionId, list[PlainNodeId]] = field(init=False)
@@ -104,8 +104,8 @@ class _Assignment:
     def __post_init__(self) -> None:
         self.eligible = {node.id: node for node in self.view.eligible()}
         tolerated = self.view.expected_back.union(self.eligible)
-        self.keepers = {node.id: node for node in self.view.workers() if node.id in tolerated}
-        self.hosts = {node.id: node.host for node in self.keepers.values()}
+        self.retainable = {node.id: node for node in self.view.workers() if node.id in tolerated}
+        self.hosts = {node.id: node.host for node in self.retainable.values()}
         self.free = [p for p in self.view.partitions() if not _is_frozen(self.view, p)]
         self.sets = {}
         self.load = Counter()
@@ -116,7 +116,7 @@ class _Assignment:
         """Keep nodes in their order, as long as the partition can still be spread as required."""
         kept: list[PlainNodeId] = []
         for node in latest_set(self.view.epochs.get(partition)):
-            if node in self.keepers and self._may_join(kept, node):
+            if node in self.retainable and self._may_join(kept, node):
                 kept.append(node)
         self.sets[partition] = kept
         self.load.update(kept)
@@ -201,7 +201,7 @@ class _Assignment:
     def _domains(self, nodes: Sequence[PlainNodeId], scope: LocationScope) -> set[str]:
         if scope is LocationScope.NODE:
             return {self.hosts[node] for node in nodes}
-        return {self.keepers[node].location.domain(scope) for node in nodes}
+        return {self.retainable[node].location.domain(scope) for node in nodes}
 
 
 def _hash(partition: PartitionId, node: PlainNodeId) -> int:

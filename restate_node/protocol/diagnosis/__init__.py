@@ -1,6 +1,6 @@
-"""Decides what is wrong with a cluster. One judge serves `restatectl`, the page and the metric.
+"""Decides what is wrong with a cluster. One judge serves `restatectl`, the web UI and the metric.
 
-    facts of all nodes ─▶ `cluster_analysis`: who is present, what has stopped ─▶ rules ─▶ `evaluation` sorts
+    all facts ─▶ `cluster_analysis`: who is up, what has stopped ─▶ rules ─▶ `evaluation` sorts
 
 The rules are in `availability`, `stores`, `redundancy`, `replicas`, `workload`, `backups` and
 `maintenance`. A rule reports a cause with its effect. It reports a symptom, such as a missing
@@ -12,7 +12,7 @@ To add a finding:
    `node.diagnostics.local_facts`, or for a partition in `roles.worker.facts`.
 2. Add a `FindingCode` to `catalog`, after the kinds that can cause it.
 3. Write the rule, and add it to `RULES` of its module.
-4. Add a row to the table in `tests/protocol/diagnosis/test_judge.py`, and run `make config`.
+4. Add a row to the table in `tests/protocol/diagnosis/test_evaluation.py`, and run `make config`.
 
 Driven by `node.diagnostics.doctor` and `restatectl doctor`.
 """

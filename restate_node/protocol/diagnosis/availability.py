@@ -21,36 +21,36 @@ PAUSED_MAX: Final = 0.5
 RETIREMENT_RISK: Final = "A retired node cannot return. `--dry-run` shows the steps first."
 
 
-def down(situation: ClusterAnalysis) -> Iterator[Finding]:
+def down(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """A node that has lost its data stops at its start: `stores` reports that."""
-    nodes = [n for n, s in situation.silent.items() if s.is_refused and n not in situation.lost]
+    nodes = [n for n, s in cluster.silent.items() if s.is_refused and n not in cluster.lost]
     if nodes:
         state = f"{by_number(nodes, 'is', 'are')} down"
         start = f"Start {by_number(nodes, 'it', 'them')} again."
-        if all(not situation.hosts[situation.nodes[n].host] <= set(nodes) for n in nodes):
+        if all(not cluster.hosts[cluster.nodes[n].host] <= set(nodes) for n in nodes):
             start = "The first member of a host restarts the others. If this lasts, read its log."
-        yield _silent(FindingCode.NODE_DOWN, situation, nodes, state, start)
+        yield _silent(FindingCode.NODE_DOWN, cluster, nodes, state, start)
 
 
-def unresponsive(situation: ClusterAnalysis) -> Iterator[Finding]:
+def unresponsive(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """Timeouts cannot tell a paused process from a lost machine."""
-    nodes = [n for n, s in situation.silent.items() if not s.is_refused and n not in situation.lost]
+    nodes = [n for n, s in cluster.silent.items() if not s.is_refused and n not in cluster.lost]
     if nodes:
         state = f"{by_number(nodes, 'does', 'do')} not answer (paused, cut off or gone)"
         check = f"Check process, machine and network, and restart {by_number(nodes, 'it', 'them')}."
-        yield _silent(FindingCode.NODE_UNRESPONSIVE, situation, nodes, state, check)
+        yield _silent(FindingCode.NODE_UNRESPONSIVE, cluster, nodes, state, check)
 
 
 def _silent(
     code: FindingCode,
-    situation: ClusterAnalysis,
+    cluster: ClusterAnalysis,
     nodes: Collection[PlainNodeId],
     state: str,
     action: str,
 ) -> Finding:
-    what, gone = f"{situation.named(nodes)} {state}", set(nodes)
+    what, gone = f"{cluster.named(nodes)} {state}", set(nodes)
     then = f"If {by_number(nodes, 'it is', 'they are')} gone for good, run"
-    if zones := _silent_zones(situation, nodes):
+    if zones := _silent_zones(cluster, nodes):
         gone = gone.union(*zones.values())
         it, is_ = by_number(zones, "it", "them"), by_number(zones, "is", "are")
         whole = f"whole {by_number(zones, 'zone', 'zones')} {listed(zones)} {is_} down"
@@ -58,109 +58,108 @@ def _silent(
         action = f"Bring {it} back, and the nodes catch up by themselves."
         then = "If they are gone for good, start new nodes with the same roles, and then run"
     return code.finding(
-        situation.severity,
+        cluster.severity,
         node_ids(nodes),
-        f"{what}: {situation.effect}.",
-        (*(_silence(situation, node) for node in sorted(nodes)), *situation.symptoms()),
-        _without(situation, gone, action, then),
+        f"{what}: {cluster.effect}.",
+        (*(_silence(cluster, node) for node in sorted(nodes)), *cluster.symptoms()),
+        _without(cluster, gone, action, then),
     )
 
 
 def _silent_zones(
-    situation: ClusterAnalysis, nodes: Collection[PlainNodeId]
+    cluster: ClusterAnalysis, nodes: Collection[PlainNodeId]
 ) -> dict[str, set[PlainNodeId]]:
     """The zones of these nodes in which no node answers. A single host is reported as a host."""
     zones: dict[str, set[PlainNodeId]] = {}
-    for node, entry in situation.nodes.items():
+    for node, entry in cluster.nodes.items():
         zones.setdefault(str(entry.location), set()).add(node)
     return {
         name: zone
         for name, zone in sorted(zones.items())
-        if name and zone <= situation.silent.keys() and not zone.isdisjoint(nodes)
-        if situation.host_count(zone) > 1
+        if name and zone <= cluster.silent.keys() and not zone.isdisjoint(nodes)
+        if cluster.host_count(zone) > 1
     }
 
 
-def _silence(situation: ClusterAnalysis, node: PlainNodeId) -> str:
-    heard = (answer.peers.silent_ms.get(node) for answer in situation.answers.values())
+def _silence(cluster: ClusterAnalysis, node: PlainNodeId) -> str:
+    heard = (answer.peers.silent_ms.get(node) for answer in cluster.answers.values())
     silent_ms = min((ms for ms in heard if ms is not None), default=None)
     last = "" if silent_ms is None else f"; last heard {span(silent_ms)} ago"
-    return f"N{node} at {situation.nodes[node].address}: {situation.silent[node].reason}{last}"
+    return f"N{node} at {cluster.nodes[node].address}: {cluster.silent[node].reason}{last}"
 
 
 def _without(
-    situation: ClusterAnalysis, nodes: Collection[PlainNodeId], action: str, then: str
+    cluster: ClusterAnalysis, nodes: Collection[PlainNodeId], action: str, then: str
 ) -> Remediation:
     """The action, and how to continue if the nodes never return."""
-    voting = situation.voting.intersection(situation.voters)
-    if not situation.outage.metadata:
-        firsts = {node: min(situation.hosts[situation.nodes[node].host]) for node in nodes}
+    voting = cluster.voting.intersection(cluster.voters)
+    if not cluster.outage.metadata:
+        firsts = {node: min(cluster.hosts[cluster.nodes[node].host]) for node in nodes}
         named = node_ids(first if first in nodes else node for node, first in firsts.items())
         command = f"restatectl nodes retire {' '.join(named)}"
         return Remediation(f"{action} {then}", command, RETIREMENT_RISK)
-    if voting and 2 * len(voting) <= len(situation.voters):
+    if voting and 2 * len(voting) <= len(cluster.voters):
         risk = "It only shows what may be lost. With `--accept-loss` that cannot be undone."
         gone = f"{action} If {by_number(nodes, 'it is', 'they are')} gone for good, run"
         return Remediation(gone, f"restatectl metadata-server recover --from N{min(voting)}", risk)
     return Remediation(f"{action} Then run", WAIT)
 
 
-def cut_off(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if nodes := situation.cut_off:
+def cut_off(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if nodes := cluster.cut_off:
         gaps = (
             f"N{node} cannot reach {nodes_listed(answer.peers.out_of_reach)}"
-            for node, answer in sorted(situation.answers.items())
+            for node, answer in sorted(cluster.answers.items())
             if answer.peers.out_of_reach
         )
-        state = f"{by_number(nodes, 'is', 'are')} cut off from {nodes_listed(situation.present)}"
+        state = f"{by_number(nodes, 'is', 'are')} cut off from {nodes_listed(cluster.present)}"
         yield FindingCode.NODE_CUT_OFF.finding(
-            situation.severity,
+            cluster.severity,
             node_ids(nodes),
-            f"{situation.named(nodes)} {state}: {situation.effect}.",
-            (*gaps, *situation.symptoms()),
+            f"{cluster.named(nodes)} {state}: {cluster.effect}.",
+            (*gaps, *cluster.symptoms()),
             Remediation("Fix the network between the nodes, and then run", WAIT),
         )
 
 
-def starting(situation: ClusterAnalysis) -> Iterator[Finding]:
-    returned = {n for answer in situation.present.values() for n in answer.peers.on_probation}
-    changing = situation.answers.keys() - situation.present.keys() - situation.cut_off
-    if nodes := (changing | returned.intersection(situation.present)) - situation.lost:
-        answers = {node: situation.answers[node] for node in sorted(nodes)}
+def starting(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    returned = {n for answer in cluster.present.values() for n in answer.peers.on_probation}
+    changing = cluster.answers.keys() - cluster.present.keys() - cluster.cut_off
+    if nodes := (changing | returned.intersection(cluster.present)) - cluster.lost:
+        answers = {node: cluster.answers[node] for node in sorted(nodes)}
         doing = "stopping" if all(a.is_stopping for a in answers.values()) else "starting"
         uptimes = (f"N{node} has run for {span(a.uptime_ms)}" for node, a in answers.items())
         yield FindingCode.NODE_STARTING.finding(
-            situation.severity,
+            cluster.severity,
             node_ids(nodes),
-            f"{situation.named(nodes)} {by_number(nodes, 'is', 'are')} {doing}: "
-            f"{situation.effect}.",
-            (*uptimes, *situation.symptoms()),
+            f"{cluster.named(nodes)} {by_number(nodes, 'is', 'are')} {doing}: {cluster.effect}.",
+            (*uptimes, *cluster.symptoms()),
             Remediation("If this lasts, read the log of the node. To wait, run", WAIT),
         )
 
 
-def pausing(situation: ClusterAnalysis) -> Iterator[Finding]:
-    shares = {n: a.load.paused for n, a in situation.present.items() if a.load.paused > PAUSED_MAX}
+def pausing(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    shares = {n: a.load.paused for n, a in cluster.present.items() if a.load.paused > PAUSED_MAX}
     if shares:
         yield FindingCode.NODE_PAUSES.finding(
             Severity.WARNING,
             node_ids(shares),
-            f"{situation.named(shares)} {by_number(shares, 'is', 'are')} stopped for most of the "
+            f"{cluster.named(shares)} {by_number(shares, 'is', 'are')} stopped for most of the "
             "time: calls are slow.",
             (
                 f"N{n} did not run for {share * 100:.0f} % of the time"
                 for n, share in shares.items()
             ),
-            Remediation("Give the process more processor time or memory, and then run", WAIT),
+            Remediation("Give the process more CPU time or memory, and then run", WAIT),
         )
 
 
-def broken_links(situation: ClusterAnalysis) -> Iterator[Finding]:
+def broken_links(cluster: ClusterAnalysis) -> Iterator[Finding]:
     links = [
         (node, link)
-        for node, answer in situation.present.items()
+        for node, answer in cluster.present.items()
         for link in answer.peers.broken_links
-        if link.to in situation.present
+        if link.to in cluster.present
     ]
     if not links:
         return
@@ -169,17 +168,14 @@ def broken_links(situation: ClusterAnalysis) -> Iterator[Finding]:
     has_detours = len(relays) == len(links)
     effect = "the calls that need it wait"
     if has_detours:
-        what = "its traffic goes" if situation.calls_wait else "calls continue"
+        what = "its traffic goes" if cluster.calls_wait else "calls continue"
         effect = f"{what} through {nodes_listed(relays)}"
     between = listed(f"between N{one} and N{other}" for one, other in pairs)
     yield FindingCode.LINK_BROKEN.finding(
         Severity.WARNING if has_detours else Severity.ERROR,
         node_ids(node for pair in pairs for node in pair),
         f"The link {between} is broken: {effect}.",
-        (
-            f"N{n} cannot reach N{link.to} at {situation.nodes[link.to].address}"
-            for n, link in links
-        ),
+        (f"N{n} cannot reach N{link.to} at {cluster.nodes[link.to].address}" for n, link in links),
         Remediation("Fix the network between these nodes, and then run", WAIT),
     )
 

@@ -31,13 +31,13 @@ def backup_of(nodes: Sequence[NodeFacts]) -> BackupFacts | None:
     return min(views, key=lambda v: (not v.is_uploader, v.age_ms is None, v.age_ms), default=None)
 
 
-def uploads(situation: ClusterAnalysis) -> Iterator[Finding]:
-    backup = backup_of(list(situation.present.values()))
-    if backup is None or situation.outage:
+def uploads(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    backup = backup_of(list(cluster.present.values()))
+    if backup is None or cluster.outage:
         return
     if backup.claim_wait_ms is not None:
         cause = f"The backup waits about {span(backup.claim_wait_ms)} for its destination"
-        if situation.layout.held_since_ms is not None:
+        if cluster.layout.held_since_ms is not None:
             cause = "The backup waits for the release of the cluster"
         remedy = Remediation("Then it begins by itself. To follow it, run", LIST)
         yield _finding(FindingCode.BACKUP_BEHIND, Severity.NOTE, backup, cause, remedy)
@@ -98,8 +98,8 @@ def proof_text(backup: BackupFacts) -> str:
     return f"{text} A restore would take about {span(max(1000, backup.restore_ms))}."
 
 
-def verification(situation: ClusterAnalysis) -> Iterator[Finding]:
-    backup = backup_of(list(situation.present.values()))
+def verification(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    backup = backup_of(list(cluster.present.values()))
     if backup is None or backup.age_ms is None or backup.damage is not None:
         return
     last, interval_ms = backup.verified, backup.verify_interval_ms
@@ -124,8 +124,8 @@ def verification(situation: ClusterAnalysis) -> Iterator[Finding]:
     )
 
 
-def restore_time(situation: ClusterAnalysis) -> Iterator[Finding]:
-    backup = backup_of(list(situation.present.values()))
+def restore_time(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    backup = backup_of(list(cluster.present.values()))
     if backup is None or not 0 < backup.replay_ms_max < backup.replay_ms:
         return
     yield FindingCode.RESTORE_SLOW.finding(
@@ -138,8 +138,8 @@ def restore_time(situation: ClusterAnalysis) -> Iterator[Finding]:
     )
 
 
-def closed_gap(situation: ClusterAnalysis) -> Iterator[Finding]:
-    backup = backup_of(list(situation.present.values()))
+def closed_gap(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    backup = backup_of(list(cluster.present.values()))
     if backup is None or backup.gap is None or backup.gap.is_open:
         return
     gap = backup.gap

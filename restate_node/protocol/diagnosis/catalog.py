@@ -36,7 +36,7 @@ class FindingCode(Enum):
         "[Restore it](backup.md#restoring). To start anew, choose another destination.",
     )
     CERTIFICATE_EXPIRED = (
-        "The certificate of a node, or of the authority that signed it, has expired. Open "
+        "The certificate of a node, or of the CA that signed it, has expired. Open "
         "connections still work, and new ones fail.",
         "Replace the files. Nodes read them again without a restart; see [Security](security.md).",
     )
@@ -95,7 +95,7 @@ class FindingCode(Enum):
     NODE_PAUSES = (
         "The process of a node was stopped for more than five of ten seconds, in pauses that are "
         "too short for a failover.",
-        "Look for a quota of processor time, swapping, or an overloaded host. If you cannot remove "
+        "Look for a quota of CPU time, swapping, or an overloaded host. If you cannot remove "
         "the cause, stop the node: the others then take its partitions.",
     )
     RECORD_NOT_APPLIED = (
@@ -175,7 +175,7 @@ class FindingCode(Enum):
     )
     PROVIDER_KEYS_MISSING = (
         "A node cannot fetch a usable key of the identity provider. Without earlier keys it "
-        "refuses all signed tokens, which is an error if a port requires tokens.",
+        "refuses all JWTs, which is an error if a port requires tokens.",
         "Check `auth.jwt.jwks-url`, the way to it and `auth.jwt.algorithms`, or use a `jwks-file`; "
         "see [Keys](access.md#keys).",
     )

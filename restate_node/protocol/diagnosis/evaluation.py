@@ -45,8 +45,8 @@ def judge(facts: ClusterFacts) -> Diagnosis:
         return Diagnosis(
             HealthStatus.UNKNOWN, (_not_joined(facts) if facts.nodes else _silence(facts),)
         )
-    situation = ClusterAnalysis(facts, facts.layout)
-    findings = [finding for rule in RULES for finding in rule(situation)]
+    cluster = ClusterAnalysis(facts, facts.layout)
+    findings = [finding for rule in RULES for finding in rule(cluster)]
     findings.sort(key=lambda finding: (_SEVERITIES.index(finding.severity), _RANKS[finding.code]))
     worst = findings[0].severity if findings else Severity.NOTE
     return Diagnosis(_VERDICTS.get(worst, HealthStatus.HEALTHY), tuple(findings))

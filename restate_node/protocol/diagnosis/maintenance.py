@@ -32,8 +32,8 @@ def _by_value(values: Iterable[tuple[PlainNodeId, str]]) -> dict[str, list[Plain
     return nodes
 
 
-def repository(situation: ClusterAnalysis) -> Iterator[Finding]:
-    replicas = situation.all_replicas()
+def repository(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    replicas = cluster.all_replicas()
     failures = {node: one.repository_failure for node, one in replicas if one.repository_failure}
     if failures:
         yield FindingCode.REPOSITORY_FAILS.finding(
@@ -41,7 +41,7 @@ def repository(situation: ClusterAnalysis) -> Iterator[Finding]:
             node_ids(failures),
             f"The snapshot repository fails for {nodes_listed(failures)} "
             f"({failures[min(failures)]}): "
-            f"{situation.despite_calls('logs or old snapshots pile up')}.",
+            f"{cluster.despite_calls('logs or old snapshots pile up')}.",
             (f"N{node}: {failure}" for node, failure in failures.items()),
             Remediation(
                 "Repair the object store, or the options of [worker.snapshots]. To try it, run",
@@ -50,11 +50,11 @@ def repository(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def untrimmed(situation: ClusterAnalysis) -> Iterator[Finding]:
-    reasons = {one.partition: one.untrimmed for _, one in situation.all_replicas() if one.untrimmed}
+def untrimmed(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    reasons = {one.partition: one.untrimmed for _, one in cluster.all_replicas() if one.untrimmed}
     remedy = Remediation("Change that setting on all workers, and then run", WAIT)
-    copies = ReplicationProperty.parse(situation.layout.log_replication).copies
-    if situation.layout.replicas < copies:
+    copies = ReplicationProperty.parse(cluster.layout.log_replication).copies
+    if cluster.layout.replicas < copies:
         command = f"restatectl config set --partition-replication {copies}"
         remedy = Remediation(
             "Configure snapshots, or run", command, "More replicas take more space."
@@ -64,16 +64,16 @@ def untrimmed(situation: ClusterAnalysis) -> Iterator[Finding]:
             Severity.WARNING,
             numbered("log", reasons),
             f"The logs are never trimmed ({reasons[min(reasons)]}): "
-            f"{situation.despite_calls('the disks fill up')}.",
+            f"{cluster.despite_calls('the disks fill up')}.",
             reasons.values(),
             remedy,
         )
 
 
-def certificates(situation: ClusterAnalysis) -> Iterator[Finding]:
+def certificates(cluster: ClusterAnalysis) -> Iterator[Finding]:
     expiring = [
         (node, certificate)
-        for node, answer in sorted(situation.answers.items())
+        for node, answer in sorted(cluster.answers.items())
         for certificate in answer.security.certificates
         if certificate.needs_renewal
     ]
@@ -87,7 +87,7 @@ def certificates(situation: ClusterAnalysis) -> Iterator[Finding]:
     ).finding(
         Severity.WARNING if is_valid else Severity.ERROR,
         node_ids(node for node, _ in expiring),
-        f"The certificate {first.file} of {situation.named([node])} {_expiry(first)}: {effect}.",
+        f"The certificate {first.file} of {cluster.named([node])} {_expiry(first)}: {effect}.",
         (f"{one.file} of N{node} {_expiry(one)}" for node, one in expiring),
         Remediation("Replace the file. The node reads it without a restart. Then run", WAIT),
     )
@@ -98,8 +98,8 @@ def _expiry(certificate: CertificateFacts) -> str:
     return f"expires in {span(left_ms)}" if left_ms > 0 else f"expired {span(-left_ms)} ago"
 
 
-def provider_keys(situation: ClusterAnalysis) -> Iterator[Finding]:
-    failing = {n: answer.provider for n, answer in situation.answers.items() if answer.provider}
+def provider_keys(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    failing = {n: answer.provider for n, answer in cluster.answers.items() if answer.provider}
     if not failing:
         return
     keyless = [one for one in failing.values() if not one.has_keys]
@@ -113,8 +113,8 @@ def provider_keys(situation: ClusterAnalysis) -> Iterator[Finding]:
     )
 
 
-def rejected_files(situation: ClusterAnalysis) -> Iterator[Finding]:
-    reasons = {n: answer.security.rejected_files for n, answer in sorted(situation.answers.items())}
+def rejected_files(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    reasons = {n: answer.security.rejected_files for n, answer in sorted(cluster.answers.items())}
     if nodes := [node for node in reasons if reasons[node]]:
         yield FindingCode.FILE_REJECTED.finding(
             Severity.WARNING,
@@ -126,33 +126,33 @@ def rejected_files(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def traces(situation: ClusterAnalysis) -> Iterator[Finding]:
-    problems = {n: a.trace_problem for n, a in sorted(situation.answers.items()) if a.trace_problem}
+def traces(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    problems = {n: a.trace_problem for n, a in sorted(cluster.answers.items()) if a.trace_problem}
     if problems:
         yield FindingCode.TRACES_LOST.finding(
             Severity.WARNING,
             node_ids(problems),
             f"The spans of {nodes_listed(problems)} do not reach their receiver: "
-            f"{situation.despite_calls('traces are incomplete')}.",
+            f"{cluster.despite_calls('traces are incomplete')}.",
             (f"N{node}: {problem}" for node, problem in problems.items()),
             Remediation("Repair the receiver, or the options for tracing. Then run", WAIT),
         )
 
 
-def clocks(situation: ClusterAnalysis) -> Iterator[Finding]:
+def clocks(cluster: ClusterAnalysis) -> Iterator[Finding]:
     ahead_ms = {
         node: by_ms
-        for answer in situation.present.values()
+        for answer in cluster.present.values()
         for node, by_ms in sorted(answer.peers.clocks_ahead_ms.items())
-        if node in situation.present
+        if node in cluster.present
     }
     if ahead_ms:
         worst_ms = max(map(abs, ahead_ms.values()))
         yield FindingCode.CLOCK_WRONG.finding(
             Severity.WARNING,
             node_ids(ahead_ms),
-            f"The clock of {situation.named(ahead_ms)} is off by {span(worst_ms)}: "
-            f"{situation.despite_calls('TLS and signed requests may fail')}.",
+            f"The clock of {cluster.named(ahead_ms)} is off by {span(worst_ms)}: "
+            f"{cluster.despite_calls('TLS and signed requests may fail')}.",
             (
                 f"N{node} is {abs(ms) / 1000:.1f} s {'ahead of' if ms > 0 else 'behind'} the others"
                 for node, ms in ahead_ms.items()
@@ -161,8 +161,8 @@ def clocks(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def options(situation: ClusterAnalysis) -> Iterator[Finding]:
-    answers = sorted(situation.answers.items())
+def options(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    answers = sorted(cluster.answers.items())
     values = {
         key: _by_value((node, a.options[key]) for node, a in answers if key in a.options)
         for key in sorted({key for _, answer in answers for key in answer.options})
@@ -184,16 +184,16 @@ def options(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def releases(situation: ClusterAnalysis) -> Iterator[Finding]:
+def releases(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """A note, so that `doctor --wait` can pace a rolling upgrade."""
-    known = situation.nodes.items()
+    known = cluster.nodes.items()
     by_release = _by_value((n, release_of(m.binary_version)) for n, m in known)
     if len(by_release) > 1:
         yield FindingCode.MIXED_RELEASES.finding(
             Severity.NOTE,
-            node_ids(situation.nodes),
+            node_ids(cluster.nodes),
             f"The nodes run the releases {listed(sorted(by_release))}: "
-            f"{situation.despite_calls('new features wait for the last upgrade')}.",
+            f"{cluster.despite_calls('new features wait for the last upgrade')}.",
             (
                 f"{release} on {nodes_listed(nodes)}"
                 for release, nodes in sorted(by_release.items())
@@ -202,22 +202,22 @@ def releases(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def side_doors(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if nodes := [n for n, answer in situation.answers.items() if answer.security.has_side_door]:
+def side_doors(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if nodes := [n for n, answer in cluster.answers.items() if answer.security.has_side_door]:
         yield FindingCode.NODES_PORT_OPEN.finding(
             Severity.WARNING,
             node_ids(nodes),
             f"The port for nodes (5122 by default) is open on {nodes_listed(nodes)}: its clients "
             "can do everything without a token.",
-            (f"N{node} is at {situation.nodes[node].address}" for node in sorted(nodes)),
+            (f"N{node} is at {cluster.nodes[node].address}" for node in sorted(nodes)),
             Remediation("Set cluster-secret on all nodes, and then run", WAIT),
         )
 
 
-def mounted_files(situation: ClusterAnalysis) -> Iterator[Finding]:
+def mounted_files(cluster: ClusterAnalysis) -> Iterator[Finding]:
     files = [
         (node, path, is_replaced)
-        for node, answer in sorted(situation.answers.items())
+        for node, answer in sorted(cluster.answers.items())
         for path, is_replaced in answer.security.mounted_files.items()
     ]
     replaced = [file for file in files if file[2]]
@@ -233,8 +233,8 @@ def mounted_files(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def open_ports(situation: ClusterAnalysis) -> Iterator[Finding]:
-    ports = {node: answer.security.open_ports for node, answer in sorted(situation.answers.items())}
+def open_ports(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    ports = {node: answer.security.open_ports for node, answer in sorted(cluster.answers.items())}
     if nodes := [node for node in ports if ports[node]]:
         yield FindingCode.PORTS_OPEN.finding(
             Severity.NOTE,
@@ -249,11 +249,11 @@ def open_ports(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def idle_cores(situation: ClusterAnalysis) -> Iterator[Finding]:
+def idle_cores(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """Suggest more members, except for one partition: they cannot share its work."""
     loads = {
         node: answer.load
-        for node, answer in situation.present.items()
+        for node, answer in cluster.present.items()
         if answer.load.loop_busy >= SATURATED and answer.load.idle_cores >= 1
         if len(answer.replicas) > 1
     }
@@ -261,7 +261,7 @@ def idle_cores(situation: ClusterAnalysis) -> Iterator[Finding]:
         yield FindingCode.CORES_IDLE.finding(
             Severity.NOTE,
             node_ids(loads),
-            f"The event loop of {situation.named(loads)} is saturated while cores are idle: more "
+            f"The event loop of {cluster.named(loads)} is saturated while cores are idle: more "
             "members would serve more calls.",
             (
                 f"the loop of N{node} is busy {load.loop_busy * 100:.0f} % of the time, and "

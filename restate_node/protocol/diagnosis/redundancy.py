@@ -25,52 +25,52 @@ NODES_ADVISED: Final = 3
 _LEFT: Final = (StorageState.GONE, StorageState.DISABLED)
 
 
-def metadata_stopped(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if situation.outage.metadata and not situation.absent:
+def metadata_stopped(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if cluster.outage.metadata and not cluster.absent:
         yield FindingCode.METADATA_STOPPED.finding(
             Severity.ERROR,
-            node_ids(situation.voters),
-            f"The metadata store has no leader: {situation.effect}.",
-            situation.symptoms(),
+            node_ids(cluster.voters),
+            f"The metadata store has no leader: {cluster.effect}.",
+            cluster.symptoms(),
             Remediation("To see its voters, run", "restatectl metadata-server list-servers"),
         )
 
 
-def voters_without_vote(situation: ClusterAnalysis) -> Iterator[Finding]:
+def voters_without_vote(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """The repair of lost data also restores the vote."""
     wanted = {
         node
-        for node, entry in situation.nodes.items()
+        for node, entry in cluster.nodes.items()
         if entry.has_role(Role.METADATA_SERVER)
         and entry.metadata_server_state is not MetadataServerState.STANDBY
     }
-    expected = wanted.union(situation.voters).intersection(situation.present)
-    voting = situation.voting.intersection(situation.voters)
-    if nodes := expected - voting - situation.lost:
+    expected = wanted.union(cluster.voters).intersection(cluster.present)
+    voting = cluster.voting.intersection(cluster.voters)
+    if nodes := expected - voting - cluster.lost:
         yield FindingCode.MEMBER_DOES_NOT_VOTE.finding(
-            Severity.ERROR if situation.outage.metadata else Severity.WARNING,
+            Severity.ERROR if cluster.outage.metadata else Severity.WARNING,
             node_ids(nodes),
-            f"{situation.named(nodes)} {by_number(nodes, 'does', 'do')} not vote in the metadata "
-            f"store: {situation.effect}.",
-            (f"{len(voting)} of {counted(len(expected), 'server')} vote", *situation.risks()),
+            f"{cluster.named(nodes)} {by_number(nodes, 'does', 'do')} not vote in the metadata "
+            f"store: {cluster.effect}.",
+            (f"{len(voting)} of {counted(len(expected), 'server')} vote", *cluster.risks()),
             Remediation(
                 "To add it again, run", f"restatectl metadata-server add-node N{min(nodes)}"
             ),
         )
 
 
-def replication_too_high(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if not _lowering_helps(situation):
+def replication_too_high(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if not _lowering_helps(cluster):
         return
-    servers, wanted = _log_servers(situation), situation.layout.log_replication
-    missing, hosts = situation.nodes.keys() - situation.storing, situation.host_count(servers)
+    servers, wanted = _log_servers(cluster), cluster.layout.log_replication
+    missing, hosts = cluster.nodes.keys() - cluster.storing, cluster.host_count(servers)
     able = counted(hosts, "log server" if hosts == len(servers) else "host")
     action = f"Bring {nodes_listed(missing)} back" if missing else "Add a log server"
     yield FindingCode.REPLICATION_TOO_HIGH.finding(
         Severity.ERROR,
-        (*node_ids(missing), *numbered("log", situation.outage.logs)),
-        f"The log replication is {wanted}, but only {able} can take records: {situation.effect}.",
-        (f"{nodes_listed(servers)} can take records", *situation.symptoms()),
+        (*node_ids(missing), *numbered("log", cluster.outage.logs)),
+        f"The log replication is {wanted}, but only {able} can take records: {cluster.effect}.",
+        (f"{nodes_listed(servers)} can take records", *cluster.symptoms()),
         Remediation(
             f"{action}, or lower the replication with",
             f"restatectl config set --log-replication {min(hosts, _copies(wanted))}",
@@ -79,18 +79,18 @@ def replication_too_high(situation: ClusterAnalysis) -> Iterator[Finding]:
     )
 
 
-def _lowering_helps(situation: ClusterAnalysis) -> bool:
-    servers, outage = _log_servers(situation), situation.outage
-    is_enough = situation.quorum(servers, situation.layout.log_replication).write_quorum(servers)
+def _lowering_helps(cluster: ClusterAnalysis) -> bool:
+    servers, outage = _log_servers(cluster), cluster.outage
+    is_enough = cluster.quorum(servers, cluster.layout.log_replication).write_quorum(servers)
     return bool(outage.logs and servers) and not outage.metadata and not is_enough
 
 
-def log_stopped(situation: ClusterAnalysis) -> Iterator[Finding]:
-    waiting = situation.unwritten
-    logs = waiting - situation.outage.logs
-    if not situation.has_impaired_nodes and not _lowering_helps(situation):
-        logs |= situation.outage.logs
-    if logs and not (situation.has_impaired_nodes and situation.outage):
+def log_stopped(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    waiting = cluster.unwritten
+    logs = waiting - cluster.outage.logs
+    if not cluster.has_impaired_nodes and not _lowering_helps(cluster):
+        logs |= cluster.outage.logs
+    if logs and not (cluster.has_impaired_nodes and cluster.outage):
         stalls = [
             f"the leader of partition {n} has had no record committed" for n in sorted(waiting)
         ]
@@ -98,27 +98,27 @@ def log_stopped(situation: ClusterAnalysis) -> Iterator[Finding]:
             Severity.ERROR,
             numbered("log", logs),
             f"{some('log', logs).capitalize()} {by_number(logs, 'takes', 'take')} no records: "
-            f"{situation.effect_of(logs)}.",
-            (*stalls, *situation.symptoms()),
+            f"{cluster.effect_of(logs)}.",
+            (*stalls, *cluster.symptoms()),
             Remediation("To see the log servers, run", f"restatectl logs describe {min(logs)}"),
         )
 
 
-def too_few_copies(situation: ClusterAnalysis) -> Iterator[Finding]:
-    layout = situation.layout
+def too_few_copies(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    layout = cluster.layout
     segments = [
         segment
         for segment in (*layout.open_segments, *layout.ended_segments)
-        if _lacks_copies(situation, segment)
+        if _lacks_copies(cluster, segment)
     ]
-    if segments and not _lowering_helps(situation):
+    if segments and not _lowering_helps(cluster):
         logs = {log for segment in segments for log in segment.logs}
         yield FindingCode.TOO_FEW_COPIES.finding(
             Severity.WARNING,
             numbered("log", logs),
             f"Records of {some('log', logs)} have fewer copies than the replication "
             f"{layout.log_replication} says: "
-            f"{situation.despite_calls('a lost disk may lose them')}.",
+            f"{cluster.despite_calls('a lost disk may lose them')}.",
             (
                 f"a segment of {some('log', one.logs)} has {one.replication} on "
                 f"{nodes_listed(one.nodeset)}"
@@ -128,48 +128,48 @@ def too_few_copies(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def _lacks_copies(situation: ClusterAnalysis, segment: ReplicationGroup) -> bool:
-    wanted = ReplicationProperty.parse(situation.layout.log_replication)
-    nodes = [situation.nodes.get(node) for node in segment.nodeset]
+def _lacks_copies(cluster: ClusterAnalysis, segment: ReplicationGroup) -> bool:
+    wanted = ReplicationProperty.parse(cluster.layout.log_replication)
+    nodes = [cluster.nodes.get(node) for node in segment.nodeset]
     has_left = any(entry is None or entry.storage_state in _LEFT for entry in nodes)
     return has_left or not ReplicationProperty.parse(segment.replication).survives_as_much_as(
         wanted
     )
 
 
-def one_more_failure(situation: ClusterAnalysis) -> Iterator[Finding]:
+def one_more_failure(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """A single host is a choice. Findings about impaired nodes state this risk themselves."""
-    if len(situation.hosts) == 1 or situation.has_impaired_nodes or situation.outage:
+    if len(cluster.hosts) == 1 or cluster.has_impaired_nodes or cluster.outage:
         return
-    if not (weak := situation.weak_points()):
+    if not (weak := cluster.weak_points()):
         return
-    servers, copies = _log_servers(situation), _copies(situation.layout.log_replication)
-    has_room = situation.host_count(servers) > copies > 1
+    servers, copies = _log_servers(cluster), _copies(cluster.layout.log_replication)
+    has_room = cluster.host_count(servers) > copies > 1
     will_widen = has_room and any(outage.logs for outage in weak.values())
-    unit = "node" if len(situation.hosts) == len(situation.nodes) else "host"
+    unit = "node" if len(cluster.hosts) == len(cluster.nodes) else "host"
     remedy = Remediation("Logs take further log servers by themselves. To wait, run", WAIT)
     yield FindingCode.ONE_MORE_FAILURE.finding(
         Severity.WARNING if will_widen else Severity.NOTE,
         node_ids(weak),
         f"Calls continue, but the loss of one {unit} would stop {worst(weak.values())}.",
-        situation.risks(),
-        remedy if will_widen else _more_redundancy(situation),
+        cluster.risks(),
+        remedy if will_widen else _more_redundancy(cluster),
     )
 
 
-def _more_redundancy(situation: ClusterAnalysis) -> Remediation:
-    layout = situation.layout
+def _more_redundancy(cluster: ClusterAnalysis) -> Remediation:
+    layout = cluster.layout
     if min(layout.replicas, _copies(layout.log_replication)) > 1:
         action = "Add a node with all roles, or restore a drained one. To see their states, run"
         return Remediation(action, "restatectl nodes list --extra")
-    action = "Run" if len(situation.hosts) >= NODES_ADVISED else "Add a third node, and then run"
+    action = "Run" if len(cluster.hosts) >= NODES_ADVISED else "Add a third node, and then run"
     risk = "Records and partitions take twice the space."
     return Remediation(action, "restatectl config set --replication 2", risk)
 
 
-def _log_servers(situation: ClusterAnalysis) -> set[PlainNodeId]:
+def _log_servers(cluster: ClusterAnalysis) -> set[PlainNodeId]:
     """The log servers that a new segment could use."""
-    return {n for n in situation.storing if situation.nodes[n].storage_state.in_new_nodesets}
+    return {n for n in cluster.storing if cluster.nodes[n].storage_state.in_new_nodesets}
 
 
 def _copies(replication: str) -> int:

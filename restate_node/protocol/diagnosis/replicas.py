@@ -34,20 +34,20 @@ _STATES: Final = {
 }
 
 
-def obstacles(situation: ClusterAnalysis) -> Iterator[Finding]:
+def obstacles(cluster: ClusterAnalysis) -> Iterator[Finding]:
     for obstacle, (code, state) in _STATES.items():
         stuck = [
             (node, replica)
-            for node, replica in situation.all_replicas()
+            for node, replica in cluster.all_replicas()
             if replica.obstacle is obstacle and replica.transfer is None
         ]
         if stuck:
             problems = (f"{_name(node, replica)}: {replica.problem}" for node, replica in stuck)
-            remedy = _way_out(situation, obstacle, stuck[0][1].partition)
-            yield _finding(code, situation, stuck, state, list(problems), remedy)
+            remedy = _way_out(cluster, obstacle, stuck[0][1].partition)
+            yield _finding(code, cluster, stuck, state, list(problems), remedy)
 
 
-def _way_out(situation: ClusterAnalysis, obstacle: BlockedReason, partition: int) -> Remediation:
+def _way_out(cluster: ClusterAnalysis, obstacle: BlockedReason, partition: int) -> Remediation:
     hint = "restatectl partitions list"
     if obstacle is BlockedReason.RECORD:
         return Remediation(
@@ -55,31 +55,31 @@ def _way_out(situation: ClusterAnalysis, obstacle: BlockedReason, partition: int
         )
     if obstacle is BlockedReason.OTHER:
         return Remediation("Fix what the evidence names. To see the replicas, run", hint)
-    if not situation.active(partition):
+    if not cluster.active(partition):
         return Remediation("Start a node with another replica, or restore a backup. Then run", WAIT)
     if obstacle is BlockedReason.DAMAGE:
         return Remediation("Check the disk. To wait for the new store, run", WAIT)
-    if any(a.options.get("worker.snapshots.destination") for a in situation.present.values()):
+    if any(a.options.get("worker.snapshots.destination") for a in cluster.present.values()):
         return Remediation("To give it a source, run", "restatectl snapshots create-snapshot")
     action = "Set worker.snapshots.from-peers = true on all workers, and restart them. Then run"
     return Remediation(action, WAIT)
 
 
-def stalled(situation: ClusterAnalysis) -> Iterator[Finding]:
-    behind = [(node, one) for node, one in situation.all_replicas() if situation.is_stalled(one)]
-    if behind and not (situation.has_impaired_nodes and situation.outage):
+def stalled(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    behind = [(node, one) for node, one in cluster.all_replicas() if cluster.is_stalled(one)]
+    if behind and not (cluster.has_impaired_nodes and cluster.outage):
         positions = [
             f"{_name(n, one)} stays at LSN {one.progress.applied_lsn}" for n, one in behind
         ]
         action = "Read the log of the node, and restart it if needed. To see the replicas, run"
         remedy = Remediation(action, "restatectl partitions list")
         yield _finding(
-            FindingCode.REPLICA_STALLED, situation, behind, "cannot advance", positions, remedy
+            FindingCode.REPLICA_STALLED, cluster, behind, "cannot advance", positions, remedy
         )
 
 
-def transfers(situation: ClusterAnalysis) -> Iterator[Finding]:
-    moving = [(node, one) for node, one in situation.all_replicas() if one.transfer]
+def transfers(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    moving = [(node, one) for node, one in cluster.all_replicas() if one.transfer]
     progress = [
         f"{_name(node, one)} has {size(transfer.received_bytes)} of {size(transfer.size_bytes)} "
         f"from N{transfer.source}"
@@ -89,12 +89,12 @@ def transfers(situation: ClusterAnalysis) -> Iterator[Finding]:
     if moving:
         state = f"{by_number(moving, 'is', 'are')} being rebuilt"
         remedy = Remediation("To wait for the transfer, run", "restatectl doctor --wait 30m")
-        yield _finding(FindingCode.REPLICA_REBUILDING, situation, moving, state, progress, remedy)
+        yield _finding(FindingCode.REPLICA_REBUILDING, cluster, moving, state, progress, remedy)
 
 
 def _finding(
     code: FindingCode,
-    situation: ClusterAnalysis,
+    cluster: ClusterAnalysis,
     replicas: Replicas,
     state: str,
     evidence: Sequence[str],
@@ -102,14 +102,12 @@ def _finding(
 ) -> Finding:
     """A finding about replicas that do not work. Its severity depends on the other replicas."""
     nodes, partitions = {node for node, _ in replicas}, {one.partition for _, one in replicas}
-    stopped = partitions & (situation.outage.partitions | situation.stalled)
+    stopped = partitions & (cluster.outage.partitions | cluster.stalled)
     severity = Severity.WARNING
-    effect = (
-        "a failover takes longer" if situation.calls_wait else "calls continue on other replicas"
-    )
+    effect = "a failover takes longer" if cluster.calls_wait else "calls continue on other replicas"
     if stopped:
-        severity, effect = Severity.ERROR, situation.effect_of(stopped)
-    elif code is FindingCode.REPLICA_REBUILDING and not partitions & _short_of_replicas(situation):
+        severity, effect = Severity.ERROR, cluster.effect_of(stopped)
+    elif code is FindingCode.REPLICA_REBUILDING and not partitions & _short_of_replicas(cluster):
         severity = Severity.NOTE
     which = f"The {by_number(replicas, 'replica', 'replicas')} of {some('partition', partitions)}"
     summary = f"{which} on {nodes_listed(nodes)} {state}: {effect}."
@@ -121,14 +119,14 @@ def _name(node: PlainNodeId, replica: ReplicaFacts) -> str:
     return f"partition {replica.partition} on N{node}"
 
 
-def differing(situation: ClusterAnalysis) -> Iterator[Finding]:
-    lsns = {r.partition: r.differs_at_lsn for _, r in situation.all_replicas() if r.differs_at_lsn}
+def differing(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    lsns = {r.partition: r.differs_at_lsn for _, r in cluster.all_replicas() if r.differs_at_lsn}
     if lsns:
         yield FindingCode.REPLICAS_DIFFER.finding(
             Severity.ERROR,
             numbered("partition", lsns),
             f"The replicas of {some('partition', lsns)} differ: "
-            f"{situation.despite_calls('handlers may see wrong state')}.",
+            f"{cluster.despite_calls('handlers may see wrong state')}.",
             (f"those of partition {number} differed at LSN {lsn}" for number, lsn in lsns.items()),
             Remediation(
                 "To see the keys that differ, run", f"restatectl partitions verify {min(lsns)}"
@@ -136,28 +134,26 @@ def differing(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def no_leader(situation: ClusterAnalysis) -> Iterator[Finding]:
-    outage = situation.outage
-    partitions = {n for n in outage.partitions - outage.logs if not situation.is_blocked(n)}
-    if partitions and not situation.has_impaired_nodes and not outage.metadata:
+def no_leader(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    outage = cluster.outage
+    partitions = {n for n in outage.partitions - outage.logs if not cluster.is_blocked(n)}
+    if partitions and not cluster.has_impaired_nodes and not outage.metadata:
         yield FindingCode.NO_LEADER.finding(
             Severity.ERROR,
             numbered("partition", partitions),
             f"{some('partition', partitions).capitalize()} {by_number(partitions, 'has', 'have')} "
-            f"no leader: {situation.effect_of(partitions)}.",
-            (_replicas_text(situation, number) for number in sorted(partitions)),
+            f"no leader: {cluster.effect_of(partitions)}.",
+            (_replicas_text(cluster, number) for number in sorted(partitions)),
             Remediation("If this lasts, run", f"restatectl why partition {min(partitions)}"),
         )
 
 
-def too_few_replicas(situation: ClusterAnalysis) -> Iterator[Finding]:
-    hindered = {
-        one.partition for _, one in situation.all_replicas() if one.obstacle or one.transfer
-    }
-    partitions = _short_of_replicas(situation) - hindered - situation.outage.partitions
-    if not partitions or situation.has_impaired_nodes:
+def too_few_replicas(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    hindered = {one.partition for _, one in cluster.all_replicas() if one.obstacle or one.transfer}
+    partitions = _short_of_replicas(cluster) - hindered - cluster.outage.partitions
+    if not partitions or cluster.has_impaired_nodes:
         return
-    wanted, nodes = situation.layout.replicas, situation.nodes.values()
+    wanted, nodes = cluster.layout.replicas, cluster.nodes.values()
     workers = sum(m.has_role(Role.WORKER) and m.worker_state is WorkerState.ACTIVE for m in nodes)
     remedy = Remediation("To wait until they have caught up, run", WAIT)
     if 0 < workers < wanted:
@@ -168,19 +164,19 @@ def too_few_replicas(situation: ClusterAnalysis) -> Iterator[Finding]:
         numbered("partition", partitions),
         f"{some('partition', partitions).capitalize()} {by_number(partitions, 'has', 'have')} "
         f"fewer than {wanted} working replicas: "
-        f"{situation.despite_calls('a failover takes longer')}.",
-        (_replicas_text(situation, number) for number in sorted(partitions)),
+        f"{cluster.despite_calls('a failover takes longer')}.",
+        (_replicas_text(cluster, number) for number in sorted(partitions)),
         remedy,
     )
 
 
-def _short_of_replicas(situation: ClusterAnalysis) -> set[int]:
-    layout = situation.layout
-    return {n for n in range(layout.partitions) if len(situation.active(n)) < layout.replicas}
+def _short_of_replicas(cluster: ClusterAnalysis) -> set[int]:
+    layout = cluster.layout
+    return {n for n in range(layout.partitions) if len(cluster.active(n)) < layout.replicas}
 
 
-def _replicas_text(situation: ClusterAnalysis, partition: int) -> str:
-    replicas, active = situation.replicas[partition], situation.active(partition)
+def _replicas_text(cluster: ClusterAnalysis, partition: int) -> str:
+    replicas, active = cluster.replicas[partition], cluster.active(partition)
     return (
         f"partition {partition} has {counted(len(replicas), 'replica')}, {len(active)} up to date"
     )

@@ -19,58 +19,58 @@ LOW_BYTES: Final = 10 * 1024**3
 """A tenth of a large disk is much."""
 
 
-def data_lost(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if not (nodes := situation.lost):
+def data_lost(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if not (nodes := cluster.lost):
         return
-    named, states = situation.named(nodes), [f"N{n} has the storage state data-loss" for n in nodes]
-    if logs := _logs_at_risk(situation):
+    named, states = cluster.named(nodes), [f"N{n} has the storage state data-loss" for n in nodes]
+    if logs := _logs_at_risk(cluster):
         yield FindingCode.RECORDS_LOST.finding(
             Severity.ERROR,
             (*node_ids(nodes), *numbered("log", logs)),
             f"{named} lost their data, and may have had the only copies of records of "
-            f"{some('log', logs)}: {situation.effect}.",
-            (*states, *situation.symptoms()),
-            _repair(situation, min(nodes), " --dry-run"),
+            f"{some('log', logs)}: {cluster.effect}.",
+            (*states, *cluster.symptoms()),
+            _repair(cluster, min(nodes), " --dry-run"),
         )
         return
     yield FindingCode.LOG_DATA_LOST.finding(
-        situation.severity,
+        cluster.severity,
         node_ids(nodes),
-        f"The log server of {named} has lost its data: {situation.effect}.",
-        (*states, *situation.symptoms()),
-        _repair(situation, min(nodes)),
+        f"The log server of {named} has lost its data: {cluster.effect}.",
+        (*states, *cluster.symptoms()),
+        _repair(cluster, min(nodes)),
     )
 
 
-def _logs_at_risk(situation: ClusterAnalysis) -> set[int]:
-    layout = situation.layout
+def _logs_at_risk(cluster: ClusterAnalysis) -> set[int]:
+    layout = cluster.layout
     return {
         log
         for segment in (*layout.open_segments, *layout.ended_segments)
-        if situation.host_count(situation.lost.intersection(segment.nodeset))
+        if cluster.host_count(cluster.lost.intersection(segment.nodeset))
         >= ReplicationProperty.parse(segment.replication).copies
         for log in segment.logs
     }
 
 
-def _repair(situation: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Remediation:
+def _repair(cluster: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Remediation:
     action = "To copy its records from the other log servers, run"
-    if node not in situation.present:
+    if node not in cluster.present:
         action = f"Start N{node} with RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS=true, and then run"
     command = f"restatectl replicated-loglet repair --node N{node}{flags}"
     return Remediation(action, command, "None: a repair overwrites no record.")
 
 
-def disk_full(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if nodes := situation.full:
-        effect = situation.effect
-        if situation.severity is not Severity.ERROR:
+def disk_full(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if nodes := cluster.full:
+        effect = cluster.effect
+        if cluster.severity is not Severity.ERROR:
             effect = "new calls fail there, and continue through other nodes"
         yield FindingCode.DISK_FULL.finding(
             Severity.ERROR,
             node_ids(nodes),
-            f"The disk of {situation.named(nodes)} is full: {effect}.",
-            (_space(node, situation.present[node].disk) for node in sorted(nodes)),
+            f"The disk of {cluster.named(nodes)} is full: {effect}.",
+            (_space(node, cluster.present[node].disk) for node in sorted(nodes)),
             Remediation(
                 "Enlarge the disk, or delete other files on it. Then run",
                 WAIT,
@@ -79,8 +79,8 @@ def disk_full(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def disk_filling(situation: ClusterAnalysis) -> Iterator[Finding]:
-    disks = {node: answer.disk for node, answer in situation.present.items()}
+def disk_filling(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    disks = {node: answer.disk for node, answer in cluster.present.items()}
     disks = {node: disk for node, disk in disks.items() if _is_filling(disk)}
     if not disks:
         return
@@ -89,7 +89,7 @@ def disk_filling(situation: ClusterAnalysis) -> Iterator[Finding]:
     yield FindingCode.DISK_FILLING.finding(
         Severity.WARNING,
         node_ids(disks),
-        f"The disk of {situation.named(disks)} {state}: on a full disk, a node refuses new calls.",
+        f"The disk of {cluster.named(disks)} {state}: on a full disk, a node refuses new calls.",
         (_space(node, disk) for node, disk in disks.items()),
         Remediation("Enlarge the disk, or delete other files on it. Then run", WAIT),
     )
@@ -107,19 +107,19 @@ def _space(node: PlainNodeId, disk: DiskFacts) -> str:
     return f"N{node} has {size(disk.free_bytes)} free: {used} of {size(disk.size_bytes)} are used"
 
 
-def log_store_failed(situation: ClusterAnalysis) -> Iterator[Finding]:
-    """A full disk and damage also pause a store, and have findings of their own."""
+def log_store_failed(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    """A full disk and corruption also pause a store, and have findings of their own."""
     stores = {
         node: store
-        for node in sorted(situation.failed - situation.full)
-        if (store := situation.present[node].log_store) and not (store.is_paused and store.damage)
+        for node in sorted(cluster.failed - cluster.full)
+        if (store := cluster.present[node].log_store) and not (store.is_paused and store.damage)
     }
     if stores:
         yield FindingCode.LOG_STORE_FAILED.finding(
-            situation.severity,
+            cluster.severity,
             node_ids(stores),
-            f"The disk of {situation.named(stores)} does not write: {situation.effect}.",
-            (*(_failure(node, store) for node, store in stores.items()), *situation.symptoms()),
+            f"The disk of {cluster.named(stores)} does not write: {cluster.effect}.",
+            (*(_failure(node, store) for node, store in stores.items()), *cluster.symptoms()),
             Remediation("Check the disk and its quota, and restart the node. Then run", WAIT),
         )
 
@@ -132,19 +132,19 @@ def _failure(node: PlainNodeId, store: LogStoreFacts) -> str:
     return f"N{node} has waited for an fsync for {span(store.syncing_ms)}"
 
 
-def disk_slow(situation: ClusterAnalysis) -> Iterator[Finding]:
+def disk_slow(cluster: ClusterAnalysis) -> Iterator[Finding]:
     """A log server that does not write has a finding of its own."""
     disks = {
         node: answer.disk
-        for node, answer in situation.present.items()
-        if answer.disk.is_failing and node not in situation.failed
+        for node, answer in cluster.present.items()
+        if answer.disk.is_failing and node not in cluster.failed
     }
     if disks:
         yield FindingCode.DISK_SLOW.finding(
-            situation.severity,
+            cluster.severity,
             node_ids(disks),
-            f"The disk of {situation.named(disks)} hangs or is slow: {situation.effect}.",
-            (*(_delay(node, disk) for node, disk in disks.items()), *situation.symptoms()),
+            f"The disk of {cluster.named(disks)} hangs or is slow: {cluster.effect}.",
+            (*(_delay(node, disk) for node, disk in disks.items()), *cluster.symptoms()),
             Remediation("Check the disk. To wait until the node serves again, run", WAIT),
         )
 
@@ -155,15 +155,15 @@ def _delay(node: PlainNodeId, disk: DiskFacts) -> str:
     return f"a write on N{node} takes {disk.delay_ms / 1000:.1f} s or more"
 
 
-def log_store_damaged(situation: ClusterAnalysis) -> Iterator[Finding]:
-    for node, answer in situation.present.items():
+def log_store_damaged(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    for node, answer in cluster.present.items():
         if answer.log_store is not None and answer.log_store.damage is not None:
-            has_copies = ReplicationProperty.parse(situation.layout.log_replication).copies > 1
+            has_copies = ReplicationProperty.parse(cluster.layout.log_replication).copies > 1
             effect = "some records lack a copy" if has_copies else "some records have no other copy"
             yield FindingCode.LOG_STORE_DAMAGED.finding(
                 Severity.WARNING if has_copies else Severity.ERROR,
                 node_ids([node]),
-                f"The log store of {situation.named([node])} is damaged: {effect}.",
+                f"The log store of {cluster.named([node])} is damaged: {effect}.",
                 [answer.log_store.damage],
                 Remediation("Check the disk. To wait for the node's own repair, run", WAIT),
             )

@@ -26,7 +26,7 @@ from restate_node.types.diagnosis.facts import (
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.texts.plurals import counted
 
-PATIENCE_MS: Final = {FailureSource.DEPLOYMENT: 2_000, FailureSource.HANDLER: 10_000}
+GRACE_PERIOD_MS: Final = {FailureSource.DEPLOYMENT: 2_000, FailureSource.HANDLER: 10_000}
 """Shorter failures are what retries are for."""
 KEY_WAIT_MS_MAX: Final = 3_000
 HOLDER_NOTE_MS: Final = 30_000
@@ -44,20 +44,20 @@ FINDINGS_MAX: Final = 5
 """Of one kind. The oldest come first."""
 
 
-def _work(situation: ClusterAnalysis) -> list[WorkFacts]:
-    return [answer.work for answer in situation.present.values()]
+def _work(cluster: ClusterAnalysis) -> list[WorkFacts]:
+    return [answer.work for answer in cluster.present.values()]
 
 
-def _failing(situation: ClusterAnalysis, blame: FailureSource) -> list[FailureGroup]:
-    return [one for work in _work(situation) for one in work.retried if one.blame is blame]
+def _failing(cluster: ClusterAnalysis, blame: FailureSource) -> list[FailureGroup]:
+    return [one for work in _work(cluster) for one in work.retried if one.blame is blame]
 
 
 def _lasting(
-    situation: ClusterAnalysis, blame: FailureSource, key: Callable[[FailureGroup], str]
+    cluster: ClusterAnalysis, blame: FailureSource, key: Callable[[FailureGroup], str]
 ) -> list[list[FailureGroup]]:
     """The oldest decides for its group: a new leader counts the time from its own first attempt."""
-    groups = _groups(_failing(situation, blame), key)
-    return [group for group in groups if group[0].for_ms >= PATIENCE_MS[blame]]
+    groups = _groups(_failing(cluster, blame), key)
+    return [group for group in groups if group[0].for_ms >= GRACE_PERIOD_MS[blame]]
 
 
 def _groups(
@@ -80,34 +80,36 @@ def _why(one: FailureGroup) -> str:
 
 def _examples(group: Sequence[FailureGroup]) -> Iterator[str]:
     for one in group:
-        fate = "was paused by a replay check" if one.is_misfit else f"failed with {_why(one)}"
-        yield f"{one.example} of {one.handler} {fate}"
+        consequence = (
+            "was paused by a replay check" if one.is_misfit else f"failed with {_why(one)}"
+        )
+        yield f"{one.example} of {one.handler} {consequence}"
 
 
 def _inspect(invocation: str, action: str) -> Remediation:
     return Remediation(f"{action} For details, run", f"restatectl why invocation {invocation}")
 
 
-def hold(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if (since_ms := situation.layout.held_since_ms) is not None:
+def hold(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if (since_ms := cluster.layout.held_since_ms) is not None:
         yield FindingCode.ON_HOLD.finding(
             Severity.ERROR,
-            [situation.layout.cluster_name],
+            [cluster.layout.cluster_name],
             "The cluster is on hold: it accepts calls, but no handler runs.",
-            [f"the hold began {span(situation.now_ms - since_ms)} ago"],
+            [f"the hold began {span(cluster.now_ms - since_ms)} ago"],
             Remediation(
                 "To end the hold, run", "restatectl release", "All waiting work runs at once."
             ),
         )
 
 
-def _is_stopped(situation: ClusterAnalysis) -> bool:
+def _is_stopped(cluster: ClusterAnalysis) -> bool:
     """Whether another finding explains why work waits."""
-    return bool(situation.outage) or situation.layout.held_since_ms is not None
+    return bool(cluster.outage) or cluster.layout.held_since_ms is not None
 
 
-def deployments(situation: ClusterAnalysis) -> Iterator[Finding]:
-    for group in _lasting(situation, FailureSource.DEPLOYMENT, lambda one: one.deployment):
+def deployments(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    for group in _lasting(cluster, FailureSource.DEPLOYMENT, lambda one: one.deployment):
         first, handlers = group[0], sorted({one.handler for one in group})
         count = _count(group)
         yield FindingCode.DEPLOYMENT_FAILS.finding(
@@ -121,8 +123,8 @@ def deployments(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def crash_loops(situation: ClusterAnalysis) -> Iterator[Finding]:
-    found = sorted(one for facts in situation.present.values() for one in facts.crash_loops.items())
+def crash_loops(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    found = sorted(one for facts in cluster.present.values() for one in facts.crash_loops.items())
     for address, crashes in list(dict(found).items())[:FINDINGS_MAX]:
         yield FindingCode.VERSION_CRASH_LOOPS.finding(
             Severity.WARNING,
@@ -133,8 +135,8 @@ def crash_loops(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def stalled_workers(situation: ClusterAnalysis) -> Iterator[Finding]:
-    stalled = [one for answer in situation.present.values() for one in answer.stalled_workers]
+def stalled_workers(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    stalled = [one for answer in cluster.present.values() for one in answer.stalled_workers]
     for address in sorted({one.address for one in stalled})[:FINDINGS_MAX]:
         group = [one for one in stalled if one.address == address]
         yield FindingCode.WORKER_STALLED.finding(
@@ -149,9 +151,9 @@ def stalled_workers(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def workers(situation: ClusterAnalysis) -> Iterator[Finding]:
+def workers(cluster: ClusterAnalysis) -> Iterator[Finding]:
     groups = defaultdict[tuple[str, bool], list[AwaitedWorkers]](list)
-    lines = (one for work in _work(situation) for one in work.awaited_workers)
+    lines = (one for work in _work(cluster) for one in work.awaited_workers)
     for one in sorted(lines, key=lambda one: -one.for_ms):
         groups[one.address, one.has_workers].append(one)
     lasting = [group for group in groups.values() if group[0].for_ms >= WORKER_WAIT_MS]
@@ -184,8 +186,8 @@ def _awaited_workers(group: Sequence[AwaitedWorkers]) -> Finding:
     )
 
 
-def stranded(situation: ClusterAnalysis) -> Iterator[Finding]:
-    all_ = (one for work in _work(situation) for one in work.paused if one.is_stranded)
+def stranded(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    all_ = (one for work in _work(cluster) for one in work.paused if one.is_stranded)
     for group in _groups(all_, lambda one: one.handler):
         first, count = group[0], _count(group)
         yield FindingCode.INVOCATIONS_STRANDED.finding(
@@ -205,10 +207,10 @@ def _has_mismatch(one: FailureGroup) -> bool:
     return one.blame is FailureSource.JOURNAL or one.is_misfit
 
 
-def mismatches(situation: ClusterAnalysis) -> Iterator[Finding]:
-    paused = [one for work in _work(situation) for one in work.paused if _has_mismatch(one)]
+def mismatches(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    paused = [one for work in _work(cluster) for one in work.paused if _has_mismatch(one)]
     for group in _groups(
-        _failing(situation, FailureSource.JOURNAL) + paused, lambda one: one.handler
+        _failing(cluster, FailureSource.JOURNAL) + paused, lambda one: one.handler
     ):
         first = group[0]
         yield FindingCode.JOURNAL_MISMATCH.finding(
@@ -221,8 +223,8 @@ def mismatches(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def handlers(situation: ClusterAnalysis) -> Iterator[Finding]:
-    for group in _lasting(situation, FailureSource.HANDLER, lambda one: one.handler):
+def handlers(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    for group in _lasting(cluster, FailureSource.HANDLER, lambda one: one.handler):
         first, count = group[0], _count(group)
         yield FindingCode.HANDLER_FAILS.finding(
             Severity.WARNING,
@@ -234,8 +236,8 @@ def handlers(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def paused(situation: ClusterAnalysis) -> Iterator[Finding]:
-    all_ = (one for work in _work(situation) for one in work.paused if not one.is_stranded)
+def paused(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    all_ = (one for work in _work(cluster) for one in work.paused if not one.is_stranded)
     for group in _groups((o for o in all_ if not _has_mismatch(o)), lambda o: o.handler):
         failed, count = [one for one in group if one.error_code], _count(group)
         first = (failed or group)[0]
@@ -260,8 +262,8 @@ def _resumption(first: FailureGroup, count: int) -> Remediation:
     )
 
 
-def held_keys(situation: ClusterAnalysis) -> Iterator[Finding]:
-    keys = (key for work in _work(situation) for key in work.held_keys)
+def held_keys(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    keys = (key for work in _work(cluster) for key in work.held_keys)
     stuck = [(key, severity) for key in keys if (severity := _severity_of(key)) is not None]
     stuck.sort(key=lambda found: (found[1] is Severity.NOTE, -found[0].waiting_ms))
     for key, severity in stuck[:FINDINGS_MAX]:
@@ -284,10 +286,8 @@ def _severity_of(key: LockedKey) -> Severity | None:
     return Severity.NOTE if blocked_ms >= HOLDER_NOTE_MS else None
 
 
-def paused_queues(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if queues := {
-        queue: ms for work in _work(situation) for queue, ms in work.paused_queues.items()
-    }:
+def paused_queues(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if queues := {queue: ms for work in _work(cluster) for queue, ms in work.paused_queues.items()}:
         yield FindingCode.QUEUE_PAUSED.finding(
             Severity.NOTE,
             queues,
@@ -301,9 +301,9 @@ def paused_queues(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def outboxes(situation: ClusterAnalysis) -> Iterator[Finding]:
-    old = [one for work in _work(situation) for one in work.outboxes if one.for_ms >= OUTBOX_MS_MAX]
-    if old and not situation.outage:
+def outboxes(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    old = [one for work in _work(cluster) for one in work.outboxes if one.for_ms >= OUTBOX_MS_MAX]
+    if old and not cluster.outage:
         partitions = {one.partition for one in old}
         yield FindingCode.OUTBOX_STUCK.finding(
             Severity.ERROR,
@@ -315,10 +315,10 @@ def outboxes(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def backlogs(situation: ClusterAnalysis) -> Iterator[Finding]:
-    work = {node: answer.work for node, answer in situation.present.items()}
+def backlogs(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    work = {node: answer.work for node, answer in cluster.present.items()}
     work = {node: one for node, one in work.items() if one.backlog >= one.earlier_backlog > 0}
-    if work and not _is_stopped(situation):
+    if work and not _is_stopped(cluster):
         count = sum(one.backlog for one in work.values())
         yield FindingCode.BACKLOG_GROWS.finding(
             Severity.WARNING,
@@ -333,10 +333,10 @@ def backlogs(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def schedules(situation: ClusterAnalysis) -> Iterator[Finding]:
-    if _is_stopped(situation):
+def schedules(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    if _is_stopped(cluster):
         return
-    missed = [one for work in _work(situation) for one in work.schedules]
+    missed = [one for work in _work(cluster) for one in work.schedules]
     for one in missed[:FINDINGS_MAX]:
         cause = one.problem or "its leader is behind"
         remedy = Remediation("To see its state, run", "restatectl schedules list")
@@ -352,12 +352,12 @@ def schedules(situation: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
-def hooks(situation: ClusterAnalysis) -> Iterator[Finding]:
-    problems = sorted({line for work in _work(situation) for line in work.hook_problems})
+def hooks(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    problems = sorted({line for work in _work(cluster) for line in work.hook_problems})
     if problems:
         yield FindingCode.HOOK_UNUSABLE.finding(
             Severity.WARNING,
-            [situation.layout.cluster_name],
+            [cluster.layout.cluster_name],
             f"Failures are not announced: {problems[0]}.",
             problems[:FINDINGS_MAX],
             Remediation("To see the registered services, run", "restatectl deployments list"),

@@ -114,10 +114,10 @@ class Replay:
             answer = yield self._fenced(step)
             if (issued := _mismatch_at(step, answer)) and self._may_be_step(step, issued):
                 return None if is_in_last_step else _AFTER_OPEN_STEP
-            return self._misfit(answer, fence=step)
+            return self._mismatch(answer, fence=step)
         if self._command(self._last).kind == MessageType.OUTPUT_COMMAND:
             answer = yield self._entries
-            return None if isinstance(answer, AttemptEnded) else self._misfit(answer)
+            return None if isinstance(answer, AttemptEnded) else self._mismatch(answer)
         return (yield from self._open_ending())
 
     def _open_ending(self) -> Replays:
@@ -125,18 +125,20 @@ class Replay:
         if issued := _mismatch_at(self._last + 1, answer):
             is_output = issued.related_command_type == MessageType.OUTPUT_COMMAND
             return Continuation.OUT if is_output else Continuation.ON
-        misfit = self._misfit(answer)
+        mismatch = self._mismatch(answer)
         ending: Ending | Verdict
         if isinstance(answer, AttemptSuspended):
             ending = answer.point
         elif self._awaits_open_step(answer):
-            ending, misfit = Continuation.INTO_STEP, Mismatch(MismatchCause.WAITS, _WAITS)
-        elif not isinstance(misfit, Mismatch):
-            return misfit
-        elif misfit.cause is MismatchCause.RAISES and self._journal.awaiting is None and self._last:
-            ending = RetryableFailure(misfit)
-        elif misfit.cause is not MismatchCause.WAITS:
-            return misfit
+            ending, mismatch = Continuation.INTO_STEP, Mismatch(MismatchCause.WAITS, _WAITS)
+        elif not isinstance(mismatch, Mismatch):
+            return mismatch
+        elif (
+            mismatch.cause is MismatchCause.RAISES and self._journal.awaiting is None and self._last
+        ):
+            ending = RetryableFailure(mismatch)
+        elif mismatch.cause is not MismatchCause.WAITS:
+            return mismatch
         elif self._open_steps and self._journal.awaiting is None:
             ending = _AFTER_OPEN_STEP
         else:
@@ -145,7 +147,7 @@ class Replay:
             return ending
         answer = yield self._fenced(self._last)
         has_reached = _mismatch_at(self._last, answer) or _is_state_read_at_fence(answer)
-        return ending if has_reached else misfit
+        return ending if has_reached else mismatch
 
     def _wait(self) -> Replays:
         """The code waits, and has issued no further command. Its SDK says for what only if no
@@ -154,7 +156,7 @@ class Replay:
         answer = yield [*self._entries, *self._guards()]
         if isinstance(answer, AttemptSuspended):
             return answer.point
-        return self._misfit(answer) if isinstance(answer, AttemptFailed) else Continuation.ON
+        return self._mismatch(answer) if isinstance(answer, AttemptFailed) else Continuation.ON
 
     def _command(self, number: int) -> Entry:
         return self._entries[self._commands[number]]
@@ -211,7 +213,7 @@ class Replay:
             for number, step in self._open_steps.items()
         )
 
-    def _misfit(self, answer: Answer, fence: int | None = None) -> Verdict:
+    def _mismatch(self, answer: Answer, fence: int | None = None) -> Verdict:
         """`fence` is the number of the command that the fence has replaced."""
         if isinstance(answer, AttemptSuspended):
             return Mismatch(MismatchCause.WAITS, _WAITS)

@@ -53,7 +53,7 @@ class Continuation(Enum):
 class RetryableFailure:
     """The code raises an error that is not terminal."""
 
-    misfit: Mismatch
+    mismatch: Mismatch
 
 
 Ending: TypeAlias = Continuation | RetryableFailure | AwaitPoint
@@ -84,8 +84,8 @@ def by_record(journal: Journal, new: Ending) -> Mismatch | None:
     if isinstance(new, RetryableFailure):
         if journal.is_failing or journal.paused_by is not None:
             text = "the code raises an error after the last entry, as the old may do"
-            return not_proven(InconclusiveReason.END, text, new.misfit.detail)
-        return new.misfit
+            return not_proven(InconclusiveReason.END, text, new.mismatch.detail)
+        return new.mismatch
     if isinstance(new, AwaitPoint):
         return _MAY_WAIT
     return {Continuation.ON: _MAY_GO_ON, Continuation.OUT: _MAY_END, Continuation.INTO_STEP: None}[
@@ -108,7 +108,7 @@ def at_last_wait(journal: Journal) -> Journal | None:
 def compared(old: Ending, new: Ending) -> Mismatch | None:
     """The verdict if both endings are known. None if the code fits."""
     if isinstance(new, RetryableFailure):
-        return None if isinstance(old, RetryableFailure) else new.misfit
+        return None if isinstance(old, RetryableFailure) else new.mismatch
     if isinstance(new, AwaitPoint):
         if not isinstance(old, AwaitPoint):
             return _MAY_WAIT

@@ -85,8 +85,8 @@ class NodesetFailed(msgspec.Struct, frozen=True):
 WaveEffect: TypeAlias = SendStore | Committed | SealedByMajority | NextWaveAfter | NodesetFailed
 
 DEAD_WAVES_MAX = 3
-"""After so many waves, log servers that the failure detector considers dead no longer count. If the
-rest is too few, the loglet ends.
+"""After this many waves, log servers that the failure detector considers dead no longer count. If
+the rest is too few, the loglet ends.
 
 If the replication is as large as the nodeset, one dead log server stops all appends. An f-majority
 that can seal the loglet still exists, so the log can move to another nodeset.

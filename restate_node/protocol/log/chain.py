@@ -15,7 +15,7 @@ edits makes one version, because every node fetches every version.
 Invariants: chains stay contiguous, no index is used twice, and the last segment with data is never
 removed.
 
-The chain keeper drives this module and writes the result by compare-and-swap.
+The chain writer drives this module and writes the result by compare-and-swap.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Nothing tells in advance whether a handler needs threads. So its limit works like a congestion
 window: it doubles while threads are free, and falls to what can run when steps wait for one. Only
 attempts that wait for the world raise it above `FIRST_LIMIT`: more of those that wait for the
-processor or for the node would cost memory, and gain nothing.
+CPU or for the node would cost memory, and gain nothing.
 
 Driven by `application.steps.backpressure` and `application.steps.threads`. Applications import
 this module, so it MUST need only the standard library.
@@ -29,7 +29,7 @@ class HandlerLoad(NamedTuple):
 
 
 def free_threads(size: int, busy: int, own: int, handlers: int) -> int:
-    """How many more threads a handler may use that has `own` of the `busy` ones, if so many
+    """How many more threads a handler may use that has `own` of the `busy` ones, if this many
     `handlers` use any. It gets its share at once: the steps of others may take an hour.
     """
     return max(size - busy, max(1, size // handlers) - own, 0)

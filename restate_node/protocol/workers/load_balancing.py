@@ -18,7 +18,7 @@ ASKED_MAX: Final = 256
 QUEUED_MAX: Final = 8
 """Enough to bridge a round trip, and so few that the leaders of all nodes take turns."""
 LOCAL_BIAS: Final = 2
-"""A relay costs processor time. So a worker of the leader's node gets up to twice the load."""
+"""A relay costs CPU time. So a worker of the leader's node gets up to twice the load."""
 
 
 class CandidateNode(Protocol):
@@ -41,7 +41,7 @@ Candidate = TypeVar("Candidate", bound=CandidateNode)
 
 
 def next_source(sources: Iterable[Candidate], waiting: int) -> Candidate | None:
-    """Where to claim one more slot for so many attempts. None if there are enough claims."""
+    """Where to claim one more slot for this many attempts. None if there are enough claims."""
     with_room: list[Candidate] = []
     short, uncovered = None, waiting
     for source in sources:

@@ -145,29 +145,32 @@ def application_named(schema: Schema, name: str | None) -> Application | None:
 
 
 def admit(
-    schema: Schema, found: Deployment, applicant: WorkerRegistration, *, served: Set[str]
+    schema: Schema, found: Deployment, registration: WorkerRegistration, *, served: Set[str]
 ) -> RegistrationResult | RegistrationRejection:
     """Register what a worker serves. Only a new version becomes current. `served` has the services
     of the other connected workers of this version.
     """
-    application = application_named(schema, applicant.application)
-    known = application and application.versions.get(applicant.version)
-    if (refusal := _why_not_its_own(schema, found, known, applicant)) is not None:
+    application = application_named(schema, registration.application)
+    known = application and application.versions.get(registration.version)
+    if (refusal := _why_not_its_own(schema, found, known, registration)) is not None:
         return refusal
     if known is not None:
         assert application is not None
-        return _updated(schema, application, applicant, found, served)
-    names = {APPLICATION_KEY: applicant.application, VERSION_KEY: applicant.version}
-    facts = {SOURCE_KEY: applicant.digest, PROGRAMS_KEY: _programs_text([Program(found.services)])}
+        return _updated(schema, application, registration, found, served)
+    names = {APPLICATION_KEY: registration.application, VERSION_KEY: registration.version}
+    facts = {
+        SOURCE_KEY: registration.digest,
+        PROGRAMS_KEY: _programs_text([Program(found.services)]),
+    }
     found = _with(replace(found, metadata=names), facts)
     if application is None and (embedded := _embedded_with(schema, found)) is not None:
         # It keeps its id and its other services, so that its open invocations go on.
         found = replace(found, id=embedded.id, services={**embedded.services, **found.services})
         found = _with_unchecked(found, set(embedded.services))
     former = application.history if application else VersionHistory()
-    history = former.seen(applicant.version, LINK)
+    history = former.seen(registration.version, LINK)
     if application is None or not (history is former or history.is_pinned):
-        return _promoted(schema, application, found, history.promoted(applicant.version))
+        return _promoted(schema, application, found, history.promoted(registration.version))
     current = _with(application.versions[application.current], _history_texts(history))
     schema = replace(schema, deployments={**schema.deployments, current.id: current})
     return _stored(schema, found, found.services, is_current=False)
@@ -340,18 +343,18 @@ def _promoted(
 def _updated(
     schema: Schema,
     application: Application,
-    applicant: WorkerRegistration,
+    registration: WorkerRegistration,
     found: Deployment,
     served: Set[str],
 ) -> RegistrationResult | RegistrationRejection:
     """Workers of one version may serve different services, but not one service differently. If one
     changes while it has no worker, the code has changed: all without a worker need a check.
     """
-    known = application.versions[applicant.version]
+    known = application.versions[registration.version]
     facts: dict[str, str] = {}
     if Program(found.services) not in _programs(known):
         facts[PROGRAMS_KEY] = _programs_text([*_programs(known), Program(found.services)])
-    if known.metadata.get(SOURCE_KEY, applicant.digest) != applicant.digest:
+    if known.metadata.get(SOURCE_KEY, registration.digest) != registration.digest:
         facts[SOURCE_KEY] = ""
     changed = {
         name: service
@@ -407,28 +410,28 @@ def _has_lost(schema: Schema, version: Deployment, service: str) -> bool:
 
 
 def _why_not_its_own(
-    schema: Schema, found: Deployment, known: Deployment | None, applicant: WorkerRegistration
+    schema: Schema, found: Deployment, known: Deployment | None, registration: WorkerRegistration
 ) -> RegistrationRejection | None:
     if known is not None and known.uri != found.uri:  # A link and a tunnel have chosen one name.
-        text = f"the version {applicant.version} is {known.uri}: choose another name"
+        text = f"the version {registration.version} is {known.uri}: choose another name"
         return RegistrationRejection(RejectionKind.CONFLICT, text)
     for other in schema.deployments.values():
-        owner = other.metadata.get(APPLICATION_KEY, applicant.application)
-        if other.uri == found.uri and owner != applicant.application:
+        owner = other.metadata.get(APPLICATION_KEY, registration.application)
+        if other.uri == found.uri and owner != registration.application:
             text = f"{found.uri} belongs to the application {owner}: choose another name"
             return RegistrationRejection(RejectionKind.CONFLICT, text)
     for name in found.services.keys() - (known.services if known else ()):
         if (other := schema.latest_deployment(name)) is None or other.uri == APPLICATION_URI:
             continue
         owner = other.metadata.get(APPLICATION_KEY)
-        if owner is None and name not in applicant.granted:
+        if owner is None and name not in registration.granted:
             text = (
                 f"the service {name} belongs to the deployment {other.id}: to take it over, use a "
-                f"token with the role serve:{applicant.application}/{name}, or remove that "
+                f"token with the role serve:{registration.application}/{name}, or remove that "
                 "deployment"
             )
             return RegistrationRejection(RejectionKind.CONFLICT, text)
-        if owner not in (None, applicant.application):
+        if owner not in (None, registration.application):
             text = (
                 f"the service {name} belongs to the application {owner}: connect with that name, "
                 "or rename the service"

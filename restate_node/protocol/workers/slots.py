@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 CHOICES_MAX: Final = 8
-"""An attempt goes to the best of so many workers, which take turns. So it costs no more with a
+"""An attempt goes to the best of this many workers, which take turns. So it costs no more with a
 thousand workers.
 """
 

@@ -53,7 +53,7 @@ class VersionPolicy:
     backoff_s: float
     """After an outage, the workers of all versions reconnect within this time of each other."""
     remembered_max: int
-    """A version from before so many others counts as new."""
+    """A version from before this many others counts as new."""
     keeps_old_code: bool
     """Otherwise a release retires the older processes for good, and unproven calls continue."""
 

@@ -1,7 +1,7 @@
-"""The known damage of a log store. Every read reports here, and `self_healing` removes what it
+"""The known corruption of a log store. Every read reports here, and `self_healing` removes what it
 repairs.
 
-None of this is stored: after a restart, the scrubber finds the damage again.
+None of this is stored: after a restart, the scrubber finds the corruption again.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ ADVICE: Final = "the node restores the records from other log servers; check its
 
 
 class CorruptionRepairError(Exception):
-    """Damage cannot be repaired now. The message tells the operator what to do."""
+    """Corruption cannot be repaired now. The message tells the operator what to do."""
 
 
 class CorruptionTracker:
-    """The damage of one log store."""
+    """The corruption of one log store."""
 
     def __init__(self) -> None:
         self.rows: set[bytes] = set()
@@ -33,7 +33,7 @@ class CorruptionTracker:
         """Why the database cannot read a part of its files."""
         self.changes: Watch[None] = Watch(None)
         self.found = 0
-        """How often new damage was found."""
+        """How often new corruption was found."""
         self._obstacle: str | None = None
 
     def __bool__(self) -> bool:
@@ -41,7 +41,7 @@ class CorruptionTracker:
 
     @property
     def text(self) -> str | None:
-        """What is damaged, and what to do. None for a sound store."""
+        """What is corrupted, and what to do. None for a sound store."""
         if not self:
             return None
         extent = self.files or f"{len(self.rows)} of its batches of records cannot be read"
@@ -62,7 +62,7 @@ class CorruptionTracker:
         self.changes.touch()
 
     def note_repair(self, obstacle: CorruptionRepairError | None) -> None:
-        """A round of repairs has ended. `obstacle` is the first reason why damage remains."""
+        """A round of repairs has ended. `obstacle` is the first reason why corruption remains."""
         text = None if obstacle is None else str(obstacle)
         if text is not None and text != self._obstacle:
             logger.warning("log store not repaired", reason=text)

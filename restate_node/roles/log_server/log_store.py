@@ -10,8 +10,8 @@ Keys are big-endian, so the runs of a loglet lie together in the order of their 
 batch is one run under one key, whatever its number of records. A run also contains the global tail
 that was known at that time. So after a restart, the last run gives a lower bound of the global tail
 without an extra write. A row "e" says that the loglets of a log up to that segment have ended: it
-replaces the seals of a server that lost its data. The sum covers key and value: a damaged row is
-reported as an error and to `damage`, and never read as records.
+replaces the seals of a server that lost its data. The sum covers key and value: a corrupted row is
+reported as an error and to `corruption`, and never read as records.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ Rows: TypeAlias = list[tuple[bytes, bytes]]
 
 
 class CorruptStore(Exception):
-    """A stored value is damaged. The log server must not answer from it."""
+    """A stored value is corrupted. The log server must not answer from it."""
 
 
 class Put(msgspec.Struct, frozen=True):
@@ -128,7 +128,7 @@ def position_of(key: bytes) -> tuple[LogletId, LogletOffset]:
 
 
 def tail_of_row(key: bytes, value: bytes) -> int | None:
-    """The offset after a run. None if the row is damaged."""
+    """The offset after a run. None if the row is corrupted."""
     try:
         return position_of(key)[1] + _decode_run(key, value)[1].count
     except CorruptStore:
@@ -152,7 +152,7 @@ class LogStore:
 
     def __init__(self, store: KeyValueStore) -> None:
         self.store = store
-        self.damage = CorruptionTracker()
+        self.corruption = CorruptionTracker()
         self.writing_directly = asyncio.Lock()
         """Held for writes that do not go through the writer."""
         rows = store.scan(METADATA, b"e", b"f", rows_max=ENDED_LOGS_MAX, bytes_max=1 << 30)
@@ -207,13 +207,13 @@ class LogStore:
 
     def runs(self, loglet: LogletId, window: OffsetRange) -> Iterator[StoredRun]:
         """The stored runs that overlap the window, in ascending order. It reads them page by page,
-        so that the caller may stop early. Raises CorruptStore if a run is damaged, unless it begins
-        before the window and so may lie outside of it.
+        so that the caller may stop early. Raises CorruptStore if a run is corrupted, unless it
+        begins before the window and so may lie outside of it.
         """
         return self._runs(loglet, window, self._run)
 
     def sound_runs(self, loglet: LogletId, window: OffsetRange) -> Iterator[StoredRun]:
-        """The same runs, without damaged ones."""
+        """The same runs, without corrupted ones."""
         return self._runs(loglet, window, self.sound_run)
 
     def _runs(
@@ -272,16 +272,16 @@ class LogStore:
     # ------------------------------------------------------------ for repairs
 
     async def scrub(self, clock: Clock) -> None:
-        """Read all rows slowly, and report the damaged ones. Raises StoreError."""
+        """Read all rows slowly, and report the corrupted ones. Raises StoreError."""
         try:
             await scrub(self.store, METADATA, clock)
             await scrub(self.store, DATA, clock, self.sound_run)
         except StoreCorrupted as error:
-            self.damage.note_files(error)
+            self.corruption.note_files(error)
             raise
 
     def sound_run(self, key: bytes, value: bytes) -> DecodedRun | None:
-        """Decode a row. None if it is damaged."""
+        """Decode a row. None if it is corrupted."""
         try:
             return self._run(key, value)
         except CorruptStore:
@@ -330,21 +330,21 @@ class LogStore:
         try:
             return None if raw is None else _decode_persisted(raw)
         except CorruptStore as error:
-            self.damage.note_files(error)
+            self.corruption.note_files(error)
             raise
 
     def _run(self, key: bytes, value: bytes) -> DecodedRun:
         try:
             return _decode_run(key, value)
         except CorruptStore as error:
-            self.damage.note_row(key, error)
+            self.corruption.note_row(key, error)
             raise
 
     def _get(self, family: str, key: bytes) -> bytes | None:
         try:
             return self.store.get(family, key)
         except StoreCorrupted as error:
-            self.damage.note_files(error)
+            self.corruption.note_files(error)
             raise
 
     def _scan(
@@ -361,7 +361,7 @@ class LogStore:
                 DATA, start, end, rows_max=rows_max, reverse=reverse, keys_only=keys_only
             )
         except StoreCorrupted as error:
-            self.damage.note_files(error)
+            self.corruption.note_files(error)
             raise
 
     def _begins_run(self, loglet: LogletId, offset: LogletOffset) -> bool:

@@ -238,7 +238,7 @@ class LogletWorker:
         return Records(self.state.header(), self.state.trim_point, next_offset, runs)
 
     def digest(self, request: GetDigest) -> Digest:
-        """The offsets that are stored here undamaged; a damaged row does not hide the others. The
+        """The offsets that are stored here undamaged; a corrupted row does not hide the others. The
         window is inclusive, and clipped to offsets that can exist.
         """
         tail = LogletOffset(min(request.to_offset + 1, self.state.local_tail))
@@ -249,7 +249,7 @@ class LogletWorker:
         return Digest(self.state.header(), entries)
 
     def checksums(self, request: GetChecksums) -> Checksums:
-        """Checksums of durable records, in a first part of the window."""
+        """Checksums of durable records, in a prefix of the window."""
         first, stop = request.from_offset, max(request.from_offset, request.to_offset)
         stop = LogletOffset(min(stop, first + CHECKSUMS_MAX))
         trim_point = self.state.trim_point
@@ -262,7 +262,7 @@ class LogletWorker:
     # ------------------------------------------------------------ inside
 
     def _sums(self, window: OffsetRange) -> tuple[list[ChecksumRun], LogletOffset]:
-        """The checksums of durable records up to a damaged row, and the offset where the next
+        """The checksums of durable records up to a corrupted row, and the offset where the next
         request begins.
         """
         sums: list[ChecksumRun] = []
@@ -366,7 +366,7 @@ class LogletWorker:
         reply(TrimReply(self.state.header(status), self.state.trim_point))
 
     def _delete_below(self, trim_point: LogletOffset) -> None:
-        """Delete the trimmed rows. If a damaged row prevents it, they stay: the trim is valid all
+        """Delete the trimmed rows. If a corrupted row prevents it, they stay: the trim is valid all
         the same, and the log server must go on.
         """
         try:

@@ -1,16 +1,16 @@
-"""Replaces a log store that has damaged files with a copy of all that can be read.
+"""Replaces a log store that has corrupted files with a copy of all that can be read.
 
     pause the writer ─▶ copy to log-store-new ─▶ close ─▶ log-store-new       to log-store-complete
                                                           log-store           to log-store-damaged
                         the writer opens it again ◀────── log-store-complete  to log-store
 
 RocksDB cannot drop a bad block, and stops all writes when a compaction meets one. So writing the
-records again would not be enough. The copy has damaged rows instead of bad blocks (`salvage`).
+records again would not be enough. The copy has corrupted rows instead of bad blocks (`salvage`).
 
 During the copy the server answers reads, and asks sequencers to retry, as with a full disk. After a
 crash between the renames, `LogStore.open` does the last one.
 
-Seals and trim points have no copies on other servers. If they are damaged, the store stays as it
+Seals and trim points have no copies on other servers. If they are corrupted, the store stays as it
 is, and an operator has to treat it as lost.
 
 Driven by `self_healing`.
@@ -73,7 +73,7 @@ async def _replace(store: LogStore, writer: Writer, disk: Disk, pages: Pages) ->
         with suppress(StoreError):  # It is closed all the same, and the copy is durable.
             await store.store.close()
         _swap(disk, writer)
-        store.damage.note_new_files()
+        store.corruption.note_new_files()
     await writer.resumed()
 
 
@@ -104,7 +104,7 @@ def _pages(store: LogStore, is_gapless: Callable[[LogletId], bool]) -> Pages:
             salvage = SalvageReader(store.store, loglet, trim_point, is_gapless=is_gapless(loglet))
             for page in salvage.pages():
                 for key, value in page:
-                    store.sound_run(key, value)  # reports the damaged ones
+                    store.sound_run(key, value)  # reports the corrupted ones
                 yield DATA, page
 
 
@@ -121,7 +121,7 @@ async def _write(copy: KeyValueStore, family: str, rows: Rows) -> None:
 
 
 def _swap(disk: Disk, writer: Writer) -> None:
-    """Of several damaged stores in a row, the first one is kept. Raises StoreError."""
+    """Of several corrupted stores in a row, the first one is kept. Raises StoreError."""
     try:
         disk.rename(NEW_COPY, COMPLETE_COPY)
         disk.rename(DIRECTORY, NEW_COPY if disk.exists(DAMAGED) else DAMAGED)

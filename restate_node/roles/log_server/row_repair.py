@@ -1,14 +1,14 @@
-"""Restores a damaged row of the log store from other log servers.
+"""Restores a corrupted row of the log store from other log servers.
 
-A damaged row does not say how many records it had. They end at most where the next row begins, at
+A corrupted row does not say how many records it had. They end at most where the next row begins, at
 the tail that this server has in memory, or at the end of the loglet. If none of these is known, the
 repair ends the loglet.
 
-    before      [1 . 4)[4 damaged          [9 . . 13)
-    one step    [1 . 4)[4 . 7)[7 damaged   [9 . . 13)
+    before      [1 . 4)[4 corrupted          [9 . . 13)
+    one step    [1 . 4)[4 . 7)[7 corrupted   [9 . . 13)
 
-Each step is one write, which moves the damaged row behind the restored records. So after a crash,
-the records that are still missing still count as damaged. Any copy of a record will do, also an
+Each step is one write, which moves the corrupted row behind the restored records. So after a crash,
+the records that are still missing still count as corrupted. Any copy of a record will do, also an
 uncommitted one: a loglet has one sequencer, which assigns each offset once.
 
 Driven by `self_healing`.
@@ -92,7 +92,7 @@ class RowRepair:
         return False
 
     async def _step(self, segment: ReplicatedSegment, key: bytes) -> bytes | None:
-        """Restore the first records. Returns the key of the damaged row that remains."""
+        """Restore the first records. Returns the key of the corrupted row that remains."""
         loglet = segment.params.loglet_id
         lost = self._lost(segment, key)
         if lost is None:
@@ -112,7 +112,7 @@ class RowRepair:
             return None
         rest = run_key(loglet, reached)
         await self._write(key, [*rows, Put(DATA, rest, b"")])
-        self._store.damage.rows.add(rest)
+        self._store.corruption.rows.add(rest)
         return rest
 
     def _segment(self, loglet: LogletId) -> ReplicatedSegment | None:
@@ -133,7 +133,7 @@ class RowRepair:
         if not self._store.is_damaged(key):
             return OffsetRange(first, first)
         tails = [self._store.next_run(key), self._end_of(segment)]
-        with suppress(RpcFailure):  # Its last row is damaged.
+        with suppress(RpcFailure):  # Its last row is corrupted.
             tails.append(self._server.worker(loglet).state.staged_tail)
         tail = min((tail for tail in tails if tail is not None), default=None)
         first = LogletOffset(max(first, self._store.trim_point(loglet) + 1))
@@ -175,7 +175,7 @@ class RowRepair:
     async def _trim(self, loglet: LogletId, answer: Records) -> None:
         """Restore the trim point: a loglet without rows needs it to know its tail."""
         tail = LogletOffset(answer.trim_point + 1)
-        with suppress(RpcFailure):  # Its last row is damaged, so the loglet has been ended.
+        with suppress(RpcFailure):  # Its last row is corrupted, so the loglet has been ended.
             await self._server.trim(TrimLoglet(loglet, answer.trim_point, tail))
 
     async def _write(self, key: bytes, rows: list[Put]) -> None:
@@ -188,7 +188,7 @@ class RowRepair:
             self._server.writer.stage(changes, outcome.put_nowait)
             if not await outcome.get():
                 raise CorruptionRepairError(NO_WRITES)
-        self._store.damage.rows.discard(key)
+        self._store.corruption.rows.discard(key)
 
 
 def _no_copy(segment: ReplicatedSegment, offset: LogletOffset) -> CorruptionRepairError:

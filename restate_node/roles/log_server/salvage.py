@@ -4,7 +4,7 @@
     unreadable         ▒▒▒▒▒▒▒▒▒▒▒▒▒▒
     salvaged    [1 . 4)[4 empty row   [9 . . 13)[13 . 15)
 
-An empty row takes the place of what cannot be read. It is a damaged run like any other: reads of
+An empty row takes the place of what cannot be read. It is a corrupted run like any other: reads of
 it fail, and `row_repair` restores it. So the server never denies records that it has confirmed.
 
 A scan merges all files, so one bad block also hides the rows of other files in its range of keys.
@@ -29,8 +29,8 @@ PAGE_BYTES_MAX: Final = 1024 * 1024
 PROBES_PER_STEP: Final = 128
 MISSES_MAX: Final = 1024
 PROBES_MAX: Final = 16 * 1024
-"""The offsets after a damaged one are tried one by one: until `MISSES_MAX` in a row have no row,
-and at most so many. Later ones are skipped in growing steps.
+"""The offsets after a corrupted one are tried one by one: until `MISSES_MAX` in a row have no row,
+and at most this many. Later ones are skipped in growing steps.
 """
 
 
@@ -87,7 +87,7 @@ class SalvageReader:
         return start
 
     def _scan(self, first: int, rows_max: int) -> Rows | None:
-        """The rows from this offset on; None if the scan meets damage."""
+        """The rows from this offset on; None if the scan finds corruption."""
         start, end = run_key(self._loglet, first), run_key(self._loglet, OFFSET_MAX + 1)
         with suppress(StoreCorrupted):
             return self._store.scan(
@@ -96,7 +96,7 @@ class SalvageReader:
         return None
 
     def _get(self, offset: int) -> Rows | None:
-        """The row, if it exists. None if the read meets damage."""
+        """The row, if it exists. None if the read finds corruption."""
         key = run_key(self._loglet, offset)
         with suppress(StoreCorrupted):
             value = self._store.get(DATA, key)

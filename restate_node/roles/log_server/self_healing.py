@@ -1,11 +1,11 @@
-"""Finds and repairs damage of the log store, while the log server works.
+"""Finds and repairs corruption of the log store, while the log server works.
 
-    any read, or the scrubber ─▶ `damage` ─┬─ bad files ─▶ `rewrite`: they become damaged rows
-                                           └─ damaged rows ─▶ `row_repair` from other log servers
+    any read, or the scrubber ─▶ `corruption` ─┬─ bad files ─▶ `rewrite`: they become bad rows
+                                               └─ bad rows ─▶ `row_repair` from other log servers
 
-With two copies, damage that no read has met and one lost disk would lose a record. So the scrubber
-reads the whole store after each start, at an interval, and after each repair. The files of a
-replaced store are deleted when a whole pass finds no damage.
+With two copies, corruption that no read has met and one lost disk would lose a record. So the
+scrubber reads the whole store after each start, at an interval, and after each repair. The files of
+a replaced store are deleted when a whole pass finds no corruption.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ ROUNDS: Final = Backoff(first_s=0.25, longest_s=30.0)
 
 
 async def keep_scrubbed(store: LogStore, disk: Disk, clock: Clock, interval_ms: int) -> None:
-    """Scrub until cancelled. With an interval of 0, scrub only after damage."""
-    changes = store.damage.changes
+    """Scrub until cancelled. With an interval of 0, scrub only after corruption."""
+    changes = store.corruption.changes
     if not interval_ms:
         await changes.changed(0)
     while True:
-        await changes.until(lambda _: store.damage.files is None)
+        await changes.until(lambda _: store.corruption.files is None)
         revision = changes.revision
         try:
             await store.scrub(clock)
-            if not store.damage and changes.revision == revision and disk.exists(DAMAGED):
+            if not store.corruption and changes.revision == revision and disk.exists(DAMAGED):
                 await disk.discard(DAMAGED)
         except StoreError as error:
             logger.info("log store not scrubbed to its end", reason=str(error))
@@ -53,22 +53,28 @@ async def keep_scrubbed(store: LogStore, disk: Disk, clock: Clock, interval_ms: 
 async def keep_repaired(
     store: LogStore, writer: Writer, disk: Disk, new_round: Callable[[], RowRepair]
 ) -> None:
-    """Repair damage until cancelled. What remains after a round is tried again, after a pause."""
-    damage, failures = store.damage, 0
+    """Repair corruption until cancelled. What remains after a round is tried again, after a
+    pause.
+    """
+    corruption, failures = store.corruption, 0
     while True:
-        await damage.changes.until(lambda _: bool(damage))
+        await corruption.changes.until(lambda _: bool(corruption))
         repair, obstacle = new_round(), None
-        if damage.files is not None:
+        if corruption.files is not None:
             obstacle = await _obstacle_of(rewrite(store, writer, disk, repair.is_gapless))
-        for key in sorted(damage.rows):
+        for key in sorted(corruption.rows):
             found = await _obstacle_of(repair.restore(key))
             obstacle = obstacle or found
             await asyncio.sleep(0)
-        damage.note_repair(obstacle)
+        corruption.note_repair(obstacle)
         failures = 0 if obstacle is None else failures + 1
         pause_s = ROUNDS.exact_pause_s(failures)
-        if damage.files is None:  # New damage of files may stop the writer, so it ends the pause.
-            await wait_at_most(pause_s, damage.changes.until(lambda _: damage.files is not None))
+        if (
+            corruption.files is None
+        ):  # New corruption of files may stop the writer, so it ends the pause.
+            await wait_at_most(
+                pause_s, corruption.changes.until(lambda _: corruption.files is not None)
+            )
         else:
             await asyncio.sleep(pause_s)
 

@@ -84,8 +84,8 @@ class LogServer:
         self._store = store
         self._fabric = fabric
         self._tasks = tasks
-        self.damage = store.damage
-        self.writer = Writer(store.store, self._disk_failed, store.damage.note_files)
+        self.corruption = store.corruption
+        self.writer = Writer(store.store, self._disk_failed, store.corruption.note_files)
         self._reclaim = SpaceReclaimer()
         self._workers: OrderedDict[LogletId, LogletWorker] = OrderedDict()
         self._loop = asyncio.get_running_loop()

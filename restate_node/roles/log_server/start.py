@@ -122,10 +122,12 @@ async def _set_state(
     clock: Clock,
     state: StorageState,
 ) -> None:
-    await update_me_patiently(cache, client, clock, lambda node: replace(node, storage_state=state))
+    await update_me_with_retries(
+        cache, client, clock, lambda node: replace(node, storage_state=state)
+    )
 
 
-async def update_me_patiently(
+async def update_me_with_retries(
     cache: MetadataCache, client: MetadataClient, clock: Clock, change: Callable[[Node], Node]
 ) -> None:
     """`update_me`. If the metadata store has no leader, as during the start of a cluster, wait for

@@ -11,7 +11,7 @@ If the disk is full, the writer waits. It keeps rows that are not synced in memo
 callers get no answer yet. When there is space, it opens the store again. The store then holds all
 synced rows, and perhaps the first of the others. So the writer writes the others again, in the same
 order: rows are only put and deleted by key, so the result is the same. The writer waits in the
-same way while the files of a damaged store are replaced (`rewrite`).
+same way while the files of a corrupted store are replaced (`rewrite`).
 """
 
 from __future__ import annotations
@@ -64,10 +64,10 @@ class Writer:
         self,
         store: KeyValueStore,
         on_failure: Callable[[StoreError], None],
-        on_damage: Callable[[StoreCorrupted], None] = lambda _: None,
+        on_corruption: Callable[[StoreCorrupted], None] = lambda _: None,
     ) -> None:
         self._store = store
-        self._on_damage = on_damage
+        self._on_corruption = on_corruption
         self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
         self._staged: list[StagedWrite] = []
@@ -183,7 +183,7 @@ class Writer:
 
     def _pause(self, error: StoreFull | StoreCorrupted) -> None:
         if isinstance(error, StoreCorrupted):  # a compaction has met it
-            self._on_damage(error)
+            self._on_corruption(error)
         elif not self.is_paused:
             logger.warning("log server waiting for disk space", reason=str(error))
         self._is_paused.set(True)

@@ -65,9 +65,7 @@ class MetadataServer(Participant):
         """Open the database and serve. Raises the errors of `open`."""
         await self.open()
         self._serve()
-        self._tasks.spawn(
-            TaskKind.METADATA_SERVER, "metadata membership keeper", self._reconciler.run()
-        )
+        self._tasks.spawn(TaskKind.METADATA_SERVER, "voter reconciler", self._reconciler.run())
 
     @cached_property
     def _reconciler(self) -> VoterReconciler:

@@ -252,7 +252,7 @@ class RaftStorage:
         """Write a batch, however long the disk is full; durable if it must be synced."""
         while True:
             try:
-                await self._write_patiently(fill)
+                await self._write_with_retries(fill)
                 if must_sync:
                     await self._store.sync()
             except StoreFull as error:
@@ -275,7 +275,7 @@ class RaftStorage:
             self._check_complete()
             return
 
-    async def _write_patiently(self, fill: Callable[[WriteBatch], None]) -> None:
+    async def _write_with_retries(self, fill: Callable[[WriteBatch], None]) -> None:
         """Write a batch, with pauses while the store asks for them.
 
         Cancelled between the pauses, nothing was written.

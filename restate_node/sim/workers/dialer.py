@@ -44,7 +44,7 @@ def open_port(node: Node, life: Incarnation, network: SimNetwork) -> WorkersPort
 class SimDialer:
     """A `Dialer` that joins the first of its nodes that admits it."""
 
-    first_patience_s = patience_s = ClusterDialer.patience_s
+    connect_timeout_s = reconnect_timeout_s = ClusterDialer.reconnect_timeout_s
     pause_s = 0.1
     takes_attempts_back = True
 

@@ -302,7 +302,7 @@ class SecurityFacts(_Facts, frozen=True):
 
 
 class JwksFacts(_Facts, frozen=True):
-    """Why a node has no current keys of the identity provider."""
+    """Why a node has no current keys of the OIDC provider."""
 
     problem: str
     has_keys: bool = False
@@ -312,7 +312,7 @@ class JwksFacts(_Facts, frozen=True):
 
 
 class LoadFacts(_Facts, frozen=True):
-    """The use of the processors in the last seconds."""
+    """The use of the CPUs in the last seconds."""
 
     loop_busy: float = 0.0
     """The part of the time in which the event loop ran."""

@@ -126,7 +126,7 @@ class PipeBytes(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CheckPipe(msgspec.Struct, frozen=True, array_like=True):
-    """Fails unless the pipe is open, and has got so many messages. The first one opens it."""
+    """Fails unless the pipe is open, and has got this many messages. The first one opens it."""
 
     pipe: int
     sent: int

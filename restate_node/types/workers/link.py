@@ -76,7 +76,7 @@ NOT_NOW: Final = 503
 """The status of a reason that passes. Any other one needs a change."""
 REFUSED: Final = 409
 LEFT: Final = "left"
-"""The reason of a reset in an orderly stop. The request may be repeated, and has not failed."""
+"""The reason of a reset in a graceful stop. The request may be repeated, and has not failed."""
 RELEASED: Final = "released"
 """The reason of a reset after which the node wants nothing more, and nothing has gone wrong."""
 TIMED_OUT: Final = "timed out"

@@ -13,7 +13,7 @@ from restate_node.ctl.app import build_app
 from restate_node.ctl.groups import PrefixGroup
 from restate_node.ctl.output.findings import for_directory
 from restate_node.protocol.diagnosis.evaluation import judge
-from tests.protocol.diagnosis.test_judge import TABLE, changed
+from tests.protocol.diagnosis.test_evaluation import TABLE, changed
 from tests.tidy.sources import ROOT
 
 

@@ -31,7 +31,7 @@ from restate_node.types.nodes import (
 )
 from restate_node.types.partitions import EpochMetadata, PartitionTable
 from tests.protocol.log.test_quorum import STATES, subsets
-from tests.protocol.log.test_segment_moves import logs_of
+from tests.protocol.log.test_rereplication import logs_of
 
 ONE, TWO, THREE = map(ReplicationProperty.of_nodes, (1, 2, 3))
 VERSION, GIB = "0.3.0+format.3", 1024**3

@@ -12,7 +12,7 @@ from restate_node.types.ids import PartitionId, PlainNodeId, Version
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import MetadataServerState, Role, StorageState, WorkerState
 from restate_node.types.partitions import EpochMetadata, PartitionTable, PlacementPolicy
-from tests.protocol.log.test_segment_moves import logs_of, upgraded
+from tests.protocol.log.test_rereplication import logs_of, upgraded
 
 TWO = ReplicationProperty.of_nodes(2)
 PLACED = EpochMetadata(Version(1)).set_initial_current(TWO, (PlainNodeId(1), PlainNodeId(2)), 1)

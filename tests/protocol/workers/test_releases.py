@@ -31,9 +31,9 @@ _numbers = count(100)
 
 
 def offered(schema: Schema, version: str, *services: Service, busy: bool = False, **who: object):
-    applicant = WorkerRegistration(**{"application": "shop", "version": version, **who})
-    found = deployment(next(_numbers), *services, uri=uri_of(applicant.application, version))
-    return admit(schema, found, applicant, served={"S"} if busy else {"Other"})
+    registration = WorkerRegistration(**{"application": "shop", "version": version, **who})
+    found = deployment(next(_numbers), *services, uri=uri_of(registration.application, version))
+    return admit(schema, found, registration, served={"S"} if busy else {"Other"})
 
 
 def after(schema: Schema, *versions: str) -> Schema:

@@ -82,24 +82,24 @@ def test_only_the_rows_of_a_bad_block_are_lost(
     async def scenario() -> None:
         disk = await with_bad_block(tmp_path, files[:2], files[0][victim].value)
         store, failures = LogStore.open(disk), list[StoreError]()
-        writer = Writer(store.store, failures.append, store.damage.note_files)
+        writer = Writer(store.store, failures.append, store.corruption.note_files)
         running = asyncio.create_task(writer.run())
         with suppress(StoreCorrupted):
             await (store.scrub(RealClock()) if finder == "scrubber" else store.store.compact())
         writing = asyncio.create_task(write(writer, files[2]))
-        await store.damage.changes.until(lambda _: store.damage.files is not None)
+        await store.corruption.changes.until(lambda _: store.corruption.files is not None)
         await rewrite(store, writer, disk, lambda _: is_gapless)
         await writing
         await store.store.compact()
         kept = dict(store.store.scan(DATA, b"", b"\xff", rows_max=1000))
         lost = [row.key for rows in files for row in rows if kept.get(row.key) != row.value]
         assert files[0][victim].key in lost and len(lost) <= 6
-        assert store.damage.rows >= {key for key, value in kept.items() if not value}
+        assert store.corruption.rows >= {key for key, value in kept.items() if not value}
         for key in lost:
             before = max(other for other in kept if other <= key)
-            assert before in store.damage.rows and position_of(before)[0] == position_of(key)[0]
-        assert not is_gapless or store.damage.rows <= set(lost)
-        assert not failures and store.damage.files is None
+            assert before in store.corruption.rows and position_of(before)[0] == position_of(key)[0]
+        assert not is_gapless or store.corruption.rows <= set(lost)
+        assert not failures and store.corruption.files is None
         running.cancel()
         await store.store.close()
 
@@ -118,14 +118,14 @@ def test_only_a_damaged_run_of_a_blob_file_is_lost(tmp_path: Path) -> None:
     async def scenario() -> None:
         disk = await with_bad_block(tmp_path, [rows], rows[4].value, "*.blob")
         store, failures = LogStore.open(disk), list[StoreError]()
-        writer = Writer(store.store, failures.append, store.damage.note_files)
+        writer = Writer(store.store, failures.append, store.corruption.note_files)
         running = asyncio.create_task(writer.run())
         with pytest.raises(StoreCorrupted):
             await store.scrub(RealClock())
         await rewrite(store, writer, disk, lambda _: True)
         kept = dict(store.store.scan(DATA, b"", b"\xff", rows_max=1000))
         assert kept == {row.key: row.value for row in rows} | {rows[4].key: b""}
-        assert store.damage.rows == {rows[4].key} and not failures
+        assert store.corruption.rows == {rows[4].key} and not failures
         running.cancel()
         await store.store.close()
 

@@ -115,12 +115,12 @@ async def act(
         if dry_run or not is_one_id or action in (BatchAction.CANCEL, BatchAction.RESTART):
             raise  # Such a node would apply a repeated cancellation or restart twice.
         return await _act_without_plan(session, request)
-    tally = _BatchTotals(action, plan, list(plan.refusals))
+    totals = _BatchTotals(action, plan, list(plan.refusals))
     await _show(session, plan)
     if not plan.matched:
-        return tally.report(f"No invocation is left to {action}.")
+        return totals.report(f"No invocation is left to {action}.")
     if dry_run:
-        return tally.report(
+        return totals.report(
             f"Would {action} {counted(len(plan.subjects), 'invocation')}. Nothing was changed."
         )
     if plan.subjects:
@@ -129,11 +129,11 @@ async def act(
             f"{action.capitalize()} {counted(len(plan.subjects), 'invocation')}{refused}?"
         )
     try:
-        await _send(session, tally, request, rate)
+        await _send(session, totals, request, rate)
     except (CtlError, asyncio.CancelledError):
-        emit(f"{tally.summary} Run the command again for the rest.\n", to_stderr=True)
+        emit(f"{totals.summary} Run the command again for the rest.\n", to_stderr=True)
         raise
-    return tally.report(tally.summary)
+    return totals.report(totals.summary)
 
 
 async def _act_without_plan(session: Session, request: BatchRequest) -> Report:
@@ -147,8 +147,8 @@ async def _act_without_plan(session: Session, request: BatchRequest) -> Report:
     answer = await session.cluster.try_each(InvocationsSvc.Act, wanted, Role.ADMIN, timeout_ms)
     refusals = [ItemRejection(id, one.error) for one in answer.results if one.HasField("error")]
     plan = BatchPlan(0, [], [], matched=1, left_alone=0, has_workflows=False, notes=[])
-    tally = _BatchTotals(request.action, plan, refusals, done=1 - len(refusals))
-    return tally.report(tally.summary)
+    totals = _BatchTotals(request.action, plan, refusals, done=1 - len(refusals))
+    return totals.report(totals.summary)
 
 
 async def _show(session: Session, plan: BatchPlan) -> None:
@@ -164,9 +164,9 @@ async def _show(session: Session, plan: BatchPlan) -> None:
 
 
 async def _send(
-    session: Session, tally: _BatchTotals, request: BatchRequest, rate: int | None
+    session: Session, totals: _BatchTotals, request: BatchRequest, rate: int | None
 ) -> None:
-    action, subjects, bar = tally.action, tally.plan.subjects, ProgressBar()
+    action, subjects, bar = totals.action, totals.plan.subjects, ProgressBar()
     size = PART_SUBJECTS_MAX
     if rate is not None:
         size = max(1, min(size, rate // PARTS_PER_S_MIN))
@@ -178,8 +178,8 @@ async def _send(
                 await asyncio.sleep(next_s - monotonic())
                 next_s = monotonic() + size / rate
             some = subjects[first : first + size]
-            part = BatchPart(action, tally.plan.batch, some, request.deployment)
-            sending = asyncio.create_task(_send_part(session, tally, part))
+            part = BatchPart(action, totals.plan.batch, some, request.deployment)
+            sending = asyncio.create_task(_send_part(session, totals, part))
             try:
                 await asyncio.shield(sending)
             except asyncio.CancelledError:
@@ -190,11 +190,11 @@ async def _send(
         bar.clear()
 
 
-async def _send_part(session: Session, tally: _BatchTotals, part: BatchPart) -> None:
+async def _send_part(session: Session, totals: _BatchTotals, part: BatchPart) -> None:
     lost, timeout_ms = asyncio.Event(), session.settings.long_request_timeout_ms
-    tally.unconfirmed = len(part.subjects)
+    totals.unconfirmed = len(part.subjects)
     results = await call_admin_api(
         session.cluster, f"POST {APPLY_PATH}", part, PartResults, timeout_ms, lost.set
     )
-    tally.unconfirmed = 0
-    tally.add(results, is_repeated=lost.is_set())
+    totals.unconfirmed = 0
+    totals.add(results, is_repeated=lost.is_set())

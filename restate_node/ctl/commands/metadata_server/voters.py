@@ -122,7 +122,7 @@ async def add_node(session: Session, nodes: Nodes) -> Report:
     for node in voters:
         try:
             node_client = cluster.client_for(node)
-            await _patiently(
+            await _with_retries(
                 cluster, partial(cluster.call, node_client, MetadataServerSvc.AddNode, Empty())
             )
             outcomes.append((node, "added"))
@@ -148,7 +148,7 @@ async def remove_node(session: Session, nodes: Nodes) -> Report:
     leaving = known_nodes(parse_nodes(nodes), configuration)
     check_role(leaving, Role.METADATA_SERVER)
     for node in leaving:
-        await _patiently(cluster, partial(_remove, session, configuration, node))
+        await _with_retries(cluster, partial(_remove, session, configuration, node))
     return voters_report([(node, "removed") for node in leaving])
 
 
@@ -191,7 +191,7 @@ class RemovalFailed(CtlError):
         self.is_final = any(failure.final for failure in failures)
 
 
-async def _patiently(cluster: ClusterClient, call: Callable[[], Awaitable[object]]) -> None:
+async def _with_retries(cluster: ClusterClient, call: Callable[[], Awaitable[object]]) -> None:
     """Retry a call while another change of voters is under way, or there is no leader."""
     backoff = Backoff(PAUSE_MS / 1000, PAUSE_MS_MAX / 1000)
     for attempt in range(ROUNDS_MAX):

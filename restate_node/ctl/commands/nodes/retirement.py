@@ -101,7 +101,7 @@ async def _to_its_end(
     session: Session, nodes: Sequence[PlainNodeId], deadline: float, bar: ProgressBar
 ) -> None:
     totals: dict[str, int] = {}
-    while steps := (await _ask_patiently(session, nodes)).steps:
+    while steps := (await _ask_with_retries(session, nodes)).steps:
         step = steps[0]
         if step.name not in totals:
             bar.clear()
@@ -116,7 +116,7 @@ async def _to_its_end(
         await asyncio.sleep(POLL_AGAIN_S)
 
 
-async def _ask_patiently(session: Session, nodes: Sequence[PlainNodeId]) -> RetireNodeResponse:
+async def _ask_with_retries(session: Session, nodes: Sequence[PlainNodeId]) -> RetireNodeResponse:
     deadline = _now() + TROUBLE_S_MAX
     while True:
         try:

@@ -1,7 +1,7 @@
 """Continues a workflow that has ended under a new key, which may belong to another partition.
 
-    former key    Restart ─▶ TransferWorkflowPart … TransferWorkflowPart, ContinueWorkflow ─┐
-    new key                   ┌─ begins, unless the key is taken ◀────┘
+    former key    Restart ─▶ TransferWorkflowPart …, ContinueWorkflow ─┐
+    new key                   ┌─ begins, unless the key is taken ◀─────┘
     former key                └▶ WorkflowContinued ─▶ the link, and the operator's answer
 
 Each entry and each promise travels in a message of its own. So no record grows with the journal,

@@ -1,6 +1,6 @@
 """Notes in the record of an invocation who has killed, cancelled, paused, resumed or restarted it.
 
-Used by `operate`, `repin` and `restart` of `protocol.partition.commands`.
+Used by `invocation_control`, `repin` and `restart` of `protocol.partition.commands`.
 """
 
 from __future__ import annotations

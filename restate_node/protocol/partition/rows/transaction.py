@@ -32,7 +32,7 @@ class Transaction(Overlay):
         Overlay.__init__(self)
         self._base = base
         self.large_values = large_values
-        """Their number, which each record needs. If it is None, `Machine` reads it."""
+        """Their number, which each record needs. If it is None, `ApplyContext` reads it."""
 
     @property
     def size_bytes(self) -> int:

@@ -2,7 +2,8 @@
 
     co | new invocation | former invocation | number u32      KeptPart
 
-They exist only between the messages `wal.CarryOver` and `wal.ContinueWorkflow` of one restart.
+They exist only between the messages `wal.TransferWorkflowPart` and `wal.ContinueWorkflow` of one
+restart.
 """
 
 from __future__ import annotations

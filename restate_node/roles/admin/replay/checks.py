@@ -338,10 +338,10 @@ class _PageBuilder:
         async for view in self._schedules.all():
             service, *_, handler = view.target.split("/")
             if view.status != "ended" and scope.concerns(service, None):
-                misfit = scope.obstacle(service, handler)
-                if isinstance(misfit, Mismatch):
+                mismatch = scope.obstacle(service, handler)
+                if isinstance(mismatch, Mismatch):
                     name, home = f"{service}/{handler}", scope.home_of(service, None)
-                    group = MismatchGroup(name, "schedule", home, misfit, 1, [view.name])
+                    group = MismatchGroup(name, "schedule", home, mismatch, 1, [view.name])
                     self._report.add_mismatches(group)
 
     async def fill(self, completed_max: int) -> CheckPage:

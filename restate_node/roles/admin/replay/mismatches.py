@@ -113,10 +113,10 @@ def _lines(
 
 
 def _line(group: MismatchGroup, program: str) -> str:
-    misfit = group.misfit
-    is_explained = misfit.cause is MismatchCause.DIFFERS or not misfit.detail
-    reason = str(misfit) if is_explained else f"{misfit} ({misfit.detail})"
-    if not misfit.cause.is_certain:
+    mismatch = group.misfit
+    is_explained = mismatch.cause is MismatchCause.DIFFERS or not mismatch.detail
+    reason = str(mismatch) if is_explained else f"{mismatch} ({mismatch.detail})"
+    if not mismatch.cause.is_certain:
         again = f"{program} deployments check {group.deployment}"
         return f"{group.handler}: {group.counted} not checked: {reason}. Try again: {again}"
     what = f"paused {group.counted}" if group.subject == "open" else f"{group.counted} cannot run"

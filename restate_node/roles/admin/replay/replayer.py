@@ -9,7 +9,7 @@ of that handler. The Python SDK reveals it without running the handler: with exp
 reads all steps first, and closes the stream at an unreadable one. Otherwise it never reads that
 step, which follows the fence.
 
-Drives `replay`, `endings` and `input_compatibility` of `protocol.invocation`.
+Drives `replay`, `replay_continuation` and `input_compatibility` of `protocol.invocation`.
 """
 
 from __future__ import annotations

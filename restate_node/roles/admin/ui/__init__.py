@@ -1,1 +1,1 @@
-"""The web page at `/ui/`: its files in `static/`, and the few routes that only it uses."""
+"""The web UI at `/ui/`: its files in `static/`, and the few routes that only it uses."""

@@ -1,6 +1,6 @@
-"""Serves the page, in front of the admin API.
+"""Serves the web UI, in front of the admin API.
 
-    GET  /                       redirects browsers to the page
+    GET  /                       redirects browsers to the web UI
     GET  /ui/…                   ui.static_files
     POST /ui/api/cluster         ui.cluster_map, ui.peers, and the diagnosis
     POST /ui/api/activity        ui.activity
@@ -11,9 +11,9 @@
     POST /ui/api/next-runs       when a schedule would run
     POST /ui/api/send?…          starts an invocation: a browser may be unable to reach the ingress
     POST /ui/api/login, logout   ui.login
-    any other path               the admin API, which the page uses for everything else
+    any other path               the admin API, which the web UI uses for everything else
 
-The routes below `/ui/api` are private to the page. They use POST because browsers then send
+The routes below `/ui/api` are private to the web UI. They use POST because browsers then send
 `Origin`, which `rest.csrf` checks. Each is a row of `paths`, with its role. The files
 are open to all: they contain no data. All addresses are relative, so a proxy may add a prefix.
 """
@@ -70,7 +70,7 @@ _ONLY_READS: Final = re.compile(
     r"|/ui/api/(cluster|activity|condition|why|next-runs|login|logout)"
 )
 _CHANGES: Final = (AccessRole.INVOKE, AccessRole.OPERATE, AccessRole.ADMIN)
-"""The roles that controls of the page need."""
+"""The roles that controls of the web UI need."""
 _SENT_HEADERS: Final = frozenset(
     (b"content-type", b"content-length", b"idempotency-key", b"x-restate-limit-key")
 )
@@ -79,7 +79,7 @@ _SENT_HEADERS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UiContext:
-    """What the page shows and calls."""
+    """What the web UI shows and calls."""
 
     node_name: str
     read_only: bool
@@ -94,7 +94,7 @@ class UiContext:
     clock: Clock
     authenticators: Authenticators
     ingress: AsgiApplication
-    """Behind `gates.page_calls`, which takes the page's credentials, and removes them."""
+    """Behind `authenticators.ui_calls`, which checks and removes the web UI's credentials."""
     admin_api: AsgiApplication
 
 
@@ -103,13 +103,13 @@ class _State(msgspec.Struct):
 
 
 class UiApplication:
-    """The ASGI application of the admin port, unless the page is disabled."""
+    """The ASGI application of the admin port, unless the web UI is disabled."""
 
     def __init__(self, sources: UiContext) -> None:
         self._sources = sources
         self._peers = AdminPeers(sources.node_name, sources.cluster)
         logins = self._logins = LoginRoutes(
-            sources.authenticators.admin, sources.authenticators.page_calls
+            sources.authenticators.admin, sources.authenticators.ui_calls
         )
         read, invoke = AccessRole.READ, AccessRole.INVOKE
         self.paths = [
@@ -160,7 +160,9 @@ class UiApplication:
         return str(self._sources.cluster.metadata.nodes.value.cluster_fingerprint)
 
     async def _file(self, request: Request, name: str) -> Response:
-        """With `?cluster=`, the page of a dead node asks whether this node is one of its peers."""
+        """With `?cluster=`, the web UI of a dead node asks whether this node is one of its
+        peers.
+        """
         if request.query_params.get("cluster", self._fingerprint) != self._fingerprint:
             return Response(status_code=404)
         peers = () if name else (await self._peers.addresses()).values()
@@ -206,7 +208,7 @@ class UiApplication:
         return json_response(200, MessageToDict(found, preserving_proto_field_name=True))
 
     async def _next_runs(self, request: Request) -> Response:
-        """A mistake is an answer here, because the page asks while the user types."""
+        """A mistake is an answer here, because the web UI asks while the user types."""
         new = await read(request, NewSchedule)
         try:
             runs = next_runs(new, ZoneInfo, self._sources.clock.unix_ms())

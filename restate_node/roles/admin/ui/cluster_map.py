@@ -1,4 +1,4 @@
-"""The cluster as the page draws it: nodes, partitions with their replicas, and logs.
+"""The cluster as the web UI draws it: nodes, partitions with their replicas, and logs.
 
 Pure. It uses only what the nodes have in memory, so the map also works while partitions have no
 leader and the metadata servers have no majority.

@@ -36,10 +36,10 @@ class _Login(_Logout, kw_only=True):
 
 
 class LoginRoutes:
-    """The handlers, and what the page shows of its user."""
+    """The handlers, and what the web UI shows of its user."""
 
     def __init__(self, admin: Authenticator, calls: Authenticator) -> None:
-        """`calls` is the gate of the calls that the page starts."""
+        """`calls` is the authenticator of the calls that the web UI starts."""
         self._admin = admin
         self._calls = calls
 

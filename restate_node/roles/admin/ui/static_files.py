@@ -1,4 +1,4 @@
-"""The files of the page and of the manual, as they are in the package: there is no build step.
+"""The files of the web UI and of the manual, as they are in the package: there is no build step.
 
 A request selects a file from a table, so no path of a client reaches the file system. Browsers
 revalidate each file, so they load a new release at once.
@@ -47,7 +47,7 @@ def file_response(name: str, cached_tag: str | None, peers: Iterable[str] = ()) 
 
 
 def security_policy(peers: Iterable[str]) -> str:
-    """Only this node's files, and no markup from strings. The page may load images from `peers`,
+    """Only this node's files, and no markup from strings. The web UI may load images from `peers`,
     which is how it finds one that answers when this node is dead.
     """
     origins = "".join(f" {found[0]}" for peer in peers if (found := _ORIGIN.match(peer)))

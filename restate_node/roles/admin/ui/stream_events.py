@@ -1,5 +1,5 @@
-"""The stream of an invocation as server-sent events, for the page. Reading it needs the role read,
-like the journal.
+"""The stream of an invocation as server-sent events, for the web UI. Reading it needs the role
+read, like the journal.
 """
 
 from __future__ import annotations

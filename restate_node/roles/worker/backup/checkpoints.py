@@ -133,5 +133,5 @@ class CheckpointService:
             return read
         if read.cause is not JobFailureCause.DAMAGE:
             raise RpcFailure(RpcCode.FAILED, read.reason)
-        store.damage.set(StoreCorrupted(read.reason))
+        store.corruption.set(StoreCorrupted(read.reason))
         raise RpcFailure(RpcCode.NOT_READY, f"its store is damaged: {read.reason}")

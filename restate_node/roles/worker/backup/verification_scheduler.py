@@ -3,7 +3,7 @@
     keep_checking    are all files there?              as often as their number allows
     keep_verifying   can their rows be read and replayed?   every `backup.verify-interval`
 
-Both store the corruption that they find (`verifications`), and the scheduler then takes a full
+Both store the corruption that they find (`verification_store`), and the scheduler then takes a full
 backup.
 
 Drives `protocol.backup.scheduling`.

@@ -70,7 +70,7 @@ class RowCheckpoint:
         job = HashJob(self._export.path, request)
         hashed = self._failure or await self._context.jobs.run(job, RowHashes)
         if isinstance(hashed, JobFailure) and hashed.cause is JobFailureCause.DAMAGE:
-            self._store.damage.set(StoreCorrupted(hashed.reason))
+            self._store.corruption.set(StoreCorrupted(hashed.reason))
         return hashed
 
     async def _keep(self) -> None:

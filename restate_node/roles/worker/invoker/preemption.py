@@ -36,19 +36,19 @@ class Preemption:
         self._timeouts = timeouts
         self._has_waited = has_waited
         self._suspend = suspend
-        exchange.on_give_way = self._poll
-        if exchange.give_way is not None:
+        exchange.on_preemption = self._poll
+        if exchange.preemption is not None:
             self._poll()
 
     @property
     def is_leaving(self) -> bool:
-        asked = self._exchange.give_way
+        asked = self._exchange.preemption
         return asked is PreemptionReason.NOW or (
             asked is PreemptionReason.SOON and not self._may_finish
         )
 
     def close(self) -> None:
-        if self._exchange.give_way is not None:
+        if self._exchange.preemption is not None:
             self._timeouts.cancel(self._poll)
 
     def _poll(self) -> None:

@@ -42,11 +42,11 @@ _IS_ROW: Final = partial(is_not, None)
 class BufferedRows:
     """A TableReader, and the only writer of its database. Reads and writes raise StoreError."""
 
-    __slots__ = ("_recent", "_store", "_unwritten", "_unwritten_bytes", "damage", "is_full")
+    __slots__ = ("_recent", "_store", "_unwritten", "_unwritten_bytes", "corruption", "is_full")
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
-        self.damage: Watch[StoreCorrupted | None] = Watch(None)
+        self.corruption: Watch[StoreCorrupted | None] = Watch(None)
         """What a read has found. Readers such as queries only report it to their callers."""
         self._unwritten = Overlay()
         self._unwritten_bytes = 0
@@ -66,7 +66,7 @@ class BufferedRows:
         try:
             row = self._store.get(FAMILY, key)
         except StoreCorrupted as error:
-            self.damage.set(error)
+            self.corruption.set(error)
             raise
         self._remember(key, row)
         return row
@@ -88,7 +88,7 @@ class BufferedRows:
         try:
             rows = self._unwritten.scan_over(scan, start, end, rows_max, reverse=reverse)
         except StoreCorrupted as error:
-            self.damage.set(error)
+            self.corruption.set(error)
             raise
         return [(key, b"") for key, _ in rows] if keys_only else rows
 

@@ -76,9 +76,9 @@ class StoreAheadOfLog(ProcessorBlocked):
 class CorruptPartitionStore(ProcessorBlocked):
     """The files of the store are corrupted. They stay until there is a source for a new store."""
 
-    def __init__(self, damage: Exception) -> None:
+    def __init__(self, cause: Exception) -> None:
         super().__init__(
-            f"the store is damaged ({damage}), and no snapshot, replica or log has its records: "
+            f"the store is damaged ({cause}), and no snapshot, replica or log has its records: "
             "they are out of reach. Start a node with another replica of this partition, or else "
             f"{RESTORE_ADVICE}"
         )

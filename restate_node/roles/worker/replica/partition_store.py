@@ -104,7 +104,7 @@ class PartitionStore:
         self._states = PrefixCache(self._rows, STATE_BYTES_MAX, cache_bytes * 3 // 4)
         self._inboxes = PrefixCache(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
         """One range with all inboxes, so that it also knows of objects that were never used."""
-        self.damage = self._rows.damage
+        self.corruption = self._rows.corruption
         """Set when a read finds corruption. The processor then replaces the store."""
         self.summaries = SummaryReader(self._rows)
         """For lists."""

@@ -148,9 +148,9 @@ class ProcessorIncarnation:
         """Raise StoreCorrupted as soon as any reader of the store has found corruption."""
         await self.replay.has_caught_up.wait()
         await caught_up()
-        damage = await self.store.damage.until(lambda found: found is not None)
-        assert damage is not None
-        raise damage
+        corruption = await self.store.corruption.until(lambda found: found is not None)
+        assert corruption is not None
+        raise corruption
 
     async def _keep_scrubbed(self) -> None:
         """Read the whole store after each opening, and then at an interval. Raises

@@ -5,7 +5,7 @@
     response   content-length, chunked, or until the service hangs up
 
 A service that closes an idle connection may do so just when the next request leaves. Such a request
-counts as not seen, and is repeated on another connection. The header `KeepSegment-Alive` tells how
+counts as not seen, and is repeated on another connection. The header `Keep-Alive` tells how
 long a service waits; the connection is closed before that.
 
 Reading from the socket pauses when the unread bytes reach the size of a stream's window. Aborting

@@ -35,7 +35,7 @@ from restate_node.runtime.services import (
 from restate_node.types.workers.link import PING_S
 from restate_node.types.workers.tunnel import DRAIN, DRAINING_HEADER, PREFIX, START
 
-STRANGER_BYTES_MAX: Final = 64 * 1024
+HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 EXCHANGES_MAX: Final = 2**30 - 1
 """HTTP/2 has no more numbers for streams. The tunnel then ends in order."""
 ORIGIN: Final = parse_service_uri("http://in-process:9080")
@@ -68,7 +68,7 @@ class Tunnel(Http2Connection):
         self._on_change = on_change
         self._handshake = Http2Stream(self)
         self._waiting: dict[Http2Stream, RequestHead] = {}
-        self._stranger_bytes: int | None = 0
+        self._handshake_bytes: int | None = 0
         """None once the worker is accepted."""
         self._silences = 0
 
@@ -99,7 +99,7 @@ class Tunnel(Http2Connection):
 
     def accept(self, uri: str, name: str) -> None:
         """End the handshake. Only then does the worker answer requests."""
-        self.peer, self._stranger_bytes = Peer(EndpointAddress(uri), ORIGIN), None
+        self.peer, self._handshake_bytes = Peer(EndpointAddress(uri), ORIGIN), None
         unused = f"{ORIGIN.scheme}://{ORIGIN.authority}"  # The SDKs require two addresses.
         urls = ("proxy-url", unused), ("tunnel-url", unused)
         self._end_handshake((("tunnel-status", "ok"), ("tunnel-name", name), *urls))
@@ -161,9 +161,9 @@ class Tunnel(Http2Connection):
 
     def data_received(self, data: bytes) -> None:
         self._silences = 0
-        if self._stranger_bytes is not None:
-            self._stranger_bytes += len(data)
-            if self._stranger_bytes > STRANGER_BYTES_MAX:
+        if self._handshake_bytes is not None:
+            self._handshake_bytes += len(data)
+            if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
                 self.end(FailureCause.TOO_LARGE, "the handshake is too large")
         super().data_received(data)
 

@@ -219,7 +219,7 @@ class Bench:
             AdminContext(
                 about=ServerInfo("1.7.12", "1.2.3", lambda: "http://ingress:8080/"),
                 defaults=Watch(HandlerDefaults()),
-                authenticator=Authenticator("admin", StoppedClock(), Meters(), is_for_page=True),
+                authenticator=Authenticator("admin", StoppedClock(), Meters(), is_for_ui=True),
                 nodes=self.cache.nodes,
                 registry=registry,
                 services=self.endpoints,

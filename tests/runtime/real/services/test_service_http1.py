@@ -214,7 +214,7 @@ async def test_a_first_request_is_not_repeated() -> None:
 
 @limited
 async def test_connections_are_closed_before_the_service_does() -> None:
-    """Goal: `KeepSegment-Alive` is heeded. How: a server that waits for a second, which is the
+    """Goal: `Keep-Alive` is heeded. How: a server that waits for a second, which is the
     margin; the client's own limit is far away.
     """
     client = RealServiceTransport()

@@ -21,7 +21,7 @@ _MISREAD: Final = re.compile(r" IN \(|\(NULL[,)]|(?<!= )Boolean\(")
 
 
 def kind_of(plan: Any) -> str:
-    """The name of the plan's top operator, such as `SortOrder`."""
+    """The name of the plan's top operator, such as `Sort`."""
     return type(plan.to_variant()).__name__
 
 

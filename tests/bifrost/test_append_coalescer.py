@@ -27,14 +27,14 @@ class CountingLoglet(MemoryLoglet):
 
 
 @asynccontextmanager
-async def streaming(gathering=None) -> AsyncIterator[tuple[Appender, list[int]]]:
+async def streaming(coalescer=None) -> AsyncIterator[tuple[Appender, list[int]]]:
     """An appender with an open segment, and the sizes of its further appends."""
     loglet = CountingLoglet()
 
     async def reopen(_) -> OpenSegment:
         return OpenSegment(0, 1, loglet)
 
-    appender = Appender(0, reopen, Random(1), Backoff(0.1, 1), gathering)
+    appender = Appender(0, reopen, Random(1), Backoff(0.1, 1), coalescer)
     running = asyncio.create_task(appender.run())
     await appender.append(RECORD)
     loglet.sizes.clear()
@@ -68,8 +68,8 @@ async def test_concurrent_callers_share_an_append() -> None:
 
 async def test_the_logs_of_a_node_send_together() -> None:
     """Goal: many partitions share a sync. How: two logs at once, then one after the other."""
-    gathering = AppendCoalescer()
-    async with streaming(gathering) as (one, ones), streaming(gathering) as (other, others):
+    coalescer = AppendCoalescer()
+    async with streaming(coalescer) as (one, ones), streaming(coalescer) as (other, others):
         await asyncio.gather(one.append(RECORD), other.append(RECORD))
         one.submit(RECORD, lambda _: None)
         for _ in range(GATHERED_TURNS - 1):

@@ -91,15 +91,15 @@ async def test_what_took_effect_is_kept(works: bool) -> None:
     How: one round, with and without available log servers.
     """
     bifrost = FakeBifrost(works=works)
-    improvement = AutoReconfigurer(bifrost, metadata(), Random(0))  # type: ignore[arg-type]
-    improvement.maintain(LogId(0))
-    running = asyncio.ensure_future(improvement.run())
+    reconfigurer = AutoReconfigurer(bifrost, metadata(), Random(0))  # type: ignore[arg-type]
+    reconfigurer.maintain(LogId(0))
+    running = asyncio.ensure_future(reconfigurer.run())
     await asyncio.wait_for(bifrost.asked.wait(), 5)
     await asyncio.sleep(0)
     running.cancel()
-    events = improvement.events_of(LogId(0))
+    events = reconfigurer.events_of(LogId(0))
     assert len(events) == works
-    assert improvement.events_of(LogId(1)) == []
+    assert reconfigurer.events_of(LogId(1)) == []
     for event in events:
         assert event.at_ms == 77 and event.reason == "moves off N3 (read-only)"
         assert event.decision == "new segment with {node: 2} on [N1, N2]"
@@ -111,10 +111,10 @@ async def test_a_late_log_server_gets_a_log(monkeypatch: pytest.MonkeyPatch) -> 
     """Goal: a quiet round moves one log, and says why. How: N4 has none of two logs."""
     monkeypatch.setattr(auto_reconfiguration, "ROUND_S", 0.01)
     bifrost, cache = FakeBifrost(works=True), metadata(dict.fromkeys(range(1, 5), STATES[1]), 2)
-    improvement = AutoReconfigurer(bifrost, cache, Random(0))  # type: ignore[arg-type]
-    improvement.maintain(LogId(0))
-    running = asyncio.ensure_future(improvement.run())
+    reconfigurer = AutoReconfigurer(bifrost, cache, Random(0))  # type: ignore[arg-type]
+    reconfigurer.maintain(LogId(0))
+    running = asyncio.ensure_future(reconfigurer.run())
     await asyncio.wait_for(bifrost.asked.wait(), 5)
     running.cancel()
-    event = improvement.events_of(LogId(0))[0]
+    event = reconfigurer.events_of(LogId(0))[0]
     assert event.reason == "N2 has 2 logs, and N4 0" and event.decision.endswith("[N1, N4, N3]")

@@ -16,7 +16,7 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.log import AppendStatus, Store
 from restate_node.types.nodes import StorageState
 from tests.bifrost.log_world import World, appended, batch, node_id, tell
-from tests.bifrost.test_replicated_faults import patiently_sealed, read
+from tests.bifrost.test_replicated_faults import read, with_retries_sealed
 
 ALONE = {"replication": ReplicationProperty.of_nodes(1), "nodeset": (node_id(1),)}
 
@@ -43,7 +43,7 @@ def test_what_it_confirms_survives(death: CrashKind, monkeypatch: pytest.MonkeyP
         assert Store not in sent
         world.kill(1, death)
         host = await world.restart(1)
-        assert (await host.run(patiently_sealed(host.loglet(params)))).offset == 4
+        assert (await host.run(with_retries_sealed(host.loglet(params)))).offset == 4
         assert await host.run(read(host.loglet(params), 1, 4)) == ["a", "b", "c"]
 
     monkeypatch.setattr(Fabric, "submit", note)
@@ -85,7 +85,7 @@ def test_a_seal_by_another_node_ends_it() -> None:
     async def story(world: World) -> None:
         host, other, loglet = world.hosts[1], world.hosts[2], own_loglet(world)
         assert (await host.run(appended(loglet, batch("a")))).status is AppendStatus.OK
-        await other.run(patiently_sealed(other.loglet(replace(world.params(), **ALONE))))
+        await other.run(with_retries_sealed(other.loglet(replace(world.params(), **ALONE))))
         assert (await host.run(appended(loglet, batch("b")))).status is AppendStatus.SEALED
 
     tell(story)

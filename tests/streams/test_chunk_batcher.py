@@ -40,11 +40,11 @@ def test_a_chunk_waits_for_a_tick_or_for_an_answer(answer_s: float) -> None:
     node = SlowNode(answer_s)
 
     async def write() -> None:
-        passage = ChunkBatcher(node, StreamDestination(ADDRESS), "answer", "17", 0)
+        batcher = ChunkBatcher(node, StreamDestination(ADDRESS), "answer", "17", 0)
         for _ in range(100):
-            await passage.write(*chunks_of(asyncio.get_running_loop().time()))
+            await batcher.write(*chunks_of(asyncio.get_running_loop().time()))
             await asyncio.sleep(0.01)
-        await passage.end()
+        await batcher.end()
 
     testing.run(write)
     assert len(node.waits_s) == 100 and max(node.waits_s) <= max(TICK_S, answer_s) + 0.005
@@ -61,11 +61,11 @@ def test_chunks_leave_while_their_writer_blocks_the_loop() -> None:
             return self.now_s
 
     async def write() -> None:
-        passage = ChunkBatcher(node, StreamDestination(ADDRESS), "answer", "17", 0)
+        batcher = ChunkBatcher(node, StreamDestination(ADDRESS), "answer", "17", 0)
         for _ in range(100):
-            await passage.write(*chunks_of(Loop.now_s))
+            await batcher.write(*chunks_of(Loop.now_s))
             Loop.now_s += 0.02
-        await passage.end()
+        await batcher.end()
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(write())
