@@ -310,9 +310,9 @@ class Cluster(Client):
             SETTLE_S_MAX,
         )
 
-    def begin(self, time: VirtualTime | None, urls: NodeUrls | None) -> None:
+    def begin(self, time: VirtualTime | None, edges: NodeUrls | None) -> None:
         """Complete the start."""
-        self._time, self._parts.urls = time, urls
+        self._time, self._parts.urls = time, edges
 
     @contextmanager
     def waited_for(self) -> Generator[None]:
