@@ -294,7 +294,7 @@ def test_a_record_that_cannot_be_applied_is_named(monkeypatch) -> None:
     sound = replay.apply
 
     def broken(*arguments: Any) -> Any:
-        if "PatchState" in repr(arguments[3]):
+        if "StatePatch" in repr(arguments[3]):
             raise KeyError("planted")
         return sound(*arguments)
 
