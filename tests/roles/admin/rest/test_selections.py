@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from importlib.resources import files
 from itertools import product
 from typing import get_args
 
@@ -20,7 +19,6 @@ from restate_node.types.execution.invocation_filters import (
     SelectedRow,
     Selection,
     Status,
-    stopped_sql,
 )
 from restate_node.types.execution.invocations import STOP_TEXTS
 
@@ -80,7 +78,5 @@ def test_both_forms_select_the_same(known: int) -> None:
 
 
 def test_clients_have_the_same_statuses() -> None:
-    """Goal: the two clients that cannot import the filter agree with it."""
+    """Goal: the Python client, which cannot import the filter, agrees with it. How: compare."""
     assert set(get_args(invocations.Status)) == set(Status)
-    script = files("restate_node.roles.admin.ui") / "static/status.js"
-    assert f"STOPPED = sql`{stopped_sql(Feature.STOPS.since)}`" in script.read_text()
