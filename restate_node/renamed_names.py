@@ -313,7 +313,6 @@ RENAMED: Final = {
     "roles.worker.comparison.consistency_checker": "Comparer=ConsistencyChecker",
     "roles.worker.comparison.hashing": "HashCopy=HashJob RowsRead=ScanResult ReadRows=ScanJob",
     "roles.worker.context": "Neighbours=PeerClient WorkerContext.drain_pace=drain_throttle",
-    "roles.worker.invoker.attempt": "Reported=EndReported",
     "roles.worker.invoker.context": "Services=InvokerServices",
     "roles.worker.invoker.failure_log": "IncidentLog=FailureLog",
     "roles.worker.invoker.failures": "Failures=FailureTracker",

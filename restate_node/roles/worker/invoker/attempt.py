@@ -98,11 +98,11 @@ _PLAIN: Final = frozenset(
 _PAYLOAD: Final = attrgetter("payload")
 
 
-class EndReported(msgspec.Struct, frozen=True):
+class Reported(msgspec.Struct, frozen=True):
     """The attempt has reported the end of the run to the log; the state machine does the rest."""
 
 
-AttemptResult: TypeAlias = EndReported | Interrupted | AttemptFailure | ServiceError
+AttemptResult: TypeAlias = Reported | Interrupted | AttemptFailure | ServiceError
 """An error is one of `_UNDECIDED`: the `Dispatcher` finds out what it means."""
 _UNDECIDED: Final = (
     FailureCause.DECLINED,
@@ -343,7 +343,7 @@ class Attempt:
         kind = result.related_command_type if isinstance(result, AttemptFailure) else None
         if self._has_runner and session.open_step_count > (kind == MessageType.RUN_COMMAND):
             return False
-        if not isinstance(result, EndReported):
+        if not isinstance(result, Reported):
             await self._run.all_stored()
         return True
 
@@ -431,7 +431,7 @@ class Attempt:
             self._report(piece, None)
         if last or end is not None:
             self._report(last, end)
-        return EndReported() if end is not None else failure
+        return Reported() if end is not None else failure
 
     def _holds(self, entries: list[ProposedEntry]) -> bool:
         """Hold them back if they only begin steps."""

@@ -41,7 +41,7 @@ from restate_node.protocol.invocation.retry import (
 from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.rows import stream_table
 from restate_node.protocol.partition.rows.invocation_table import ExtendedRecord, InvocationRecord
-from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, EndReported
+from restate_node.roles.worker.invoker.attempt import Attempt, AttemptResult, Reported
 from restate_node.roles.worker.invoker.attempt_span import AttemptSpan
 from restate_node.roles.worker.invoker.attempt_stream import AttemptStream
 from restate_node.roles.worker.invoker.context import RunContext
@@ -109,7 +109,7 @@ SLOT_KEPT_MS_MAX: Final = 1500
 SECRET_BYTES: Final = 16
 _MAY_FAIL: Final = (Completed, Failed, Paused)
 
-_Outcome: TypeAlias = EndReported | Interrupted | AttemptFailure | Crash | None
+_Outcome: TypeAlias = Reported | Interrupted | AttemptFailure | Crash | None
 """None: a worker has handed the attempt back."""
 
 
