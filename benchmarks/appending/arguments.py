@@ -84,7 +84,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--replication", type=_count, default=2, help="durable copies (2)")
     add("--partitions", type=_count, default=PARTITIONS, help="of the started nodes (%(default)s)")
     add("--directory", type=Path, help="where the started nodes keep their data (a temporary one)")
-    add("--keep", action="store_true", help="do not remove that directory")
+    add("--keep", action="store_true", help="do not remove their data")
     add("--json", action="store_true", help="print JSON instead of a table")
     add("--plot", type=Path, metavar="FILE", help="also draw throughput over concurrency (SVG)")
     return parser

@@ -13,9 +13,11 @@ from pathlib import Path
 @contextmanager
 def workplace(name: str, wanted: Path | None, *, keep: bool) -> Iterator[Path]:
     """The absolute path of `wanted`, or of a new directory. With `keep` it stays, and people learn
-    where it is.
+    where it is. It removes only what it has created: if `wanted` exists, a new directory in it.
     """
-    directory = (wanted or Path(tempfile.mkdtemp(prefix=f"{name}-benchmark-"))).absolute()
+    if wanted is None or (wanted.resolve().exists() and not keep):
+        wanted = Path(tempfile.mkdtemp(prefix=f"{name}-benchmark-", dir=wanted))
+    directory = wanted.absolute()
     directory.mkdir(parents=True, exist_ok=True)
     try:
         yield directory

@@ -62,7 +62,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=_count, default=4, help="of each side of a comparison, at least (4)")
     add("--records", type=_count, default=1_000_000, help="records to trim or replay (1000000)")
     add("--directory", type=Path, help="where the started nodes keep their data (a temporary one)")
-    add("--keep", action="store_true", help="do not remove that directory")
+    add("--keep", action="store_true", help="do not remove their data")
     add("--json", action="store_true", help="print JSON instead of a table")
     return parser
 

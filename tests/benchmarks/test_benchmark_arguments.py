@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from benchmarks.appending.arguments import parse
 from benchmarks.appending.cases import CASES, find
+from benchmarks.common.workplace import workplace
 
 
 def test_everything_is_measured_by_default() -> None:
@@ -55,3 +58,13 @@ def test_nonsense_is_refused(
         parse(argv)
     assert stopped.value.code == 2
     assert reason in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", [".", "new"])
+def test_a_benchmark_removes_only_its_own_files(tmp_path: Path, name: str) -> None:
+    """Goal: `--directory` may name a disk that holds other data. How: a file from before."""
+    (tmp_path / "other").touch()
+    with workplace("append", tmp_path / name, keep=False) as directory:
+        assert directory.is_relative_to(tmp_path / name)
+        (directory / "log").touch()
+    assert list(tmp_path.iterdir()) == [tmp_path / "other"]
