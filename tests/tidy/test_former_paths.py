@@ -64,7 +64,8 @@ def test_former_paths_lead_to_the_modules(former: str) -> None:
     found = import_module(PACKAGE + former)
     is_moved_package = any(other.startswith(f"{former}.") for other in MOVED)
     current = import_module(PACKAGE + MOVED[former])
-    assert found.__file__ == current.__file__ if is_moved_package else found is current
+    # In an older checkout, a leftover `__pycache__` makes the former folder a namespace package.
+    assert found.__file__ in (current.__file__, None) if is_moved_package else found is current
 
 
 def test_former_modules_that_are_packages_now_have_their_names() -> None:
