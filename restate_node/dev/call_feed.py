@@ -52,7 +52,7 @@ class RowDeduplicator:
         rows = await self._admin.rows(self._query.format(since=since, limit=ROWS_MAX))
         new = [row for row in rows if row not in self._seen]
         if len(new) == ROWS_MAX:
-            say(f"more than {ROWS_MAX} calls at once: the page has all of them")
+            say(f"more than {ROWS_MAX} calls at once: the web UI has all of them")
         self._seen = rows
         self._since_ms = max([self._since_ms, *(row["at_ms"] - LATE_MS_MAX for row in rows)])
         return new

@@ -58,7 +58,7 @@ _CONNECT_TEXTS = {
     ),
     r"CERTIFICATE_EXPIRED": "unavailable: the certificate of --tls-cert has expired",
     r"CERTIFICATE_VERIFY_FAILED": (
-        "unavailable: no trusted authority has signed its certificate: name one with --tls-ca"
+        "unavailable: no trusted CA has signed its certificate: name one with --tls-ca"
     ),
     r"Hostname Verification|does not match|Peer name": (
         "unavailable: its certificate is for another name: use an address that it names"

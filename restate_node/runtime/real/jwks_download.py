@@ -35,7 +35,7 @@ _HEADERS: Final = {
 
 async def download_key_set(url: str) -> bytes:
     """The body at this address. Raises ValueError with one line."""
-    trust = await in_own_thread(client_context, "authorities")
+    trust = await in_own_thread(client_context, "CA certificates")
     try:
         async with aiohttp.ClientSession(headers=_HEADERS, auto_decompress=False) as session:
             return _unpacked(await _body(session, url, trust))

@@ -215,7 +215,7 @@ class BatchExecutor:
             raise ApiError(
                 503,
                 f"cannot {action} in a batch until all nodes are upgraded: "
-                "act on single invocations, on the page or with the admin API",
+                "act on single invocations, in the web UI or with the admin API",
             )
 
     async def _unknown_name(self, selection: Selection, select: Select) -> str | None:

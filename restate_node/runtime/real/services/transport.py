@@ -275,7 +275,7 @@ class RealServiceTransport:
         """The TLS context of a version. It is cached, because loading the CAs is slow."""
         async with self._loading_security:
             if version not in self._security:
-                context = await in_own_thread(self._make_security, "authorities")
+                context = await in_own_thread(self._make_security, "CA certificates")
                 context.set_alpn_protocols(ALPN[version])
                 self._security[version] = context
         return self._security[version]

@@ -1,4 +1,4 @@
-// Requests to the node that served the page. Paths are relative to its admin API.
+// Requests to the node that served the web UI. Paths are relative to its admin API.
 
 const ANSWER_BYTES_MAX = 16 * 1024 * 1024;
 const TIMEOUT_MS = 75_000; // The node ends a query earlier, and says why.

@@ -1,4 +1,4 @@
-// When the node is silent, the page says so, and opens the same view at another admin node.
+// When the node is silent, the web UI says so, and opens the same view at another admin node.
 
 import { h } from "./dom.js";
 import { session } from "./session.js";
@@ -37,7 +37,7 @@ export function silenceNotice() {
   );
 }
 
-/** The node that the page has just left, if any. */
+/** The node that the web UI has just left, if any. */
 export function takeFormerNode() {
   const name = new URLSearchParams(location.search).get("from");
   if (name) history.replaceState(null, "", location.pathname + location.hash);

@@ -1,4 +1,4 @@
-// The frame of the page. It opens the view that the address names, and keeps it up to date.
+// The frame of the web UI. It opens the view that the address names, and keeps it up to date.
 //
 // A view is a function of the address. It returns an object with:
 //   title       for the tab

@@ -46,7 +46,7 @@ export class Poller {
     } catch (error) {
       [this.error, this.#pauseMs] = [error, PAUSE_MS];
     }
-    // One slow answer, such as the first of the SQL engine, does not slow the page down.
+    // One slow answer, such as the first of the SQL engine, does not slow the web UI down.
     const costMs = this.error ? 0 : performance.now() - began;
     const idleMs = Math.min(IDLE_FACTOR * Math.min(costMs, this.#costMs), PAUSE_MS_MAX);
     [this.#isLoading, this.#costMs] = [false, costMs];

@@ -8,7 +8,7 @@ let clockOffsetMs = 0;
 
 export const session = { cluster: null, version: null, services: [], deployments: [] };
 
-/** The time of the node, which wrote all times that the page shows. */
+/** The time of the node, which wrote all times that the web UI shows. */
 export const now = () => Date.now() + clockOffsetMs;
 
 /** Each control that changes something asks here. `what` is invoke, operate or admin. */

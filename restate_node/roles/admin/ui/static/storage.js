@@ -1,4 +1,4 @@
-// What the browser keeps between visits. The page also works where storage is full or forbidden.
+// What the browser keeps between visits. The web UI works also if storage is full or forbidden.
 
 export function recall(name) {
   try {
