@@ -73,7 +73,7 @@ async def test_files_open_the_port(port: int, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("port", "is_signed", "text"),
     [
-        ((SPIFFE_ID,), False, "no trusted authority"),
+        ((SPIFFE_ID,), False, "no trusted CA"),
         (("other.example",), True, "for another name"),
         (("other.example", SPIFFE_ID), True, "for another name"),
     ],
