@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 
+import pytest
+
 from restate_node.application.connection.dialer import encoded
 from restate_node.runtime.link.connection import PING_FRAME, LinkConnection
 from restate_node.runtime.link.requests import respond
@@ -85,3 +87,35 @@ async def test_a_side_that_ignores_the_window_is_closed() -> None:
     assert link.is_open
     link.data_received(frame(1, 1, b"!"))
     assert not link.is_open
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        b"",
+        b"\xff",
+        b"[" * 100_000,
+        b"[200, []]",
+        b'["GET", "/", ["ab"]]',
+        b'["GET", "\\ud800", []]',
+    ],
+    ids=["empty", "binary", "nested", "response", "no pair", "surrogate"],
+)
+async def test_a_malformed_head_closes_the_link(head: bytes) -> None:
+    """Goal: it reaches no handler. How: a table."""
+    link, _, served = linked()
+    link.data_received(frame(0, 1, head))
+    assert link.is_foreign and not link.is_open and served == []
+
+
+async def test_invalid_text_fails_only_its_request() -> None:
+    """Goal: the other streams keep their link. How: a lone surrogate, then valid text."""
+    link, sent, _ = linked()
+    peer, _, served = linked()
+    with pytest.raises(UnicodeEncodeError):
+        link.open("POST", "/x", [("idempotency-key", "\ud800")])
+    assert link.asked == {}
+    link.open("POST", "/ü", [("idempotency-key", "🔑")])
+    await asyncio.sleep(0)
+    peer.data_received(b"".join(sent))
+    assert [stream.head for stream in served] == [("POST", "/ü", [("idempotency-key", "🔑")])]
