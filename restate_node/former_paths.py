@@ -34,6 +34,7 @@ SPLIT: Final = {
     "roles.worker.snapshots.snapshotter": "roles.worker.snapshots.exports",
     "runtime.python_sdk": "runtime.step_function",
     "runtime.real.rocksdb": "runtime.real.rocksdb",
+    "runtime.simulated.loop": "runtime.simulated.handles",
     "sim.history": "sim.history",
     "sim.probes": "sim.probes",
     "types.options": "types.options",

@@ -31,18 +31,26 @@ import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Generator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from restate_node.runtime.simulated.callback_order import shuffle
 from restate_node.runtime.simulated.garbage_collection import COLLECTOR
+from restate_node.runtime.simulated.handles import (
+    SimFuture,
+    SimHandle,
+    SimTask,
+    SimTimer,
+    describe_task,
+    dispose,
+    is_from_dead_process,
+)
 from restate_node.runtime.simulated.hosts import (
     CrashKind,
     Incarnation,
     ProcessState,
-    current_incarnation,
 )
 from restate_node.runtime.simulated.random_streams import RandomStreams
 from restate_node.runtime.simulated.trace import Trace, TraceSink
@@ -83,78 +91,6 @@ class LoopOptions:
     """Another number gives the same seed another order of the callbacks that are ready together."""
 
 
-class SimHandle(asyncio.Handle):
-    """A callback that knows its process."""
-
-    __slots__ = ("incarnation",)
-
-    def __init__(
-        self, callback: Callable[..., object], args: Any, loop: SimLoop, context: Context | None
-    ) -> None:
-        super().__init__(callback, args, loop, context)
-        self.incarnation = owner_of(context)
-
-    def run(self) -> None:
-        self._run()
-
-
-class SimTimer(asyncio.TimerHandle):
-    """A timer that knows its process."""
-
-    __slots__ = ("incarnation",)
-
-    def __init__(
-        self,
-        when: float,
-        callback: Callable[..., object],
-        args: Any,
-        loop: SimLoop,
-        context: Context | None,
-    ) -> None:
-        super().__init__(when, callback, args, loop, context)
-        self.incarnation = owner_of(context)
-
-    def run(self) -> None:
-        self._run()
-
-
-def owner_of(context: Context | None) -> Incarnation | None:
-    """The incarnation of a context, or of the running code when None."""
-    return current_incarnation.get() if context is None else context.get(current_incarnation)
-
-
-class SimFuture(asyncio.Future[Any]):
-    """A future whose hash does not depend on its address."""
-
-    def __init__(self, number: int, loop: asyncio.AbstractEventLoop) -> None:
-        self.number = number
-        self.incarnation = current_incarnation.get()
-        super().__init__(loop=loop)
-
-    def __hash__(self) -> int:
-        return self.number
-
-
-class SimTask(asyncio.Task[Any]):
-    """A task whose hash does not depend on its address."""
-
-    def __init__(
-        self,
-        number: int,
-        coroutine: Coroutine[Any, Any, Any],
-        loop: SimLoop,
-        name: str | None,
-        context: Context | None,
-    ) -> None:
-        # Set before the base class registers the task, which hashes it.
-        self.number = number
-        self.incarnation = owner_of(context)
-        super().__init__(coroutine, loop=loop, name=name or f"task-{number}", context=context)
-
-    def __hash__(self) -> int:
-        return self.number
-
-
 class SimLoop(NoIoLoop):
     """Virtual time, seeded order, incarnations. Use `simulate` unless you need the parts."""
 
@@ -177,7 +113,7 @@ class SimLoop(NoIoLoop):
         self._timers_cancelled = 0
         self._numbers = 0
         self._incarnations: dict[str, Incarnation] = {}
-        self._buried: list[object] = []
+        self._killed_tasks: list[object] = []
         self._worked: dict[Incarnation, int] = {}  # callbacks of this turn that take time
         self._failure: SimulationFailed | None = None
         self._exception_handler: ExceptionHandler | None = None
@@ -222,8 +158,8 @@ class SimLoop(NoIoLoop):
         if not incarnation.alive:
             return
         self.trace(f"{death.value} {incarnation}")
-        self._buried.extend(t for t in asyncio.all_tasks(self) if _owner(t) is incarnation)
-        self._buried.extend(incarnation.die(death))
+        self._killed_tasks.extend(t for t in asyncio.all_tasks(self) if _owner(t) is incarnation)
+        self._killed_tasks.extend(incarnation.die(death))
 
     def trace(self, text: str) -> None:
         """Add an event to the run's hash."""
@@ -372,7 +308,7 @@ class SimLoop(NoIoLoop):
                 self._worked[owner] = self._worked.get(owner, 0) + 1
             handle.run()
         elif owner.life is ProcessState.DEAD:
-            self._buried.append(handle)
+            self._killed_tasks.append(handle)
         else:
             owner.held.append(handle)
 
@@ -408,7 +344,7 @@ class SimLoop(NoIoLoop):
 
     def _describe(self, what: str) -> str:
         tasks = sorted(_pending(self), key=lambda task: task.number)
-        named = [_describe_task(task) for task in tasks[:TASKS_NAMED_MAX]]
+        named = [describe_task(task) for task in tasks[:TASKS_NAMED_MAX]]
         more = f" and {len(tasks) - len(named)} more" if len(tasks) > len(named) else ""
         waiting = "; ".join(named) or "none"
         return f"at {self._now:.6f}s: {what}; pending tasks: {waiting}{more}"
@@ -436,7 +372,7 @@ class SimLoop(NoIoLoop):
         """Pass an unhandled error to the handler that the program has set, or to the default."""
         if self._exception_handler is None:
             self.default_exception_handler(context)
-        elif not self._closed and not _said_by_the_dead(context):
+        elif not self._closed and not is_from_dead_process(context):
             self._exception_handler(self, context)
 
     def get_exception_handler(self) -> ExceptionHandler | None:
@@ -447,7 +383,7 @@ class SimLoop(NoIoLoop):
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         """An unhandled error ends the run, unless it comes from a dead process."""
-        if self._closed or self._failure is not None or _said_by_the_dead(context):
+        if self._closed or self._failure is not None or is_from_dead_process(context):
             return
         exception: BaseException | None = context.get("exception")
         message = f"{context.get('message', 'unhandled')}: {exception!r}"
@@ -467,10 +403,10 @@ class SimLoop(NoIoLoop):
         self._closed = True
         self._ready.clear()
         self._timers.clear()
-        with _unheard():
+        with _silenced():
             for task in sorted(_pending(self), key=lambda task: task.number):
-                _dispose(task)
-            self._buried.clear()
+                dispose(task)
+            self._killed_tasks.clear()
             self._incarnations.clear()
             gc.collect()
 
@@ -497,24 +433,6 @@ def _pending(loop: SimLoop) -> list[SimTask]:
     return [task for task in asyncio.all_tasks(loop) if isinstance(task, SimTask)]
 
 
-def _describe_task(task: SimTask) -> str:
-    owner = "world" if task.incarnation is None else repr(task.incarnation)
-    life = "" if task.incarnation is None else f" ({task.incarnation.life.value})"
-    return f"{task.get_name()} of {owner}{life} in {_where(task)}"
-
-
-def _where(task: SimTask) -> str:
-    """Innermost await of a suspended task, as `function (file:line)`."""
-    waiting: Any = task.get_coro()
-    where = "its start"
-    while waiting is not None and getattr(waiting, "cr_frame", None) is not None:
-        frame = waiting.cr_frame
-        file = frame.f_code.co_filename.rsplit("/", 1)[-1]
-        where = f"{frame.f_code.co_qualname} ({file}:{frame.f_lineno})"
-        waiting = waiting.cr_await
-    return where
-
-
 def _finish_job(future: asyncio.Future[Any], func: Callable[..., Any], args: tuple[Any]) -> None:
     if future.done():
         return
@@ -524,26 +442,8 @@ def _finish_job(future: asyncio.Future[Any], func: Callable[..., Any], args: tup
         future.set_exception(error)
 
 
-def _said_by_the_dead(context: dict[str, Any]) -> bool:
-    speakers = [context.get(key) for key in ("task", "future", "handle")]
-    owners = [
-        speaker.incarnation
-        for speaker in speakers
-        if isinstance(speaker, (SimTask, SimFuture, SimHandle, SimTimer))
-    ]
-    return any(owner is not None and not owner.alive for owner in owners)
-
-
-def _dispose(task: SimTask) -> None:
-    """Unwind a task that will never continue; only now may its `finally` run."""
-    task._log_destroy_pending = False  # pyright: ignore
-    # A `finally` may await, or use parts that are closed. The run is over, so errors do not matter.
-    with suppress(BaseException):
-        task.get_coro().close()
-
-
 @contextmanager
-def _unheard() -> Generator[None]:
+def _silenced() -> Generator[None]:
     """Silences warnings, log lines and complaints of finalizers."""
     hook = sys.unraisablehook
     sys.unraisablehook = lambda _: None
