@@ -17,6 +17,7 @@ from restate_node.application.steps.threads import THREADS_MIN
 from restate_node.types.workers.link import SILENT_S_MAX
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import NodeProcess, end, guarded
+from tests.process.released import unpack_release
 from tests.waiting import until
 from tests.workers import ledger_app
 from tests.workers.ledger_app import read_ledger, repeated_steps
@@ -55,8 +56,10 @@ class Balancer:
 
 
 class LedgerSite:
-    def __init__(self, home, size: int) -> None:
+    def __init__(self, home, size: int, release=None) -> None:
         self.home = home
+        self.release = release
+        """The earlier release that further workers run, and at first the nodes."""
         self.ledger = home / "ledger"
         self.ledger.touch()
         self.port, *ports = free_ports(size + 1)
@@ -65,6 +68,7 @@ class LedgerSite:
             NodeProcess(home, f"n{port}", tables=[f"workers.bind-port = {port}"]) for port in ports
         ]
         for node in self.nodes:
+            node.release = release
             node.keys = [
                 "default-num-partitions = 6",
                 f"default-replication = {min(size, 2)}",
@@ -83,6 +87,8 @@ class LedgerSite:
             f"http://{HOST}:{self.port}",
         ]
         variables = os.environ | {"LEDGER": str(self.ledger)}
+        if self.release:
+            variables["PYTHONPATH"] = str(self.release)
         with (log := self.home / f"worker-{len(self.workers)}.log").open("w") as output:
             self.workers.append(
                 subprocess.Popen(guarded(command), cwd=self.home, env=variables, stderr=output)
@@ -159,6 +165,47 @@ async def test_no_step_runs_twice(tmp_path):
     ]
     late = [line for index, key in undone for line in lines[index:] if line.startswith(f"{key}/")]
     assert undone and all("/undo" in line for line in late)
+
+
+async def test_nodes_and_workers_are_upgraded_under_load(tmp_path):
+    """Goal: each accepted job succeeds, and afterwards a restart repeats no step. How: nodes and
+    workers of 0.5.0 are replaced one by one, first the nodes.
+    """
+    sent = []
+    is_over = False
+
+    async def load(site) -> None:
+        while not is_over:
+            sent.append(await site.send(len(sent), {"def": 1, "async": 2}))
+            await asyncio.sleep(0.2)
+
+    async def restart_nodes(site) -> None:
+        for node in site.nodes:
+            await site.progress(30)
+            assert (await asyncio.to_thread(node.terminate)).code == 0
+            node.release = None
+            await asyncio.to_thread(node.start().wait_ready)
+        await site.progress(30)
+
+    release = unpack_release(tmp_path / "release", "0.5.0")
+    (home := tmp_path / "site").mkdir()
+    async with LedgerSite(home, 3, release).running(2) as site:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(load(site))
+            await restart_nodes(site)
+            site.release = None
+            for old in list(site.workers):
+                await site.add_worker()
+                old.terminate()
+                assert await asyncio.to_thread(old.wait) == 0
+            sent_before = len(sent)
+            await restart_nodes(site)
+            is_over = True
+        for invocation in sent:
+            await site.client.result(invocation, timeout_s=WITHIN_S)
+    ended = {step for step, events in read_ledger(site.ledger).items() if "end" in dict(events)}
+    assert ended == {f"{key}/{kind}" for key in range(len(sent)) for kind in ("def", "async")}
+    assert all(int(step.split("/")[0]) <= sent_before for step in repeated_steps(site.ledger))
 
 
 async def test_a_step_may_hold_the_gil(tmp_path):
