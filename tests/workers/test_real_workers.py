@@ -170,6 +170,7 @@ async def test_a_blocked_loop_and_a_renewed_token(site: Site, tmp_path: Path) ->
         await asyncio.to_thread(wait_for_line, site.node, "tokens reloaded")
         assert await node.client.service_call(block, None) == "done"
     write_tokens(site.node.directory, (*ENTRIES, SHOP, RENEWED))
+    await asyncio.to_thread(wait_for_line, site.node, "tokens reloaded", count=2)
 
 
 @pytest.mark.process
