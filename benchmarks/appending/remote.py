@@ -107,9 +107,9 @@ class RemoteWorld:
             ReplicationProperty.of_nodes(min(replication, len(servers))),
             tuple(server.id for server in servers),
         )
-        keeper = ChainWriter(self._cache, self._client)
-        self._tasks.spawn(TaskKind.BIFROST, "chain keeper", keeper.run())
-        await keeper.edit(AddLog(self._log, params))
+        writer = ChainWriter(self._cache, self._client)
+        self._tasks.spawn(TaskKind.BIFROST, "chain writer", writer.run())
+        await writer.edit(AddLog(self._log, params))
 
     async def _works(self) -> bool:
         """The sequencer's node has to learn of a new log first; frames tell it."""

@@ -18,7 +18,7 @@ class NetworkingOptions:
     connect_timeout_ms: Annotated[int, duration("Limit for opening a connection.")] = 3 * SECOND_MS
     handshake_timeout_ms: Annotated[
         int,
-        duration("Limit for connecting and the first answer together."),
+        duration("Limit for connecting and the first answer together. It grows with loop lag."),
     ] = 3 * SECOND_MS
     keep_alive_interval_ms: Annotated[
         int,
