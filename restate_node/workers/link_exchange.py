@@ -176,7 +176,7 @@ class LinkExchange:
             status, headers = await self._stream.started()
         except StreamBroken:
             raise self._broken() from None
-        return ResponseHead(status, tuple(headers), HttpVersion.HTTP_2)
+        return ResponseHead(status, tuple(map(tuple, headers)), HttpVersion.HTTP_2)
 
     async def receive(self) -> bytes:
         try:

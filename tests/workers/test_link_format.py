@@ -96,10 +96,11 @@ async def test_a_side_that_ignores_the_window_is_closed() -> None:
         b"\xff",
         b"[" * 100_000,
         b"[200, []]",
-        b'["GET", "/", ["ab"]]',
-        b'["GET", "\\ud800", []]',
+        b'["GET", "/", [["a"]]]',
+        b'["GET", "/", [["a", 1]]]',
+        b'["GET", "/", [["a", "\\ud800"]]]',
     ],
-    ids=["empty", "binary", "nested", "response", "no pair", "surrogate"],
+    ids=["empty", "binary", "nested", "response", "no pair", "no text", "surrogate"],
 )
 async def test_a_malformed_head_closes_the_link(head: bytes) -> None:
     """Goal: it reaches no handler. How: a table."""
@@ -118,4 +119,4 @@ async def test_invalid_text_fails_only_its_request() -> None:
     link.open("POST", "/ü", [("idempotency-key", "🔑")])
     await asyncio.sleep(0)
     peer.data_received(b"".join(sent))
-    assert [stream.head for stream in served] == [("POST", "/ü", [("idempotency-key", "🔑")])]
+    assert [stream.head for stream in served] == [["POST", "/ü", [["idempotency-key", "🔑"]]]]

@@ -17,6 +17,7 @@ from restate_node.application.api import worker_cli
 from tests.access.guarded_node import ENTRIES, running, token, write_tokens
 from tests.ports import free_ports
 from tests.process.node_processes import eventually, http
+from tests.tidy.sources import ROOT
 
 SHOP = """
 import asyncio, multiprocessing, restate, time
@@ -95,6 +96,13 @@ def test_bad_flags(flags: list[str], expected: str, capsys: pytest.CaptureFixtur
         worker_cli.main(["missing:app", *flags])
     (line,) = capsys.readouterr().err.splitlines()
     assert expected in line
+
+
+@pytest.mark.process
+def test_a_worker_imports_only_the_standard_library() -> None:
+    """Goal: the slim installation needs no dependencies. How: a Python without site-packages."""
+    program = f"from restate_node import connect, stream; import {worker_cli.__name__}"
+    subprocess.run([sys.executable, "-S", "-c", program], cwd=ROOT, check=True)
 
 
 @pytest.mark.process

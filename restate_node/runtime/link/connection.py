@@ -19,8 +19,6 @@ from math import inf
 from struct import Struct
 from typing import Final, Protocol, cast
 
-from msgspec import DecodeError
-
 from restate_node.runtime.link.stream import FrameKind, LinkStream
 
 FRAME_HEAD: Final = Struct("<BqI")
@@ -159,7 +157,7 @@ class LinkConnection(asyncio.Protocol):
                     stream.take(kind, data[start:position])
                 else:
                     self._take_without_stream(kind, -number, data[start:position])
-        except (ValueError, DecodeError):
+        except (ValueError, RecursionError):
             self.is_foreign |= self.is_open
             self.close()
         self._incomplete = data[position:] if self.is_open else b""

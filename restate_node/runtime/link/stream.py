@@ -14,18 +14,17 @@ import json
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
+from itertools import starmap
 from math import inf
 from typing import Any, Final
-
-import msgspec
 
 from restate_node.runtime.waiters import Waiters
 
 WINDOW_BYTES: Final = 256 * 1024
 REASON_BYTES_MAX: Final = 1024
 _encode_head: Final = json.JSONEncoder(ensure_ascii=False).encode
-_REQUEST_HEAD: Final = msgspec.json.Decoder(tuple[str, str, list[tuple[str, str]]])
-_RESPONSE_HEAD: Final = msgspec.json.Decoder(tuple[int, list[tuple[str, str]]])
+_REQUEST_HEAD: Final = str, str, list
+_RESPONSE_HEAD: Final = int, list
 _HALF_WINDOW_BYTES: Final = WINDOW_BYTES // 2
 
 
@@ -83,9 +82,9 @@ class LinkStream:
     ) -> None:
         self._write = write
         self._forget = forget
-        self._head_decoder = _RESPONSE_HEAD if is_asked else _REQUEST_HEAD
+        self._head_types = _RESPONSE_HEAD if is_asked else _REQUEST_HEAD
         self._changes = Waiters()
-        self.head: tuple[Any, ...] = ()
+        self.head: list[Any] = []
         """That of the other side. Empty until it has arrived."""
         self._unread: list[bytes] = []
         self._unsent: deque[memoryview] = deque()
@@ -171,7 +170,7 @@ class LinkStream:
         """The body if all of it has arrived. Call it before `receive`, which also returns it."""
         return b"".join(self._unread) if self._has_all else None
 
-    async def started(self) -> tuple[Any, ...]:
+    async def started(self) -> list[Any]:
         """The head of the other side. Raises StreamBroken."""
         while not self.head:
             if self.is_over:
@@ -212,7 +211,7 @@ class LinkStream:
     # ------------------------------------------------------------ for the link
 
     def take(self, kind: int, payload: bytes) -> None:
-        """Apply a frame of the other side. Raises ValueError or DecodeError if it is malformed."""
+        """Apply a frame of the other side. Raises ValueError if it is malformed."""
         if kind in _BODY_KINDS:
             self._room_bytes = room_bytes = self._room_bytes - len(payload)
             if room_bytes < 0:
@@ -230,7 +229,7 @@ class LinkStream:
     def _take_other(self, kind: int, payload: bytes) -> None:
         match kind:
             case FrameKind.HEAD:
-                self.head = self._head_decoder.decode(payload)
+                self.head = _head_in(payload, self._head_types)
                 self.is_answered = True
             case FrameKind.CREDIT:
                 self._credit_bytes = min(self._credit_bytes + int.from_bytes(payload), WINDOW_BYTES)
@@ -255,3 +254,18 @@ class LinkStream:
             on_end, self.on_end, self.on_note = self.on_end, None, None
             if on_end is not None:
                 on_end()
+
+
+def _head_in(payload: bytes, types: tuple[type, ...]) -> list[Any]:
+    """Decode a head: values of these types, the last being the headers. Raises ValueError.
+
+    It cannot use msgspec: a worker's installation has no dependencies.
+    """
+    head = json.loads(payload.decode())
+    try:
+        if tuple(map(type, head)) == types:
+            "".join(starmap(str.__add__, head[-1])).encode()  # Only pairs of valid text pass.
+            return head
+    except TypeError:
+        pass
+    raise ValueError("the head is malformed")
