@@ -39,9 +39,9 @@ async def test_calls_work_without_a_port(directory: Path, caplog: pytest.LogCapt
         await client.service_send(handlers.relay, "late", send_delay=timedelta(milliseconds=50))
         await node.idle()
         assert await client.object_call(handlers.items, "late", None) == ["late"]
-        await client.workflow_send(handlers.run, "w", "item")
-        await client.workflow_call(handlers.decide, "w", "yes")
-        assert await node.request("GET", "/restate/workflow/Approval/w/attach") == "yes"
+        await client.workflow_send(handlers.run, "ü/🔑", "item")
+        await client.workflow_call(handlers.decide, "ü/🔑", "yes")
+        assert await node.request("GET", "/restate/workflow/Approval/ü%2F🔑/attach") == "yes"
         assert psutil.Process(node.pid).net_connections("inet") == []
         assert (directory / "embedded").stat().st_mode & 0o777 == 0o700
         async with restate_node.embedded(new_app(), directory) as second:

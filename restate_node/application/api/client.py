@@ -13,7 +13,9 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
+from string import punctuation
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote
 from uuid import UUID
 
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
@@ -97,6 +99,8 @@ class IngressClient:
         fields |= {TICKET_HEADER: self._new_ticket(), "content-length": str(len(content))}
         target = f"/{path.removeprefix('/')}"
         _check_head(target, fields)
+        if not target.isascii():  # The ingress would read it as Latin-1.
+            target = quote(target, safe=punctuation)
         answer = await self._link.ask(method, target, list(fields.items()), content)
         return SdkResponse(answer.status, answer.body)
 
