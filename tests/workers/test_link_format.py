@@ -120,3 +120,11 @@ async def test_invalid_text_fails_only_its_request() -> None:
     await asyncio.sleep(0)
     peer.data_received(b"".join(sent))
     assert [stream.head for stream in served] == [["POST", "/ü", [["idempotency-key", "🔑"]]]]
+
+
+@pytest.mark.parametrize("data", [b"HTTP/1.1 400 ", b"SSH-2.0-Open\n", frame(32, 7, b"?")])
+async def test_another_protocol_is_noticed(data: bytes) -> None:
+    """Goal: a wrong port does not look like a silent node. How: the first bytes of servers."""
+    link, _, _ = linked()
+    link.data_received(data)
+    assert link.is_foreign and not link.is_open

@@ -25,10 +25,11 @@ FRAME_HEAD: Final = Struct("<BqI")
 HEAD_BYTES: Final = FRAME_HEAD.size
 _read_head, _write_head = FRAME_HEAD.unpack_from, FRAME_HEAD.pack
 PAYLOAD_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Only heads can be larger than a window."""
+"""Only heads can be larger than a window. Text reads as a greater length, so a server of another
+protocol is noticed at once.
+"""
 PING_FRAME: Final = FRAME_HEAD.pack(FrameKind.PING, 0, 0)
 KINDS_MAX: Final = 32
-"""Text begins with a higher byte, so a server of another protocol is noticed at once."""
 
 
 class Pipe(Protocol):
@@ -136,6 +137,8 @@ class LinkConnection(asyncio.Protocol):
             self._serve(self, stream)
         elif kind == FrameKind.PING and not self._outgoing:  # Any frame ends a silence.
             self._write(0, FrameKind.PONG, b"")
+        elif kind >= KINDS_MAX:
+            raise ValueError("the other side speaks another protocol")
 
     # ------------------------------------------------------------ asyncio.Protocol
 
@@ -148,7 +151,7 @@ class LinkConnection(asyncio.Protocol):
         try:
             while (start := position + HEAD_BYTES) <= size_bytes:
                 kind, number, length = _read_head(data, position)
-                if kind >= KINDS_MAX or length > payload_bytes_max:
+                if length > payload_bytes_max:
                     raise ValueError("the other side speaks another protocol")
                 if (position := start + length) > size_bytes:
                     position = start - HEAD_BYTES
