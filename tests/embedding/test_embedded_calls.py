@@ -42,6 +42,8 @@ async def test_calls_work_without_a_port(directory: Path, caplog: pytest.LogCapt
         await client.workflow_send(handlers.run, "ü/🔑", "item")
         await client.workflow_call(handlers.decide, "ü/🔑", "yes")
         assert await node.request("GET", "/restate/workflow/Approval/ü%2F🔑/attach") == "yes"
+        listed = await node.admin("GET", "/invocations?key=ü%2F🔑&handler=run")
+        assert len(listed["invocations"]) == 1
         assert psutil.Process(node.pid).net_connections("inet") == []
         assert (directory / "embedded").stat().st_mode & 0o777 == 0o700
         async with restate_node.embedded(new_app(), directory) as second:

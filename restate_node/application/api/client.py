@@ -99,8 +99,8 @@ class IngressClient:
         fields |= {TICKET_HEADER: self._new_ticket(), "content-length": str(len(content))}
         target = f"/{path.removeprefix('/')}"
         _check_head(target, fields)
-        if not target.isascii():  # The ingress would read it as Latin-1.
-            target = quote(target, safe=punctuation)
+        if not target.isascii():
+            target = percent_encoded(target)
         answer = await self._link.ask(method, target, list(fields.items()), content)
         return SdkResponse(answer.status, answer.body)
 
@@ -110,6 +110,11 @@ class IngressClient:
             self._series = drawn[:SERIES_BYTES]
         self._count += 1
         return (self._series + drawn[SERIES_BYTES:]).hex()
+
+
+def percent_encoded(target: str) -> str:
+    """The node would read non-ASCII text as Latin-1. Delimiters and existing escapes stay."""
+    return quote(target, safe=punctuation)
 
 
 def _check_head(path: str, fields: Mapping[str, str]) -> None:

@@ -10,7 +10,7 @@ from datetime import timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
 
-from restate_node.application.api.client import IngressClient, SdkResponse
+from restate_node.application.api.client import IngressClient, SdkResponse, percent_encoded
 from restate_node.application.api.invocations import LISTED_DEFAULT, InvocationInfo, Status
 from restate_node.application.api.schedules import (
     CatchUp,
@@ -129,7 +129,7 @@ class EmbeddedNode:
         Returns:
             The decoded JSON, or `None` for an empty response.
         """
-        method, path = method.upper(), f"/{path.removeprefix('/')}"
+        method, path = method.upper(), percent_encoded(f"/{path.removeprefix('/')}")
         may_repeat = method in REPEATABLE or path == "/query"
         return _document(await self._admin(method, path, body, may_repeat=may_repeat))
 
