@@ -14,6 +14,7 @@ from restate_node.node.serving.grpc_table import grpc_handlers
 from restate_node.roles.admin.grpc.cluster_ctrl import ClusterCtrl
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 from restate_node.runtime.simulated.node_logs import NodeLogs
+from restate_node.sim.checkers.health_accuracy import STALE_SECONDS
 from restate_node.sim.history.cluster import ClusterObserved, CommandResult, StatusReported
 from restate_node.sim.history.events import History
 from restate_node.sim.history.recorder import Recorder
@@ -163,6 +164,18 @@ def test_order_is_restored_after_everything() -> None:
     assert seen is not None and seen.copies == 2 and len(seen.partitions) == 2
     status = office.history.last(StatusReported)
     assert status is not None and status.healthy
+
+
+def test_an_old_status_proves_no_health() -> None:
+    """Goal: H1 blames no node for a lag that it has reported. How: a long gap between answers."""
+
+    async def story(office: Office) -> None:
+        for pause_s in (0, 1, STALE_SECONDS + 1, 1):
+            await asyncio.sleep(pause_s)
+            await say_status(office.console)
+
+    statuses = tell(story).history.of(StatusReported)
+    assert [status.healthy for status in statuses] == [False, True, False, True]
 
 
 def test_each_method_has_one_handler_of_its_types() -> None:

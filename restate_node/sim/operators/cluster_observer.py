@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from restate_node.roles.worker.replica.partition_store import store_path
 from restate_node.runtime.simulated.store_image import StoreImage
+from restate_node.sim.checkers.health_accuracy import STALE_SECONDS
 from restate_node.sim.history.cluster import (
     ClusterObserved,
     LogObserved,
@@ -64,6 +65,9 @@ async def say_status(console: Console) -> None:
         return
     recorder = console.world.recorder
     partitions = console.world.options.partitions
+    if recorder.now() - console.tails_seen_at > STALE_SECONDS:
+        console.tails_seen.clear()  # A replica that has reached such old tails may be far behind.
+    console.tails_seen_at = recorder.now()
     healthy = _seems_healthy(answer.cluster_state, partitions, console.tails_seen)
     recorder.add(StatusReported(recorder.now(), healthy))
 

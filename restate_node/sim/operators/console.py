@@ -68,6 +68,7 @@ class Console:
         self._handlers: dict[str, dict[str, Any]] = {}
         self.tails_seen: dict[int, int] = {}
         """The tail of each partition in the previous status, if that included all nodes."""
+        self.tails_seen_at = 0.0
 
     async def call(self, method: UnaryMethod[Request, Response], request: Request) -> Response:
         """The first answer of a node, tried one after the other. Raises OperationRefused."""
