@@ -57,8 +57,8 @@ def stop(children: Sequence[subprocess.Popen[bytes]]) -> None:
 
 
 def processor_seconds(process_ids: Sequence[int]) -> float:
-    """User and system time of the processes and their children so far; 0 for those that ended."""
-    return sum(_total(one, lambda process: sum(process.cpu_times()[:2])) for one in process_ids)
+    """User and system time of the processes and their children so far, also of ended children."""
+    return sum(_total(one, lambda process: sum(process.cpu_times()[:4])) for one in process_ids)
 
 
 def written_bytes(process_ids: Sequence[int]) -> float:
