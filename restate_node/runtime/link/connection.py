@@ -25,11 +25,12 @@ FRAME_HEAD: Final = Struct("<BqI")
 HEAD_BYTES: Final = FRAME_HEAD.size
 _read_head, _write_head = FRAME_HEAD.unpack_from, FRAME_HEAD.pack
 PAYLOAD_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Only heads can be larger than a window. Text reads as a greater length, so a server of another
-protocol is noticed at once.
+"""Only heads can be larger than a window. Four bytes of text decode to a length above this limit,
+so a server of another protocol is noticed at once.
 """
 PING_FRAME: Final = FRAME_HEAD.pack(FrameKind.PING, 0, 0)
 KINDS_MAX: Final = 32
+"""Later releases may add kinds below this number."""
 
 
 class Pipe(Protocol):

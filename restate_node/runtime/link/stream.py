@@ -92,7 +92,9 @@ class LinkStream:
     # ------------------------------------------------------------ sending
 
     def start(self, *head: object) -> None:
-        """Send the head. Raises UnicodeEncodeError, since the other side would close the link."""
+        """Send the head. Invalid text aborts the stream and raises UnicodeEncodeError: if it were
+        sent, the other side would close the whole link.
+        """
         if not self.is_over:
             try:
                 self._write(FrameKind.HEAD, _encode_head(head).encode())
