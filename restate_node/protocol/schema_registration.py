@@ -28,6 +28,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from enum import Enum
+from typing import TypeAlias
 
 from restate_node.types.execution.attempts import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from restate_node.types.execution.handler_durations import Durations, first_durations
@@ -79,6 +80,9 @@ class ServiceChange(Durations[int | None]):
     public: bool | None = None
 
 
+Decision: TypeAlias = RegistrationResult | RegistrationRejection
+
+
 def deployment_at(schema: Schema, uri: str) -> Deployment | None:
     """The deployment at an address that was registered last, or None. Others may have moved to the
     same address. The query is ignored, because it contains changing keys.
@@ -88,9 +92,7 @@ def deployment_at(schema: Schema, uri: str) -> Deployment | None:
     return there[-1] if there else None
 
 
-def register(
-    schema: Schema, discovered: Deployment, *, force: bool, breaking: bool
-) -> RegistrationResult | RegistrationRejection:
+def register(schema: Schema, discovered: Deployment, *, force: bool, breaking: bool) -> Decision:
     """Register a discovered deployment. Revisions in `discovered` are ignored. A deployment already
     registered at this address stays unchanged. With `force` it is replaced and keeps its id, unless
     its workers have registered it.
@@ -110,9 +112,7 @@ def register(
     return RegistrationResult(with_deployment(schema, placed), placed, is_new=known is None)
 
 
-def update(
-    schema: Schema, deployment: str, discovered: Deployment, *, overwrite: bool
-) -> RegistrationResult | RegistrationRejection:
+def update(schema: Schema, deployment: str, discovered: Deployment, *, overwrite: bool) -> Decision:
     """Change the address or headers of a deployment. `overwrite` also replaces its services by the
     discovered ones.
 

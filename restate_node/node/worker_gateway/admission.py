@@ -20,8 +20,7 @@ from restate_node.node.worker_gateway.session import AdmissionError, Credentials
 from restate_node.protocol.access.credentials import bearer_token
 from restate_node.protocol.access.principals import ANONYMOUS, Denial, Principal, Unauthenticated
 from restate_node.protocol.schema_registration import (
-    RegistrationRejection,
-    RegistrationResult,
+    Decision,
     RejectionKind,
 )
 from restate_node.protocol.workers.releases import WorkerRegistration, admit
@@ -143,7 +142,7 @@ class AdmissionController:
         )
         served = self._node.workers.served().get(candidate.uri, set())
 
-        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
+        def decide(schema: Schema) -> Decision:
             return admit(schema, found, registration, served=served)
 
         if self._registry.has(decide):

@@ -22,6 +22,7 @@ from urllib.parse import quote
 from restate_node.protocol import schema_registration
 from restate_node.protocol.schema_diff import differences
 from restate_node.protocol.schema_registration import (
+    Decision,
     RegistrationRejection,
     RegistrationResult,
     RejectionKind,
@@ -146,7 +147,7 @@ def application_named(schema: Schema, name: str | None) -> Application | None:
 
 def admit(
     schema: Schema, found: Deployment, registration: WorkerRegistration, *, served: Set[str]
-) -> RegistrationResult | RegistrationRejection:
+) -> Decision:
     """Register what a worker serves. Only a new version becomes current. `served` has the services
     of the other connected workers of this version.
     """
@@ -176,9 +177,7 @@ def admit(
     return _stored(schema, found, found.services, is_current=False)
 
 
-def replace_code(
-    schema: Schema, found: Deployment, version: str
-) -> RegistrationResult | RegistrationRejection:
+def replace_code(schema: Schema, found: Deployment, version: str) -> Decision:
     """Register one process of the version that an embedded application now runs."""
     program = Program(found.services)
     known = schema_registration.deployment_at(schema, found.uri) or replace(found, services={})
@@ -205,16 +204,11 @@ def replace_code(
     found = replace(found, services={**services, **found.services}, metadata=metadata)
     found = _with_unchecked(found, unchecked & kept)
     if Program().union(*programs) >= program and kept.issuperset(known.services):
-        known = replace(known, metadata=found.metadata)  # An operator's options stay.
-        return RegistrationResult(
-            schema_registration.with_deployment(schema, known), known, is_new=False
-        )
+        return _put(schema, replace(known, metadata=found.metadata))  # An operator's options stay.
     return schema_registration.register(schema, found, force=True, breaking=True)
 
 
-def route(
-    schema: Schema, application: Application, service: str, version: str
-) -> RegistrationResult | RegistrationRejection:
+def route(schema: Schema, application: Application, service: str, version: str) -> Decision:
     """Send the new calls of a service to a registered version. With `ANY`, make that current."""
     known = application.versions[version]
     if service == ANY:
@@ -222,9 +216,7 @@ def route(
     return _stored(schema, known, {service: known.services[service]}, is_current=True)
 
 
-def use(
-    schema: Schema, name: str, version: str, served: Mapping[str, Set[str]]
-) -> RegistrationResult | RegistrationRejection:
+def use(schema: Schema, name: str, version: str, served: Mapping[str, Set[str]]) -> Decision:
     """An operator's choice of the current version. `served` has the services with workers at each
     address. One that has a worker where it is, and none in this version, stays until it has.
     """
@@ -251,9 +243,7 @@ def use(
     return _promoted(schema, application, chosen, application.history.preferred(version), staying)
 
 
-def pin(
-    schema: Schema, name: str, version: str | None
-) -> RegistrationResult | RegistrationRejection:
+def pin(schema: Schema, name: str, version: str | None) -> Decision:
     """Keep all new calls on this version. None ends that."""
     application = application_named(schema, name)
     if application is None or version not in (None, *application.versions):
@@ -311,10 +301,7 @@ def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> Regis
     is_replaced = known and known.metadata.get(VERSION_KEY) != deployment.metadata.get(VERSION_KEY)
     if known is None or is_replaced or unchecked_services(known).isdisjoint(services):
         return RegistrationResult(schema, known or deployment, is_new=False)
-    known = _with_unchecked(known, unchecked_services(known) - services)
-    return RegistrationResult(
-        schema_registration.with_deployment(schema, known), known, is_new=False
-    )
+    return _put(schema, _with_unchecked(known, unchecked_services(known) - services))
 
 
 def _not_registered(what: str) -> RegistrationRejection:
@@ -328,7 +315,7 @@ def _promoted(
     deployment: Deployment,
     history: VersionHistory,
     staying: Set[str] = frozenset(),
-) -> RegistrationResult | RegistrationRejection:
+) -> Decision:
     if application is not None:
         if history == application.history:
             return RegistrationResult(schema, deployment, is_new=False)
@@ -346,7 +333,7 @@ def _updated(
     registration: WorkerRegistration,
     found: Deployment,
     served: Set[str],
-) -> RegistrationResult | RegistrationRejection:
+) -> Decision:
     """Workers of one version may serve different services, but not one service differently. If one
     changes while it has no worker, the code has changed: all without a worker need a check.
     """
@@ -381,7 +368,7 @@ def _updated(
 
 def _stored(
     schema: Schema, deployment: Deployment, services: Mapping[str, Service], *, is_current: bool
-) -> RegistrationResult | RegistrationRejection:
+) -> Decision:
     """Store the deployment with new revisions of these services: above the latest, or below."""
     refusal = schema_registration.objection(schema, replace(deployment, services=services))
     if refusal is not None:
@@ -392,11 +379,12 @@ def _stored(
         is_above = is_current and not _has_lost(schema, deployment, name)
         revision = 1 if latest is None else latest.revision + (1 if is_above else -1)
         revised[name] = replace(service, revision=revision)
-    deployment = replace(deployment, services=revised)
-    is_new = deployment.id not in schema.deployments
-    return RegistrationResult(
-        schema_registration.with_deployment(schema, deployment), deployment, is_new
-    )
+    return _put(schema, replace(deployment, services=revised))
+
+
+def _put(schema: Schema, deployment: Deployment) -> RegistrationResult:
+    changed = schema_registration.with_deployment(schema, deployment)
+    return RegistrationResult(changed, deployment, is_new=deployment.id not in schema.deployments)
 
 
 def _has_lost(schema: Schema, version: Deployment, service: str) -> bool:

@@ -117,6 +117,11 @@ class InvocationControl:
         is_deleted = again.status is ControlStatus.NOT_FOUND  # by the request without an answer
         return ControlReply(ControlStatus.DONE) if is_deleted else again
 
+    async def resume(self, invocation: RawInvocationId, *, by: str) -> bool:
+        """Whether this has resumed it. Raises LeaderTimeout."""
+        reply = await self.control(ControlRequest(ControlAction.RESUME, invocation, by=by))
+        return reply.status is ControlStatus.DONE
+
     async def preview(
         self, invocation: RawInvocationId, last_entry: int = 0, step: str | None = None
     ) -> RestartPreview | None:

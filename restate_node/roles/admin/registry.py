@@ -25,6 +25,7 @@ from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.invocation.hooks import hook_problems
 from restate_node.protocol.schema_diff import differences
 from restate_node.protocol.schema_registration import (
+    Decision,
     RegistrationRejection,
     RegistrationResult,
     ServiceChange,
@@ -56,7 +57,7 @@ COMPARISON_S_MAX: Final = 3.0
 """The answer for a known address does not depend on its service, so it waits only briefly."""
 _ULID_RANDOM_BITS: Final = 80
 
-Decide = Callable[[Schema], RegistrationResult | RegistrationRejection]
+Decide = Callable[[Schema], Decision]
 
 
 class RegistryError(Exception):
@@ -141,14 +142,14 @@ class SchemaRegistry:
         """The second half of `register`, for what `discover` has returned."""
         found = replace(self.identified(found), metadata=wanted.metadata)
 
-        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
+        def decide(schema: Schema) -> Decision:
             return registration.register(
                 schema, found, force=wanted.force, breaking=wanted.breaking
             )
 
         return await self.change(decide, dry_run=wanted.dry_run)
 
-    def has(self, decide: Callable[[Schema], RegistrationResult | RegistrationRejection]) -> bool:
+    def has(self, decide: Decide) -> bool:
         """Whether this node already knows the result of a change."""
         return (
             isinstance(outcome := decide(self.schema), RegistrationResult)
@@ -194,7 +195,7 @@ class SchemaRegistry:
         address = _address_after(known, change)
         found = await discover(self._transport, address)
 
-        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
+        def decide(schema: Schema) -> Decision:
             return registration.update(schema, deployment, found, overwrite=change.overwrite)
 
         return await self.change(decide, dry_run=change.dry_run)

@@ -13,13 +13,12 @@ from typing import Final
 
 import structlog
 
-from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
+from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.replay.checks import ReplayChecker
 from restate_node.roles.admin.replay.invocation_reader import PAUSED
 from restate_node.types.execution.incidents import CHECKS, RECONCILER
 from restate_node.types.execution.invocations import RawInvocationId, parse_id_text
 from restate_node.types.execution.schema import Deployment
-from restate_node.types.messages.invocations import ControlAction
 
 logger = structlog.get_logger(__name__)
 
@@ -39,9 +38,8 @@ async def unblock_schedules(
     async for view in checks.schedules.all():
         is_blocked = view.running and view.status == "active" and view.overlap != "allow"
         if is_blocked and view.last_run and view.target.partition("/")[0] in services:
-            await _unblock(
-                checks, controls, code, view.name, parse_id_text(view.last_run.invocation_id)
-            )
+            run = parse_id_text(view.last_run.invocation_id)
+            await _unblock(checks, controls, code, view.name, run)
 
 
 async def _unblock(
@@ -60,7 +58,7 @@ async def _unblock(
     if not (has_failed_before or by in CHECKS):
         return
     if await checks.move_one(run, code):
-        await controls.control(ControlRequest(ControlAction.RESUME, run, by=RECONCILER))
+        await controls.resume(run, by=RECONCILER)
         logger.info("paused run of a schedule continues on new code", schedule=name)
     elif await checks.schedules.detach(name, run):
         logger.warning("schedule no longer waits for its paused run", schedule=name)

@@ -31,21 +31,18 @@ from restate_node.protocol.workers.draining import (
 )
 from restate_node.protocol.workers.releases import Application, application_named, dropped_handlers
 from restate_node.protocol.workers.rollout import Rollout
-from restate_node.roles.admin.invocation_control import ControlRequest, InvocationControl
+from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.roles.admin.releases.blocked_schedules import unblock_schedules
 from restate_node.roles.admin.replay.checks import ReplayChecker, ReplayCheckError, refusing
 from restate_node.roles.admin.replay.deployment_usage import deployment_uses
 from restate_node.roles.admin.replay.invocation_reader import PAUSED, RUNNABLE, InvocationSummary
-from restate_node.types.execution.incidents import (
-    CHECKS,
-    RECONCILER,
-)
+from restate_node.types.execution.incidents import CHECKS, RECONCILER
 from restate_node.types.execution.invocations import parse_id_text
 from restate_node.types.execution.replay_models import MoveInvocations
 from restate_node.types.execution.replays import Verdict
 from restate_node.types.execution.schema import Deployment, Schema
-from restate_node.types.messages.invocations import ControlAction, ControlStatus
+from restate_node.types.messages.invocations import ControlStatus
 from restate_node.wire.storage_codec import CodecError
 
 logger = structlog.get_logger(__name__)
@@ -232,8 +229,7 @@ class _Migration:
 
 
 async def _resume(context: ReleaseContext, invocation: str) -> bool:
-    request = ControlRequest(ControlAction.RESUME, parse_id_text(invocation), by=RECONCILER)
-    return (await context.controls.control(request)).status is ControlStatus.DONE
+    return await context.controls.resume(parse_id_text(invocation), by=RECONCILER)
 
 
 def _count(counts: _Counts, version: Deployment, services: Container[str]) -> int:

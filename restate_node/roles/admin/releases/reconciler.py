@@ -17,6 +17,7 @@ import structlog
 
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.protocol.schema_registration import (
+    Decision,
     RegistrationRejection,
     RegistrationResult,
     RejectionKind,
@@ -90,7 +91,7 @@ class Reconciler:
         registry = self._context.registry
         changes: list[tuple[Application, str, str, bool]] = []
 
-        def decide(schema: Schema) -> RegistrationResult | RegistrationRejection:
+        def decide(schema: Schema) -> Decision:
             changes.clear()
             if (found := application_named(schema, name)) is None:
                 return RegistrationRejection(RejectionKind.NOT_FOUND, "the application was removed")

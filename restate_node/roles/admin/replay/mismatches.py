@@ -59,9 +59,7 @@ async def pause_misfits(
         if doubt == InconclusiveReason.END or journal.paused_by == CHECK_OF_WAIT:
             held.append(id_text(journal.invocation))
         else:
-            await controls.control(
-                ControlRequest(ControlAction.RESUME, journal.invocation, by=CHECK)
-            )
+            await controls.resume(journal.invocation, by=CHECK)
             resumed += 1
         return None
 

@@ -17,8 +17,8 @@ from starlette.responses import Response
 
 from restate_node.protocol.cluster_format import ALL_FEATURES, ClusterFormat
 from restate_node.protocol.schema_registration import (
+    Decision,
     RegistrationRejection,
-    RegistrationResult,
     RejectionKind,
 )
 from restate_node.protocol.workers.releases import (
@@ -129,9 +129,7 @@ class WorkerRoutes:
         audit(request, name := (await read(request, UnpinVersion)).application)
         return await self._change(name, lambda at: pin(at, name, None))
 
-    async def _change(
-        self, name: str, decide: Callable[[Schema], RegistrationResult | RegistrationRejection]
-    ) -> Response:
+    async def _change(self, name: str, decide: Callable[[Schema], Decision]) -> Response:
         used = await changing(self._registry.change(decide))
         version = used.deployment.metadata[VERSION_KEY]
         elsewhere = served_elsewhere(used.schema, used.deployment)
