@@ -38,6 +38,7 @@ SPLIT: Final = {
     "sim.history": "sim.history",
     "sim.probes": "sim.probes",
     "types.options": "types.options",
+    "types.wal": "types.execution.progress",
 }
 """Where the names are now: in this module, or in the modules within this package."""
 

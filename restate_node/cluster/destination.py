@@ -33,6 +33,7 @@ from restate_node.types.execution.attempts import (
     ErrorCode,
 )
 from restate_node.types.execution.invocations import RawInvocationId, id_text
+from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.execution.schema import (
     CONNECTED,
     Deployment,
@@ -42,7 +43,6 @@ from restate_node.types.execution.schema import (
     Schema,
 )
 from restate_node.types.execution.targets import Target
-from restate_node.types.wal import PinnedDeployment
 from restate_node.types.workers.embedding import APPLICATION_URI
 
 CONTENT_TYPE: Final = "application/vnd.restate.invocation.v"

@@ -66,7 +66,7 @@ class Feature(Enum):
     )
     BACKUPS = Format.THIRD, "backups, and clusters that were restored (`types.archives.backups`)"
     MEMBERS = Format.THIRD, "several nodes on one host count as one copy (`types.cluster.hosts`)"
-    FAILURE_COUNTS = Format.FOURTH, "counts of failed attempts (`wal.COUNTS`)"
+    FAILURE_COUNTS = Format.FOURTH, "counts of failed attempts (`progress.COUNTS`)"
     REPLAYS = Format.FOURTH, "journals are read for replays, and moved (`messages.journals`)"
     READ_COPIES = Format.FOURTH, "leaders read the rows of their copies (`StoreCheckpoint.rows`)"
     LAZY_STATE = Format.FOURTH, "large objects are read lazily (`protocol.invocation.preload`)"
@@ -76,22 +76,22 @@ class Feature(Enum):
         "events for the hooks of failures (`protocol.partition.invocations.incidents`)",
     )
     RESTARTS = Format.FOURTH, "links of restarts, and workflows under new keys (`wal.Restart`)"
-    PASSED_EVENTS = Format.FIFTH, "events for hooks that go to the caller first (`wal.PassEvent`)"
+    PASSED_EVENTS = Format.FIFTH, "hook events that go to the caller first (`wal.PropagateEvent`)"
     STOPS = (
         Format.FIFTH,
         "whether an invocation was killed or cancelled (`partition.invocations.stops`)",
     )
-    BATCHES = Format.FIFTH, "operations that a batch applies once (`wal.OperateInBatch`)"
+    BATCHES = Format.FIFTH, "operations that a batch applies once (`wal.ApplyBatchControl`)"
     OPEN_RESTARTS = Format.FIFTH, "restarts keep open commands, and check state (`kept_journal`)"
     CONNECTED_WORKERS = Format.FIFTH, "deployments at `connect://`, and relays (`workers`)"
     LAST_WAITS = Format.FIFTH, "a record keeps its wait until the next entry (`lifecycle`)"
-    STRANDING = Format.FIFTH, "pauses of invocations whose version has no worker (`wal.Strand`)"
+    STRANDING = Format.FIFTH, "pauses in versions without workers (`wal.PauseStranded`)"
     STREAMS = Format.FIFTH, "streams of invocations (`protocol.partition.rows.stream_table`)"
     SHORT_RETENTION = Format.FIFTH, "outcomes are hidden after a short retention (`lifecycle`)"
     STEP_LEASES = Format.SIXTH, "leases of workers on invocations (`workers.leases`)"
     ADDRESS_CHECKS = Format.SIXTH, "nodes connect to a joining node (`protocol.addresses`)"
     VERSION_PINS = Format.SIXTH, "an application stays on one version (`protocol.workers.releases`)"
-    ANNOUNCED_MISFITS = Format.SIXTH, "pauses of changed code reach hooks (`wal.StrandAs`)"
+    ANNOUNCED_MISFITS = Format.SIXTH, "pauses of changed code reach hooks (`wal.PauseIncompatible`)"
     DETACHED_RUNS = Format.SIXTH, "a schedule stops waiting for a run (`schedules.Detach`)"
     STREAM_AMENDMENTS = Format.SIXTH, "retracted, incomplete and session text (`wal.AmendStream`)"
 

@@ -20,20 +20,25 @@ import msgspec
 from restate_node.types.data_format import Feature, Format
 from restate_node.types.execution.incidents import StrandedReason
 from restate_node.types.execution.invocations import (
-    Failure,
     Invocation,
     Outcome,
     RawInvocationId,
     Retention,
 )
-from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import Piece, ValueSender
+from restate_node.types.execution.progress import (
+    JournalEvent,
+    PinnedDeployment,
+    ProposedEntry,
+    RunEnd,
+    Suspended,
+)
 from restate_node.types.execution.rules import Limits
 from restate_node.types.execution.schedules import Change, FireTime
 from restate_node.types.execution.stream_rows import StreamWrite
 from restate_node.types.execution.streams import Amendment
 from restate_node.types.execution.targets import Target, TargetKind
-from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.execution.workflow_transfer import KeptPart
 from restate_node.types.ids import GenerationalNodeId, LeaderEpoch, Version
 from restate_node.types.log.offsets import Lsn
@@ -154,83 +159,6 @@ class DrainBacklog(StrictStruct, frozen=True, tag="drain-backlog"):
 
     since = Feature.INGESTION.since
     producer: bytes
-
-
-class Callee(msgspec.Struct, frozen=True, array_like=True):
-    """The properties of a called handler. The caller's leader looks them up, because replicas may
-    have different schemas.
-    """
-
-    invocation: RawInvocationId
-    kind: TargetKind
-    retention: Retention
-    trace: InvocationTrace | None = None
-    """Since format 2. Release 0.1.0 ignores it."""
-
-
-class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):
-    """An entry that an attempt adds to the journal. `callee` is present with a Call."""
-
-    kind: int
-    payload: bytes
-    callee: Callee | None = None
-    is_scoped: bool = False
-    """The command names a scope, so its record has format 2."""
-
-
-class PinnedDeployment(msgspec.Struct, frozen=True, array_like=True):
-    """The deployment on which an invocation stays, and their common protocol version."""
-
-    deployment: str
-    protocol_version: int
-
-
-class Completed(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """The handler has ended. Its Output entry contains the outcome."""
-
-
-class Suspended(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The handler waits and does not run meanwhile. `entries_read` is the number of journal entries
-    that its SDK has received. Repeatable signals among these entries do not satisfy `awaiting`.
-    """
-
-    awaiting: AwaitPoint
-    entries_read: int = 0
-
-
-class Failed(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The last attempt failed, and the invocation is not retried."""
-
-    failure: Failure
-
-
-class Paused(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The last attempt failed, and an operator decides how to continue."""
-
-
-class BackingOff(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """An attempt in a scope failed, and frees its slots until the next one. Since format 2."""
-
-    until_ms: int
-    retry_count: int
-    failures: int
-    """The number of consecutive failures without progress."""
-
-
-RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff
-
-
-class JournalEvent(msgspec.Struct, frozen=True, array_like=True):
-    """An event for operators that is not part of the journal: `kind` and a JSON text."""
-
-    kind: str
-    content: str
-
-
-COUNTS: Final = "Counts"
-"""A `JournalEvent` of this kind adds no event. It has the `FailureCounts` of the last one. Since
-format 4.
-"""
 
 
 class AttemptProgress(StrictStruct, frozen=True, tag="attempt"):

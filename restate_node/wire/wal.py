@@ -21,17 +21,16 @@ import msgspec
 from restate_node.types.data_format import Feature, Format, objection
 from restate_node.types.execution.invocations import ANSWER_KEPT_MS, Origin
 from restate_node.types.execution.journal import CANCEL_SIGNAL, MessageType, SignalIndex
+from restate_node.types.execution.progress import COUNTS, BackingOff
 from restate_node.types.execution.schedules import Detach, Update
 from restate_node.types.execution.workflow_transfer import KeptText
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.decoding import is_newer
 from restate_node.types.wal import (
-    COUNTS,
     AdvanceSchedule,
     ApplyControl,
     AttemptProgress,
     AttemptProgressWithHook,
-    BackingOff,
     ChangeRules,
     ChangeSchedule,
     Command,

@@ -11,6 +11,7 @@ from hypothesis import strategies as some
 
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.progress import ProposedEntry
 from restate_node.types.ids import (
     GenerationalNodeId,
     LeaderEpoch,
@@ -29,7 +30,6 @@ from restate_node.types.wal import (
     EnqueueStatePatch,
     Envelope,
     PatchState,
-    ProposedEntry,
     UndecodableRecord,
 )
 from restate_node.wire.wal import (

@@ -27,6 +27,7 @@ from restate_node.runtime.terminal import visible
 from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, id_text
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.large_values import MARK, REFERENCE_BYTES, Piece
+from restate_node.types.execution.progress import JournalEvent, ProposedEntry
 from restate_node.types.execution.rules import queue_id_text
 from restate_node.types.execution.schedules import unix_ms_of
 from restate_node.types.execution.targets import Target
@@ -34,7 +35,7 @@ from restate_node.types.execution.timers import TIMER_HEAD, TimerKind
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.log.records import MalformedBatch, iterate
 from restate_node.types.partitions import KeyRange
-from restate_node.types.wal import JournalEvent, ProposedEntry, UndecodableRecord
+from restate_node.types.wal import UndecodableRecord
 from restate_node.wire.journal_rendering import CalleeInfo, describe, headers_of, shown_headers
 from restate_node.wire.pb.operator_pb2 import LogStretch
 from restate_node.wire.wal import decode_record, format_of_record

@@ -31,6 +31,7 @@ from restate_node.types.execution.invocations import (
     raw_id,
 )
 from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.progress import Callee, Completed, ProposedEntry, RunEnd
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.log.offsets import Lsn
@@ -131,15 +132,13 @@ class Ledger:
     def report(
         self,
         invocation: RawInvocationId,
-        *entries: Entry | wal.ProposedEntry,
-        end: wal.RunEnd | None = None,
+        *entries: Entry | ProposedEntry,
+        end: RunEnd | None = None,
         run: int | None = None,
     ) -> list[Effect]:
         """An attempt of the present run, or another one, reports."""
         proposed = tuple(
-            entry
-            if isinstance(entry, wal.ProposedEntry)
-            else wal.ProposedEntry(entry.kind, entry.payload)
+            entry if isinstance(entry, ProposedEntry) else ProposedEntry(entry.kind, entry.payload)
             for entry in entries
         )
         number = self.record(invocation).run if run is None else run
@@ -148,7 +147,7 @@ class Ledger:
 
     def finish(self, invocation: RawInvocationId, value: bytes = b"out") -> list[Effect]:
         """The handler returns."""
-        return self.report(invocation, output(value), end=wal.Completed())
+        return self.report(invocation, output(value), end=Completed())
 
     def fire_due(self) -> int:
         """Fire the timers that are due and return their number."""
@@ -259,7 +258,7 @@ def ran(completion: int, value: bytes) -> Entry:
 
 def call(
     target: Target, callee: RawInvocationId, id_completion: int, completion: int | None
-) -> wal.ProposedEntry:
+) -> ProposedEntry:
     """A Call, or a one-way call without `completion`, with the target that a leader looked up."""
     if completion is None:
         one_way = pb.OneWayCallCommandMessage(
@@ -280,7 +279,7 @@ def call(
             result_completion_id=completion,
         )
         kind, payload = MessageType.CALL_COMMAND, message.SerializeToString()
-    return wal.ProposedEntry(kind, payload, wal.Callee(callee, target.kind, KEPT))
+    return ProposedEntry(kind, payload, Callee(callee, target.kind, KEPT))
 
 
 def get_promise(name: str, completion: int) -> Entry:

@@ -18,6 +18,7 @@ from restate_node.types.execution.invocations import (
     raw_id,
 )
 from restate_node.types.execution.journal import Entry, MessageType, SignalIndex
+from restate_node.types.execution.progress import Completed, PinnedDeployment
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import ControlAction, ControlStatus, PreviewRestart
 from restate_node.wire import journal_codec
@@ -47,9 +48,9 @@ def act(
 
 
 def fail(book: Ledger, call: RawInvocationId, code: int = 500, text: str = "no") -> None:
-    pinned = wal.AttemptProgress(call, book.record(call).run, pinned=wal.PinnedDeployment("dp", 6))
+    pinned = wal.AttemptProgress(call, book.record(call).run, pinned=PinnedDeployment("dp", 6))
     book.write(7, pinned)
-    book.report(call, sdk.failure(code, text), end=wal.Completed())
+    book.report(call, sdk.failure(code, text), end=Completed())
 
 
 @pytest.mark.parametrize(
@@ -179,13 +180,13 @@ def test_old_state_is_never_written_over_newer(
     """Goal: a refusal, also in the preview. How: a later call writes, or still holds the key."""
     book = ledger()
     first = book.call(sdk.exclusive())
-    book.report(first, sdk.set_state("a", b"1"), sdk.output(b""), end=wal.Completed())
+    book.report(first, sdk.set_state("a", b"1"), sdk.output(b""), end=Completed())
     call = book.call(sdk.exclusive())
     book.report(call, kept)
     fail(book, call)
     later = book.call(sdk.exclusive())
     if written is not None:
-        book.report(later, sdk.set_state(written, b"2"), sdk.output(b""), end=wal.Completed())
+        book.report(later, sdk.set_state(written, b"2"), sdk.output(b""), end=Completed())
     foreseen = preview(book.rows, journal_codec, PreviewRestart(PartitionId(0), call, 1))
     assert (
         foreseen.status

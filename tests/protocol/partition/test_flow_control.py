@@ -15,6 +15,7 @@ from restate_node.protocol.partition.flow.wait_reasons import waits_for
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.types import wal
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, id_text, raw_id
+from restate_node.types.execution.progress import BackingOff, Completed, Paused
 from restate_node.types.execution.rules import Limits, Rate
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.invocations import ControlAction
@@ -83,7 +84,7 @@ def test_calls_that_have_begun_continue_first() -> None:
     a, b, killed, c, failed, running, new = (scope.add() for _ in range(7))
     for call in (a, b, killed, c):
         scope.order(ControlAction.PAUSE, call)
-    scope.report(failed, end=wal.BackingOff(scope.now_ms + 5000, 1, 1))
+    scope.report(failed, end=BackingOff(scope.now_ms + 5000, 1, 1))
     for call in (a, b, killed):
         scope.order(ControlAction.RESUME, call)
     scope.wait(5000)
@@ -226,7 +227,7 @@ def act(scope: Scope, rng: Random, calls: list[RawInvocationId]) -> None:
         target, at_ms = rng.choice([service(), exclusive()]), rng.choice([None, None, later_ms])
         calls.append(scope.add(rng.choice(list(LEVELS)), target, at_ms))
     elif dice < 0.7 and running:
-        ends = [wal.Completed(), wal.Completed(), wal.Paused(), wal.BackingOff(later_ms, 1, 1)]
+        ends = [Completed(), Completed(), Paused(), BackingOff(later_ms, 1, 1)]
         scope.report(rng.choice(running), end=rng.choice(ends))
     else:
         controls = [

@@ -39,6 +39,7 @@ from restate_node.types.execution.journal import (
     SignalIndex,
     SignalName,
 )
+from restate_node.types.execution.progress import Completed, PinnedDeployment, Suspended
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
@@ -124,7 +125,7 @@ def test_a_terminal_failure_is_an_outcome() -> None:
     """Goal: Output with a failure ends like any other. How: report it; look at the answer."""
     book = Ledger()
     call = book.call(sdk.service())
-    book.report(call, sdk.failure(422, "no"), end=wal.Completed())
+    book.report(call, sdk.failure(422, "no"), end=Completed())
     assert book.of(InvocationEnded)[0].outcome == Failure(422, "no")
 
 
@@ -207,7 +208,7 @@ def test_a_sleep_wakes_a_suspended_handler_once() -> None:
     """
     book = Ledger()
     call = book.call(sdk.service())
-    book.report(call, sdk.sleep(book.now_ms + 100, 1), end=wal.Suspended(AwaitPoint((1,))))
+    book.report(call, sdk.sleep(book.now_ms + 100, 1), end=Suspended(AwaitPoint((1,))))
     assert book.stage(call) is Stage.SUSPENDED
     assert list(running(book.rows)) == []
     [timer] = book.timers()
@@ -227,7 +228,7 @@ def test_suspending_for_what_is_there_already_goes_on() -> None:
     call = book.call(sdk.service())
     book.report(call, sdk.sleep(book.now_ms, 1))
     book.fire_due()
-    book.report(call, end=wal.Suspended(AwaitPoint((1,))))
+    book.report(call, end=Suspended(AwaitPoint((1,))))
     assert book.stage(call) is Stage.INVOKED
     assert book.of(RunInvocation)[-1] == RunInvocation(call, 2, book.record(call).target.service)
 
@@ -237,7 +238,7 @@ def test_other_news_does_not_wake() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     sleeps = sdk.sleep(book.now_ms, 1), sdk.sleep(book.now_ms + 50, 2)
-    book.report(call, *sleeps, end=wal.Suspended(AwaitPoint((2,))))
+    book.report(call, *sleeps, end=Suspended(AwaitPoint((2,))))
     book.fire_due()
     assert book.stage(call) is Stage.SUSPENDED
     book.now_ms += 50
@@ -258,10 +259,10 @@ def test_signals_of_one_name_are_a_queue() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     point = AwaitPoint(named_signals=("go",))
-    book.report(call, end=wal.Suspended(point, entries_read=1))
+    book.report(call, end=Suspended(point, entries_read=1))
     book.write(7, wal.Notify(call, named(b"1")))
     assert book.stage(call) is Stage.INVOKED
-    book.report(call, end=wal.Suspended(point, entries_read=2))
+    book.report(call, end=Suspended(point, entries_read=2))
     assert book.stage(call) is Stage.SUSPENDED
     book.write(7, wal.Notify(call, named(b"2")))
     assert book.stage(call) is Stage.INVOKED
@@ -281,7 +282,7 @@ def test_a_signal_that_crosses_a_suspension_is_taken() -> None:
         (named(b"2"),),
     ]
     assert [stored.entries for stored in book.of(EntriesStored)] == [2, 3]
-    book.report(call, end=wal.Suspended(AwaitPoint(named_signals=("go",)), entries_read=2))
+    book.report(call, end=Suspended(AwaitPoint(named_signals=("go",)), entries_read=2))
     assert book.stage(call) is Stage.INVOKED
 
 
@@ -362,7 +363,7 @@ def test_cancel_reaches_a_running_handler_and_wakes_a_waiting_one() -> None:
     book = Ledger()
     runs, waits = book.call(sdk.service()), book.call(sdk.service())
     point = AwaitPoint((1,), (1,))
-    book.report(waits, sdk.sleep(book.now_ms + DAY_MS, 1), end=wal.Suspended(point))
+    book.report(waits, sdk.sleep(book.now_ms + DAY_MS, 1), end=Suspended(point))
     assert operate(book, runs, ControlAction.CANCEL) is ControlStatus.ACCEPTED
     assert operate(book, waits, ControlAction.CANCEL) is ControlStatus.ACCEPTED
     [entry] = book.of(EntriesStored)[-1].notifications
@@ -378,10 +379,10 @@ def test_cancelling_again_interrupts_the_clean_up() -> None:
     book = Ledger()
     call = book.call(sdk.service())
     point = AwaitPoint((1,), (1,))
-    book.report(call, sdk.sleep(book.now_ms + DAY_MS, 1), end=wal.Suspended(point, entries_read=2))
+    book.report(call, sdk.sleep(book.now_ms + DAY_MS, 1), end=Suspended(point, entries_read=2))
     operate(book, call, ControlAction.CANCEL)
     assert book.stage(call) is Stage.INVOKED
-    book.report(call, end=wal.Suspended(point, entries_read=3))
+    book.report(call, end=Suspended(point, entries_read=3))
     assert book.stage(call) is Stage.SUSPENDED
     assert operate(book, call, ControlAction.CANCEL) is ControlStatus.ACCEPTED
     assert book.stage(call) is Stage.INVOKED
@@ -423,14 +424,12 @@ def test_going_on_elsewhere() -> None:
     assert resume() is ControlStatus.PIN_FIXED
     assert book.stage(call) is Stage.PAUSED
     operate(book, call, ControlAction.RESUME)
-    book.write(
-        7, wal.AttemptProgress(call, book.record(call).run, (), wal.PinnedDeployment("dp_1", 6))
-    )
+    book.write(7, wal.AttemptProgress(call, book.record(call).run, (), PinnedDeployment("dp_1", 6)))
     assert resume() is ControlStatus.PIN_FIXED
-    assert book.record(call).pinned == wal.PinnedDeployment("dp_1", 6)
+    assert book.record(call).pinned == PinnedDeployment("dp_1", 6)
     operate(book, call, ControlAction.PAUSE)
     assert resume() is ControlStatus.DONE
-    assert book.record(call).pinned == wal.PinnedDeployment("dp_2", 6)
+    assert book.record(call).pinned == PinnedDeployment("dp_2", 6)
 
 
 # ---------------------------------------------------------------- workflows
@@ -579,7 +578,7 @@ def test_replicas_agree_however_they_batch() -> None:
     book = Ledger()
     a, b = book.call(sdk.exclusive("a")), book.call(sdk.exclusive("a"))
     book.report(a, sdk.set_state("x", b"1"), sdk.call(sdk.exclusive("b"), raw_id(9, 1), 1, 2))
-    book.report(a, sdk.sleep(book.now_ms, 3), end=wal.Suspended(AwaitPoint((3,))))
+    book.report(a, sdk.sleep(book.now_ms, 3), end=Suspended(AwaitPoint((3,))))
     book.fire_due()
     book.finish(raw_id(9, 1))
     book.finish(a)

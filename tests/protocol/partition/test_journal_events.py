@@ -10,6 +10,7 @@ from restate_node.protocol.partition.invocations.journal_events import failure_o
 from restate_node.protocol.partition.rows.journal_table import events_of
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId
+from restate_node.types.execution.progress import JournalEvent, Paused, RunEnd
 from restate_node.types.messages.invocations import ControlAction
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
@@ -17,12 +18,12 @@ from tests.protocol.partition.ledger import Ledger
 FAILURE = {"error_code": 500, "error_message": "boom", "related_command_type": "Run"}
 
 
-def failed(book: Ledger, call: RawInvocationId, end: wal.RunEnd | None = None) -> None:
+def failed(book: Ledger, call: RawInvocationId, end: RunEnd | None = None) -> None:
     """Report a failed attempt as the invoker does. With `end`, also report that it gave up."""
-    events = [wal.JournalEvent("TransientError", json.dumps({"ty": "TransientError", **FAILURE}))]
+    events = [JournalEvent("TransientError", json.dumps({"ty": "TransientError", **FAILURE}))]
     if end is not None:
         content = {"ty": "Paused", "last_failure": FAILURE}
-        events.append(wal.JournalEvent("Paused", json.dumps(content)))
+        events.append(JournalEvent("Paused", json.dumps(content)))
     run = book.record(call).run
     book.write(7, wal.AttemptProgress(call, run, (), None, end, tuple(events)))
 
@@ -40,7 +41,7 @@ def test_the_last_failure_is_reported(is_by_hand: bool) -> None:
     """Goal: operators can read why a paused invocation failed. How: an attempt fails; pause."""
     book = Ledger()
     call = book.call(sdk.service())
-    failed(book, call, None if is_by_hand else wal.Paused())
+    failed(book, call, None if is_by_hand else Paused())
     if is_by_hand:
         pause(book, call)
     assert last_failure(book, call) == FAILURE
@@ -57,7 +58,7 @@ def test_what_was_overcome_is_not_reported() -> None:
     fine, overcome, resumed = (book.call(sdk.service()) for _ in range(3))
     failed(book, overcome)
     book.report(overcome, sdk.run(1))
-    failed(book, resumed, wal.Paused())
+    failed(book, resumed, Paused())
     book.write(7, wal.ApplyControl(b"t", resumed, ControlAction.RESUME))
     for call in (fine, overcome, resumed):
         pause(book, call)

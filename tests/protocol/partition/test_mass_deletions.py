@@ -15,6 +15,7 @@ from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.large_values import MARK, Piece, Reference
+from restate_node.types.execution.progress import ProposedEntry
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.wire import journal_codec
@@ -26,7 +27,7 @@ LARGE = Reference(MARK + bytes(12))
 
 
 def clear_state(book: Ledger, invocation: RawInvocationId) -> wal.Command:
-    entry = wal.ProposedEntry(MessageType.CLEAR_ALL_STATE_COMMAND, b"")
+    entry = ProposedEntry(MessageType.CLEAR_ALL_STATE_COMMAND, b"")
     return wal.AttemptProgress(invocation, book.record(invocation).run, (entry,), None, None)
 
 

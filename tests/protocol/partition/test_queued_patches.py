@@ -11,6 +11,7 @@ from restate_node.protocol.partition.rows.tables import StateEntry, StateOwner
 from restate_node.types import wal
 from restate_node.types.execution.invocations import RawInvocationId, partition_key_of_id, raw_id
 from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.progress import Suspended
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.partition_keys import partition_key_of_key
@@ -97,7 +98,7 @@ def test_patches_wait_for_invocations_that_rest(stop: ControlAction | None) -> N
     book.report(call, sdk.set_state("x", b"known"))
     if stop is None:
         awaiting = AwaitPoint(completions=(9,))
-        book.report(call, end=wal.Suspended(awaiting))
+        book.report(call, end=Suspended(awaiting))
     else:
         operate(book, call, stop)
     patch(book, b"new")

@@ -15,21 +15,28 @@ from restate_node.types.data_format import Format
 from restate_node.types.execution.incidents import RECONCILER, Incident, StrandedReason
 from restate_node.types.execution.invocations import RawInvocationId, raw_id
 from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.progress import (
+    Paused,
+    PinnedDeployment,
+    ProposedEntry,
+    RunEnd,
+    Suspended,
+)
 from restate_node.types.messages.invocations import ControlStatus
 from restate_node.wire.wal import decode_record, encode_record, format_of_record
 from tests.protocol.partition import ledger as sdk
 from tests.protocol.partition.ledger import Ledger
 from tests.protocol.partition.test_batched_operations import ledger
 
-OLD, NEW = wal.PinnedDeployment("dp_old", 6), wal.PinnedDeployment("dp_new", 6)
-WAITING = wal.Suspended(AwaitPoint((1,)))
+OLD, NEW = PinnedDeployment("dp_old", 6), PinnedDeployment("dp_new", 6)
+WAITING = Suspended(AwaitPoint((1,)))
 
 
-def begun(book: Ledger, end: wal.RunEnd | None) -> wal.RepinTarget:
+def begun(book: Ledger, end: RunEnd | None) -> wal.RepinTarget:
     """An invocation that sleeps on the old deployment, as a check has read it."""
     call = book.call(sdk.service(), seed=5)
     sleep = sdk.sleep(book.now_ms + 10, 1)
-    entries = (wal.ProposedEntry(sleep.kind, sleep.payload),)
+    entries = (ProposedEntry(sleep.kind, sleep.payload),)
     book.write(7, wal.AttemptProgress(call, book.record(call).run, entries, OLD, end))
     return wal.RepinTarget(call, 5, 2, NEW.deployment)
 
@@ -39,8 +46,8 @@ def repin(book: Ledger, change: wal.RepinTarget) -> ControlStatus:
     return book.of(OperationApplied)[-1].status
 
 
-@pytest.mark.parametrize("end", [WAITING, wal.Paused()], ids=["suspended", "paused"])
-def test_only_the_pin_changes(end: wal.RunEnd) -> None:
+@pytest.mark.parametrize("end", [WAITING, Paused()], ids=["suspended", "paused"])
+def test_only_the_pin_changes(end: RunEnd) -> None:
     """Goal: a move wakes nothing, and may be repeated. How: compare the records."""
     book = Ledger()
     change = begun(book, end)
@@ -86,7 +93,7 @@ def test_the_record_has_format_4() -> None:
 
 
 def strand(
-    book: Ledger, invocation: RawInvocationId, pinned: wal.PinnedDeployment = OLD
+    book: Ledger, invocation: RawInvocationId, pinned: PinnedDeployment = OLD
 ) -> ControlStatus:
     command = wal.PauseStranded(
         b"t", StrandedReason(invocation, pinned.deployment, "it differs"), None, None
@@ -98,7 +105,7 @@ def strand(
 
 
 @pytest.mark.parametrize("end", [None, WAITING], ids=["invoked", "suspended"])
-def test_a_stranded_invocation_is_announced_once(end: wal.RunEnd | None) -> None:
+def test_a_stranded_invocation_is_announced_once(end: RunEnd | None) -> None:
     """Goal: also if the request is repeated, and not after a move. How: three commands."""
     book = Ledger()
     invocation = begun(book, end).invocation

@@ -18,6 +18,7 @@ from restate_node.types.execution.journal import (
     MessageType,
     SignalIndex,
 )
+from restate_node.types.execution.progress import Completed, PinnedDeployment, Suspended
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.wire import journal_codec
 from tests.protocol.partition import ledger as sdk
@@ -71,7 +72,7 @@ class Past:
 
 
 def pin(book: Ledger, call: RawInvocationId) -> None:
-    pinned = wal.PinnedDeployment(FIRST, 6)
+    pinned = PinnedDeployment(FIRST, 6)
     book.write(7, wal.AttemptProgress(call, book.record(call).run, (), pinned))
 
 
@@ -143,7 +144,7 @@ def test_what_is_kept_is_not_done_again(past: Past) -> None:
     calls = len(book.of(RunInvocation))
     past.restart(7)
     assert [run.invocation for run in book.of(RunInvocation)[calls:]] == [NEW]
-    book.report(NEW, sdk.run(6), end=wal.Suspended(AwaitPoint((3,))))
+    book.report(NEW, sdk.run(6), end=Suspended(AwaitPoint((3,))))
     assert book.stage(NEW) is Stage.INVOKED
     assert read_notification(book.rows, NEW, CompletionId(6)) is None
     book.report(NEW, sdk.ran(6, b"three"))
@@ -173,9 +174,9 @@ def test_it_is_another_invocation_of_the_same(past: Past) -> None:
     ("length", "deployment", "version", "expected"),
     [
         (0, None, None, None),
-        (0, FIRST, 7, wal.PinnedDeployment(FIRST, 7)),
-        (3, SECOND, None, wal.PinnedDeployment(SECOND, 6)),
-        (3, SECOND, 7, wal.PinnedDeployment(SECOND, 6)),
+        (0, FIRST, 7, PinnedDeployment(FIRST, 7)),
+        (3, SECOND, None, PinnedDeployment(SECOND, 6)),
+        (3, SECOND, 7, PinnedDeployment(SECOND, 6)),
     ],
 )
 def test_where_it_goes_on(
@@ -183,7 +184,7 @@ def test_where_it_goes_on(
     length: int,
     deployment: str | None,
     version: int | None,
-    expected: wal.PinnedDeployment | None,
+    expected: PinnedDeployment | None,
 ) -> None:
     """Goal: at the deployment that is named; a journal keeps the version that wrote it."""
     assert past.restart(length, deployment, version) is ControlStatus.DONE
@@ -198,7 +199,7 @@ def test_an_output_that_is_kept_is_the_outcome() -> None:
     book.finish(call, b"result")
     past = Past(book, call)
     assert past.restart(1) is ControlStatus.DONE
-    book.report(NEW, end=wal.Completed())
+    book.report(NEW, end=Completed())
     assert book.outcome(NEW) == Success(b"result")
 
 

@@ -20,6 +20,7 @@ from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import RawInvocationId, Success, raw_id
 from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.journal_commands import WorkflowTarget
+from restate_node.types.execution.progress import Completed, PinnedDeployment, ProposedEntry
 from restate_node.types.ids import PartitionId
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.partition_keys import partition_key_of_key
@@ -55,7 +56,7 @@ class Two:
     def __post_init__(self) -> None:
         book = self.old
         book.call(sdk.workflow(), invocation=OLD)
-        pinned = wal.AttemptProgress(OLD, 1, pinned=wal.PinnedDeployment("dp_1old", 6))
+        pinned = wal.AttemptProgress(OLD, 1, pinned=PinnedDeployment("dp_1old", 6))
         book.write(partition_key_of_key("k"), pinned)
         book.report(OLD, sdk.set_state("a", b"1"))
         self._complete("early")
@@ -65,7 +66,7 @@ class Two:
         self._complete("unread")
         book.report(OLD, sdk.get_promise("late", 3))
         self._complete("late")
-        book.report(OLD, sdk.run(4), sdk.ran(4, b""), sdk.failure(500, "no"), end=wal.Completed())
+        book.report(OLD, sdk.run(4), sdk.ran(4, b""), sdk.failure(500, "no"), end=Completed())
 
     def _complete(self, name: str) -> None:
         shared = self.old.call(sdk.workflow_shared())
@@ -117,7 +118,7 @@ def test_all_is_as_at_that_entry(
     assert (two.new.state("Flow", "new"), two.promises()) == (state, set(promises.split()))
     record = two.new.record(NEW)
     assert (record.stage, record.target) == (Stage.INVOKED, sdk.workflow("new"))
-    assert record.pinned == wal.PinnedDeployment("dp_1new", 6 if last else 7)
+    assert record.pinned == PinnedDeployment("dp_1new", 6 if last else 7)
     assert not any(key.startswith(CARRIED) for key in two.new.rows.rows)
     assert two.old.state("Flow", "k") == {"a": b"2", "b": b"3"}
 
@@ -202,5 +203,5 @@ def test_a_completed_promise_raises_the_format_once_all_know_it(
 ) -> None:
     """Goal: promises are dated in each upgraded cluster, and in no other."""
     entry = sdk.complete_promise("p", b"", 1)
-    report = wal.AttemptProgress(OLD, 1, (wal.ProposedEntry(entry.kind, entry.payload),))
+    report = wal.AttemptProgress(OLD, 1, (ProposedEntry(entry.kind, entry.payload),))
     assert format_of_record(encode_record(wal.Envelope(None, 1, report), known)) == expected

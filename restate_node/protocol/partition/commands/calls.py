@@ -23,6 +23,7 @@ from restate_node.types.execution.journal_commands import (
     SendSignal,
     WorkflowTarget,
 )
+from restate_node.types.execution.progress import Callee
 from restate_node.types.execution.scopes import parse_limit_key
 from restate_node.types.execution.targets import Target
 from restate_node.types.partition_keys import (
@@ -31,7 +32,7 @@ from restate_node.types.partition_keys import (
     partition_key_of_scope,
 )
 from restate_node.types.texts import textual_ids
-from restate_node.types.wal import AttachTo, Callee, Invoke, Notify
+from restate_node.types.wal import AttachTo, Invoke, Notify
 
 
 def call(

@@ -24,8 +24,8 @@ from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.execution import journal_commands as does
 from restate_node.types.execution.invocations import RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, MessageType
+from restate_node.types.execution.progress import Callee
 from restate_node.types.execution.timers import TimerKind
-from restate_node.types.wal import Callee
 
 Performed: TypeAlias = tuple[InvocationRecord, list[Entry]]
 

@@ -55,12 +55,12 @@ from restate_node.types.execution.journal import (
     SignalIndex,
 )
 from restate_node.types.execution.journal_commands import Call
+from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import (
     ApplyBatchControl,
     ApplyControl,
     ApplyControlAs,
-    PinnedDeployment,
     Restart,
     Terminate,
 )

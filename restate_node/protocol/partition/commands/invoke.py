@@ -30,9 +30,10 @@ from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.execution.invocations import WORKFLOW_ALREADY_INVOKED, Invocation, Outcome
 from restate_node.types.execution.journal import MessageType, is_command, is_notification
 from restate_node.types.execution.journal_commands import Output
+from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
-from restate_node.types.wal import Invoke, PinnedDeployment
+from restate_node.types.wal import Invoke
 
 
 def invoke(context: ApplyContext, command: Invoke) -> None:

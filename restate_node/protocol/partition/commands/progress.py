@@ -49,19 +49,21 @@ from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import FailureCounts
 from restate_node.types.execution.invocations import Failure, RawInvocationId, Success
 from restate_node.types.execution.journal import Entry, MessageType, is_notification
-from restate_node.types.wal import (
+from restate_node.types.execution.progress import (
     COUNTS,
-    AnnounceTimeout,
-    AttemptProgress,
-    AttemptProgressWithHook,
     BackingOff,
     Completed,
     Failed,
     Paused,
-    PropagateEvent,
     ProposedEntry,
     RunEnd,
     Suspended,
+)
+from restate_node.types.wal import (
+    AnnounceTimeout,
+    AttemptProgress,
+    AttemptProgressWithHook,
+    PropagateEvent,
 )
 
 

@@ -24,13 +24,12 @@ from restate_node.protocol.partition.rows.invocation_table import (
 from restate_node.protocol.partition.rows.journal_table import write_event
 from restate_node.types.execution.attempts import ErrorCode
 from restate_node.types.execution.incidents import RECONCILER
+from restate_node.types.execution.progress import Paused, PinnedDeployment
 from restate_node.types.messages.invocations import ControlAction, ControlStatus
 from restate_node.types.wal import (
     AttemptProgressWithHook,
-    Paused,
     PauseIncompatible,
     PauseStranded,
-    PinnedDeployment,
     Repin,
     RepinTarget,
 )

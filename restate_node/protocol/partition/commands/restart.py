@@ -32,9 +32,10 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.execution.journal_commands import Call
+from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.messages.invocations import ControlStatus
-from restate_node.types.wal import ApplyControl, JoinCall, PinnedDeployment
+from restate_node.types.wal import ApplyControl, JoinCall
 
 
 def restart(

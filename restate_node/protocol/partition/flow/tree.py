@@ -28,10 +28,10 @@ from restate_node.protocol.partition.rows.tables import (
     successor,
 )
 from restate_node.types.execution.invocations import RAW_ID_BYTES, RawInvocationId, raw_id
+from restate_node.types.execution.progress import BackingOff
 from restate_node.types.execution.rules import Limits
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.types.texts.textual_ids import digest_of
-from restate_node.types.wal import BackingOff
 
 ROOT: Final = b"qt"
 COUNTER: Final = b"qc"

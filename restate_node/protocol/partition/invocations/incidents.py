@@ -61,14 +61,13 @@ from restate_node.types.execution.journal import (
     is_notification,
 )
 from restate_node.types.execution.journal_commands import Call
+from restate_node.types.execution.progress import Failed, Paused
 from restate_node.types.wal import (
     AnnounceTimeout,
     AttemptProgress,
     AttemptProgressWithHook,
-    Failed,
     Hook,
     Invoke,
-    Paused,
     PropagateEvent,
 )
 

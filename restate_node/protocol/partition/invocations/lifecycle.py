@@ -73,9 +73,10 @@ from restate_node.types.execution.journal import (
     NotificationId,
     is_repeatable,
 )
+from restate_node.types.execution.progress import BackingOff
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.execution.timers import TimerKind
-from restate_node.types.wal import BackingOff, Respond
+from restate_node.types.wal import Respond
 
 
 def owner_of(invocation: RawInvocationId, record: InvocationRecord) -> StateOwner:

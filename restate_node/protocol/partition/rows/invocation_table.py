@@ -29,11 +29,11 @@ from restate_node.types.execution.invocations import (
     id_text,
 )
 from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.execution.targets import Target
 from restate_node.types.execution.trace_context import InvocationTrace
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.texts.decoding import UNDECODABLE, is_newer
-from restate_node.types.wal import PinnedDeployment
 
 INVOCATION: Final = b"iv"
 RUNNING: Final = b"ru"
@@ -78,7 +78,7 @@ class InvocationRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     events: int = 0
     pinned: PinnedDeployment | None = None
     awaiting: AwaitPoint | None = None
-    """What it waits for while it is suspended, and `entries_read` as in `wal.Suspended`. Since
+    """What it waits for while it is suspended, and `entries_read` as in `progress.Suspended`. Since
     format 5, it stays in later stages until the handler adds an entry.
     """
     outcome: Outcome | None = None

@@ -60,15 +60,10 @@ from restate_node.types.execution.attempts import (
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType, Step
 from restate_node.types.execution.journal_commands import Call
 from restate_node.types.execution.large_values import Piece, Reference, new_reference
+from restate_node.types.execution.progress import Completed, ProposedEntry, RunEnd, Suspended
 from restate_node.types.execution.targets import Target
 from restate_node.types.partitions import KeyRange
-from restate_node.types.wal import (
-    AttemptProgress,
-    Completed,
-    ProposedEntry,
-    RunEnd,
-    Suspended,
-)
+from restate_node.types.wal import AttemptProgress
 from restate_node.types.workers.link import JOINS_THREAD_HEADER
 from restate_node.wire.value_splitter import ValueSplitter
 from restate_node.workers.link_exchange import ProcessId

@@ -21,8 +21,9 @@ from restate_node.runtime.tracing import Attributes, Span, SpanEvent
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import AttemptFailure, MalformedMessage
 from restate_node.types.execution.journal import CompletionId, Entry, MessageType, is_command
+from restate_node.types.execution.progress import Completed, ProposedEntry, Suspended
 from restate_node.types.execution.trace_context import InvocationTrace, hex_id
-from restate_node.types.wal import AttemptProgress, Completed, ProposedEntry, Suspended
+from restate_node.types.wal import AttemptProgress
 from restate_node.wire.journal_rendering import command_type
 from restate_node.wire.service_commands import command_name
 

@@ -24,11 +24,11 @@ from restate_node.types.execution.journal_commands import (
     Meaning,
     WorkflowTarget,
 )
+from restate_node.types.execution.progress import Callee
 from restate_node.types.execution.schema import HandlerDefaults, ResolvedHandler, Schema
 from restate_node.types.execution.scopes import NOT_UPGRADED, BadScope, parse_limit_key, parse_scope
 from restate_node.types.execution.targets import ServiceType, Target, TargetKind
 from restate_node.types.partitions import KeyRange
-from restate_node.types.wal import Callee
 
 
 class CommandRefused(Exception):

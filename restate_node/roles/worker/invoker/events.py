@@ -16,8 +16,8 @@ from restate_node.protocol.partition.invocations.journal_events import (
     TRANSIENT_ERROR,
 )
 from restate_node.types.execution.attempts import AttemptFailure, ErrorCode, FailureCounts
+from restate_node.types.execution.progress import COUNTS, JournalEvent
 from restate_node.types.execution.step_codes import both_ends
-from restate_node.types.wal import COUNTS, JournalEvent
 from restate_node.wire.journal_rendering import command_type
 
 TEXT_MAX = 4096

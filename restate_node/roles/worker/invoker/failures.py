@@ -32,7 +32,8 @@ from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import NO_FAILURES, AttemptFailure, FailureCounts
 from restate_node.types.execution.invocations import RawInvocationId
 from restate_node.types.execution.journal import Entry
-from restate_node.types.wal import AttemptProgress, JournalEvent, Suspended
+from restate_node.types.execution.progress import JournalEvent, Suspended
+from restate_node.types.wal import AttemptProgress
 
 
 class FailureTracker:

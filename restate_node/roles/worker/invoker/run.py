@@ -78,6 +78,15 @@ from restate_node.types.execution.attempts import (
 )
 from restate_node.types.execution.invocations import Failure, RawInvocationId, id_text
 from restate_node.types.execution.large_values import Piece, ValueSender
+from restate_node.types.execution.progress import (
+    BackingOff,
+    Completed,
+    Failed,
+    JournalEvent,
+    Paused,
+    RunEnd,
+    Suspended,
+)
 from restate_node.types.execution.streams import SECRET_PREFIX, STREAM_HEADER
 from restate_node.types.execution.targets import Target
 from restate_node.types.messages.streams import SubmitWrite, WriteStatus
@@ -85,14 +94,7 @@ from restate_node.types.wal import (
     AnnounceTimeout,
     AttemptProgress,
     AttemptProgressWithHook,
-    BackingOff,
-    Completed,
     DiscardUncommitted,
-    Failed,
-    JournalEvent,
-    Paused,
-    RunEnd,
-    Suspended,
 )
 from restate_node.workers.link_exchange import ProcessId
 from restate_node.workers.wait_queue import Redirect

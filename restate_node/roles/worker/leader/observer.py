@@ -8,9 +8,9 @@ from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.invoker.spans import InvocationSpans
 from restate_node.types.execution.incidents import Incident
 from restate_node.types.execution.invocations import Failure
+from restate_node.types.execution.progress import RunEnd, Suspended
 from restate_node.types.ids import PartitionId
 from restate_node.types.monitoring import metrics
-from restate_node.types.wal import RunEnd, Suspended
 
 
 class InvocationObserver:

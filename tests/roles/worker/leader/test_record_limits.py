@@ -16,12 +16,12 @@ from restate_node.roles.worker.invoker.attempt import (
 from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Failure, Success
+from restate_node.types.execution.progress import ProposedEntry
 from restate_node.types.ids import PartitionId
 from restate_node.types.options.invoker import InvokerOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
-from restate_node.types.wal import ProposedEntry
 from tests.roles.worker.invocation_playground import Playground, becomes, submit
 from tests.roles.worker.worker_world import P0, World, run
 from tests.waiting import until

@@ -25,6 +25,7 @@ from restate_node.types.execution.invocations import (
     Success,
     raw_id,
 )
+from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import LISTED_TABLES
@@ -33,7 +34,6 @@ from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.messages.invocations import Rows as Page
 from restate_node.types.partitions import PartitionTable
 from restate_node.types.sql_table import Source, SqlTable
-from restate_node.types.wal import PinnedDeployment
 from tests.protocol.partition.ledger import Rows
 
 P = PartitionId(3)

@@ -15,12 +15,12 @@ from restate_node.roles.worker.queries.introspection import EXAMINED_MAX, FIRST_
 from restate_node.roles.worker.queries.invocation_rows import PartitionView
 from restate_node.types.execution.invocations import Caller, Failure, Origin, Retention, raw_id
 from restate_node.types.execution.journal import AwaitPoint, Entry, MessageType
+from restate_node.types.execution.progress import PinnedDeployment
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import PARTITION_TABLES
 from restate_node.types.messages.invocations import ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
-from restate_node.types.wal import PinnedDeployment
 from tests.protocol.partition.ledger import Rows as Tables
 
 P0 = PartitionId(0)

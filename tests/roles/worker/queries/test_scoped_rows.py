@@ -21,6 +21,7 @@ from restate_node.types.data_format import Format
 from restate_node.types.execution.invocations import Invocation, RawInvocationId, raw_id
 from restate_node.types.execution.journal import MessageType
 from restate_node.types.execution.journal_commands import Attach, IdempotentTarget, WorkflowTarget
+from restate_node.types.execution.progress import ProposedEntry
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
@@ -118,7 +119,7 @@ def test_handlers_wait_for_the_upgrade() -> None:
 def test_only_scoped_records_have_the_new_format(scope: str | None, written: Format) -> None:
     """Goal: 0.1.0 stops at a scope, and reads the rest. How: calls and a handler's report."""
     invocation, target = raw_id(1, 1), replace(service(), scope=scope)
-    entry = wal.ProposedEntry(MessageType.CALL_COMMAND, b"", is_scoped=scope is not None)
+    entry = ProposedEntry(MessageType.CALL_COMMAND, b"", is_scoped=scope is not None)
     for command in (
         wal.Invoke(Invocation(invocation, target, b"")),
         wal.Invoke(Invocation(invocation, target, bytes(LARGE_BYTES + 1))),

@@ -1,0 +1,92 @@
+"""What a leader reports of an attempt: journal entries, the deployment, events, and the run's end.
+
+These are the fields of `types.wal.AttemptProgress`, and as permanent as each command.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+import msgspec
+
+from restate_node.types.execution.invocations import Failure, RawInvocationId, Retention
+from restate_node.types.execution.journal import AwaitPoint
+from restate_node.types.execution.targets import TargetKind
+from restate_node.types.execution.trace_context import InvocationTrace
+
+
+class Callee(msgspec.Struct, frozen=True, array_like=True):
+    """The properties of a called handler. The caller's leader looks them up, because replicas may
+    have different schemas.
+    """
+
+    invocation: RawInvocationId
+    kind: TargetKind
+    retention: Retention
+    trace: InvocationTrace | None = None
+    """Since format 2. Release 0.1.0 ignores it."""
+
+
+class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):
+    """An entry that an attempt adds to the journal. `callee` is present with a Call."""
+
+    kind: int
+    payload: bytes
+    callee: Callee | None = None
+    is_scoped: bool = False
+    """The command names a scope, so its record has format 2."""
+
+
+class PinnedDeployment(msgspec.Struct, frozen=True, array_like=True):
+    """The deployment on which an invocation stays, and their common protocol version."""
+
+    deployment: str
+    protocol_version: int
+
+
+class Completed(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """The handler has ended. Its Output entry contains the outcome."""
+
+
+class Suspended(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """The handler waits and does not run meanwhile. `entries_read` is the number of journal entries
+    that its SDK has received. Repeatable signals among these entries do not satisfy `awaiting`.
+    """
+
+    awaiting: AwaitPoint
+    entries_read: int = 0
+
+
+class Failed(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """The last attempt failed, and the invocation is not retried."""
+
+    failure: Failure
+
+
+class Paused(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """The last attempt failed, and an operator decides how to continue."""
+
+
+class BackingOff(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """An attempt in a scope failed, and frees its slots until the next one. Since format 2."""
+
+    until_ms: int
+    retry_count: int
+    failures: int
+    """The number of consecutive failures without progress."""
+
+
+RunEnd: TypeAlias = Completed | Suspended | Failed | Paused | BackingOff
+
+
+class JournalEvent(msgspec.Struct, frozen=True, array_like=True):
+    """An event for operators that is not part of the journal: `kind` and a JSON text."""
+
+    kind: str
+    content: str
+
+
+COUNTS: Final = "Counts"
+"""A `JournalEvent` of this kind adds no event. It has the `FailureCounts` of the last one. Since
+format 4.
+"""
