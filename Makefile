@@ -57,7 +57,7 @@ test-processes:
 	@$(PYTEST) -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0 \
 	    -m 'process and not slow' $$(grep -rlF --include='test_*.py' mark.process tests | sort)
 
-# These have no deadlines in real time, so they take only the processor time that the others leave.
+# These have no deadlines in real time, so they take only the CPU time that the others leave.
 # tests/tidy comes last: its syntax trees would make each garbage collection of the others slow.
 PURE := tests/protocol tests/sim tests/tidy
 

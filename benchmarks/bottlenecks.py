@@ -3,7 +3,7 @@
     N1       admin, uploader, and for the last two cases the leader of partition 0
     N2, N3   ingress, log servers, and all other replicas
 
-So the processor time of N1 is that of the measured work, and N1 reads all records over the network,
+So the CPU time of N1 is that of the measured work, and N1 reads all records over the network,
 as in a large cluster. The table has that time for each item, and the rate that fills one core.
 Each round of uploads is so small that N1 shares it with no leader. In a larger one, each leader has
 this cost for its own records.
@@ -53,14 +53,14 @@ HELD, RELEASED = 'upload-interval = "1h"', 'upload-interval = "1s"'
 SCAN: Final = "SELECT max(length(target)), max(journal_size) FROM sys_invocation"
 NEWEST: Final = "SELECT id, target, status FROM sys_invocation ORDER BY created_at DESC LIMIT 50"
 HEADS: Final = (
-    "| one node does | item | processor µs | of these, on the event loop | items a second for "
+    "| one node does | item | CPU µs | of these, on the event loop | items a second for "
     "one core |\n|---|---|---|---|---|"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Used:
-    """Processor time of a node with its children, and the part of its main thread."""
+    """CPU time of a node with its children, and the part of its main thread."""
 
     all_s: float
     loop_s: float
@@ -74,7 +74,7 @@ class Used:
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """The processor time of N1 for some items."""
+    """The CPU time of N1 for some items."""
 
     work: str
     item: str

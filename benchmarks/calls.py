@@ -131,7 +131,7 @@ def _compare_servers(arguments: argparse.Namespace) -> None:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.calls",
-        description="Measures durable calls: their rate, their latency and their processor time.",
+        description="Measures durable calls: their rate, their latency and their CPU time.",
     )
     add = parser.add_argument
     add(

@@ -163,7 +163,7 @@ async def _calls_ms(small: LocalNodes, large: LocalNodes) -> tuple[float, float]
 
 
 async def _round_ms(node: LocalNodes, turn: int) -> float:
-    """The node's processor time per call, for calls to different objects."""
+    """The node's CPU time per call, for calls to different objects."""
 
     async def call(caller: int) -> None:
         with closing(Caller(node.places[0].ingress_port)) as client:

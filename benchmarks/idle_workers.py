@@ -148,7 +148,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Entry point; returns the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.idle_workers",
-        description="Measures memory and processor time of a node with idle workers.",
+        description="Measures memory and CPU time of a node with idle workers.",
     )
     parser.add_argument("--workers", type=int, default=1000, help="(1000)")
     parser.add_argument("--seconds", type=float, default=15, help="of one measurement (15)")

@@ -1,7 +1,7 @@
 """`python -m benchmarks.large_cluster`: what a cluster in three zones costs as it grows.
 
 Whole nodes run in the simulator. Counts and virtual times depend only on the seed. The time of a
-decision is processor time of this machine.
+decision is CPU time of this machine.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ def _disk_cells(figures: Figures) -> tuple[str, ...]:
 
 
 def idle_row(resident_mb: float, processor_percent: float) -> Row:
-    """Memory and processor time of a node that has nothing to do."""
+    """Memory and CPU time of a node that has nothing to do."""
     values: dict[str, object] = {
         "case": "idle",
         "resident_mb": round(resident_mb, 1),

@@ -44,7 +44,7 @@ DBOS_FORMS: Final = {"DBOS, async": "dbos-async", "DBOS, threads": "dbos-threads
 COLUMNS: Final = {
     "p50_ms": "p50 ms, 1 in flight",
     "calls_per_s": f"calls/s, {MANY} in flight",
-    "one_processor_ms": "processor ms per call, 1 in flight",
+    "one_processor_ms": "CPU ms per call, 1 in flight",
     "many_processor_ms": f"the same, {MANY} in flight",
     "memory_mb": "memory together, MB",
     "first_start_s": "first start to a result, s",

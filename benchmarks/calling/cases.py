@@ -18,7 +18,7 @@ COLUMNS: Final = {
     "p50_ms": ("p50 ms", ".2f"),
     "p99_ms": ("p99 ms", ".2f"),
     "memory_mb": ("memory MB", ".0f"),
-    "processor_ms": ("processor ms per call", ".2f"),
+    "processor_ms": ("CPU ms per call", ".2f"),
 }
 
 
@@ -60,7 +60,7 @@ class Case:
             "calls/s": "" if self.workload == RESTART else self._medians("calls_per_s"),
             **ratio,
             "p50 ms": self._medians("p50_ms"),
-            "processor ms per call": self._medians("processor_ms"),
+            "CPU ms per call": self._medians("processor_ms"),
             "memory, MB": self._medians("memory_mb"),
         }
 

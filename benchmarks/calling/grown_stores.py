@@ -134,7 +134,7 @@ QUEUES: Final = {
 
 
 async def head_ms(home: Path, queue: Queue, items: int) -> float:
-    """Processor time to read the head of a queue, after so many items have passed through it."""
+    """CPU time to read the head of a queue, after so many items have passed through it."""
     store = RealDisk(home).open_store("queue", STORE_OPTIONS)
     try:
         reader = PartitionStore(PartitionId(0), store)

@@ -1,4 +1,4 @@
-"""Memory and processor time of nodes that get no requests."""
+"""Memory and CPU time of nodes that get no requests."""
 
 from __future__ import annotations
 

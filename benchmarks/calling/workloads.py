@@ -1,6 +1,6 @@
 """Handlers with steps, state and calls, which send the messages that an SDK sends.
 
-An SDK takes more processor time than the server, and would hide it. So a handler is a generator
+An SDK takes more CPU time than the server, and would hide it. So a handler is a generator
 that yields the completion for which it waits, and the input of a call names its handler. A
 payload may follow the name, after a space.
 """

@@ -37,7 +37,7 @@ class Round:
     """What a loop of write and fdatasync did right before, with the same payload."""
     raw_p50_ms: float
     cpu_cores: float = 0.0
-    """Processor time of all nodes of the cluster per second of the round; 0 when unknown."""
+    """CPU time of all nodes of the cluster per second of the round; 0 when unknown."""
     written_bytes: float = 0.0
     """What all nodes wrote to their disks; 0 when unknown."""
     disk_megabytes_per_s: float = 0.0

@@ -30,7 +30,7 @@ SENDS_IN_FLIGHT: Final = 128
 PROBE_PAUSE_S: Final = 0.05
 COUNT_PAUSE_S: Final = 0.5
 TICK_S: Final = 0.01
-"""The unit in which the system counts processor time."""
+"""The unit in which the system counts CPU time."""
 WITHIN_S: Final = 1800.0
 _JSON: Final = {"content-type": "application/json", "accept": "application/json"}
 
@@ -40,7 +40,7 @@ class Cost:
     """What a piece of work has cost."""
 
     item_ms: float
-    """The node's processor time for each item."""
+    """The node's CPU time for each item."""
     memory_mb: float
     """The most that the node has used meanwhile."""
     other_ms: float
@@ -104,7 +104,7 @@ class Bench:
         await self._ctl("release")
 
     async def measure(self, items: int, work: Awaitable[object], *, is_held: bool = False) -> Cost:
-        """The processor time includes the other calls, about 3 % of a core."""
+        """The CPU time includes the other calls, about 3 % of a core."""
         others_s, worked_s, memory = list[float](), [TICK_S], list[int]()
         before_s = self._processor_s()
         working = asyncio.ensure_future(work)

@@ -114,7 +114,7 @@ async def _measure_calls(directory: Path, plan: TransferPlan) -> tuple[CallCosts
 
 
 async def _call_by_turns(clusters: Sequence[LocalNodes], window_s: float) -> list[float]:
-    """The processor time of each cluster for a call, in microseconds."""
+    """The CPU time of each cluster for a call, in microseconds."""
     with ExitStack() as stack:
         callers = [
             [

@@ -252,7 +252,7 @@ class RebuildFigures:
             ("idle: received after", of("idle.received_s", "s"), f"{of('plain_s', 's')} plain"),
             ("… × copy with SHA-256", of("times_hashed", "×"), of("hashed_s", "s"), "≤ 2 ×"),
             ("… caught up after", of("idle.rebuilt_s", "s")),
-            ("… processor time", of("idle.processor_s", "s")),
+            ("… CPU time", of("idle.processor_s", "s")),
             ("… extra memory, sender", of("idle.sender_mb", "MB", 0)),
             ("… extra memory, receiver", of("idle.receiver_mb", "MB", 0)),
             ("load: received after", of("loaded.received_s", "s")),
@@ -300,7 +300,7 @@ class BackupRound:
 
 @dataclass(frozen=True, slots=True)
 class CallCosts:
-    """Processor time of three nodes for a call, without and with a backup."""
+    """CPU time of three nodes for a call, without and with a backup."""
 
     without_us: float
     with_us: float
@@ -319,7 +319,7 @@ class BackupFigures:
     calls: tuple[CallCosts, ...]
 
     def lines(self) -> list[Line]:
-        """Time, processor time and memory of both commands, and the cost of a call."""
+        """Time, CPU time and memory of both commands, and the cost of a call."""
         of, of_calls = partial(_spread, self.rounds), partial(_spread, self.calls)
         plain, hashed = f"{of('plain_s', 's')} plain", f"{of('hashed_s', 's')} with SHA-256"
         lines = [
@@ -328,7 +328,7 @@ class BackupFigures:
             for row in (
                 ("time", of(f"{name}.seconds", "s"), hashed),
                 ("… × plain copy", of(f"{name}_times_plain", "×"), plain, "≤ 3 ×"),
-                ("processor time", of(f"{name}.processor_s", "s")),
+                ("CPU time", of(f"{name}.processor_s", "s")),
                 ("extra memory", of(f"{name}.memory_mb", "MB", 0)),
             )
         ]

@@ -4,7 +4,7 @@
     thread   memory ──20 ms── memory ──20 ms── …
 
 Two figures for a block, since only one is the program's doing when others use the processors too:
-how late the tick came, and how much processor time the loop's thread used in between.
+how late the tick came, and how much CPU time the loop's thread used in between.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class TimingFault:
     late_ms: float = 0.0
     """Longest time that the loop did not run, for any reason."""
     busy_ms: float = 0.0
-    """Most processor time that the loop's thread used between two ticks."""
+    """Most CPU time that the loop's thread used between two ticks."""
 
 
 @contextmanager

@@ -30,7 +30,7 @@ class Counts:
     """To the metadata store, also those that lose their compare-and-swap."""
     written_bytes: int = 0
     decisions: list[float] = field(default_factory=list[float])
-    """The seconds of the thread's processor time for each decision of the controller."""
+    """The seconds of the thread's CPU time for each decision of the controller."""
 
 
 class Tally:

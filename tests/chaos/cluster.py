@@ -28,7 +28,7 @@ WITHIN_S: Final = 120.0
 COMMAND_WITHIN_S: Final = 240.0
 POLL_AGAIN_S: Final = 0.2
 ASK_AGAIN_S: Final = 1.5
-"""Each start of `restatectl` costs half a second of processor time."""
+"""Each start of `restatectl` costs half a second of CPU time."""
 OPTIONS: Final = (
     'cluster-name = "chaos"',
     f"default-replication = {REPLICATION}",

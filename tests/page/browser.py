@@ -12,7 +12,7 @@ PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
 DESKTOP = ViewportSize(width=1280, height=800)
 PHONE = ViewportSize(width=390, height=844)
 DISABLED_FEATURES = (
-    # Each window would render the popups of its address bar, for a second of processor time.
+    # Each window would render the popups of its address bar, for a second of CPU time.
     "WebUIOmniboxAimPopup",
     "WebUIOmniboxFullPopup",
     "WebUIOmniboxPopup",

@@ -1,4 +1,4 @@
-"""Runs `restatectl` without its imports, which are most of the processor time of a command.
+"""Runs `restatectl` without its imports, which are most of the CPU time of a command.
 
 A server imports all commands once, and forks a child for each command line. The child gets the
 caller's arguments, directory, environment and streams. The server ends with its caller.

@@ -243,7 +243,7 @@ def run(
 def ctl(
     arguments: Sequence[str], variables: Mapping[str, str] | None = None, answers: str = ""
 ) -> Outcome:
-    """Like `run` for restatectl, with less processor time. `run` also tests its start and exit."""
+    """Like `run` for restatectl, with less CPU time. `run` also tests its start and exit."""
     Event().wait(COMMAND_PAUSE_S)
     begun = monotonic()
     ended = run_forked(list(map(str, arguments)), variables or {}, answers, COMMAND_WITHIN_S)

@@ -301,7 +301,7 @@ def ask(node: NodeProcess, query: str) -> bytes:
 
 
 def check_free(node: NodeProcess, work: Callable[[], object]) -> None:
-    """Fails if there are stalls each time. Other programs add to the processor time of a turn,
+    """Fails if there are stalls each time. Other programs add to the CPU time of a turn,
     since they share caches and cores, but not always.
     """
     for _ in range(REPETITIONS_MAX):

@@ -1,7 +1,7 @@
 """`restate-node` whose watchdog misses no turn of the event loop that computes for too long, and
 counts nothing else as work.
 
-The watchdog compares the processor time with that at its last tick, so ticks are short here: little
+The watchdog compares the CPU time with that at its last tick, so ticks are short here: little
 else fits between them. Time in which other programs had the processor does not count.
 """
 
