@@ -68,7 +68,7 @@ def as_table(found: Sequence[Figures]) -> Table:
     table = Table(title="operations", caption=" · ".join(host_facts().values()))
     table.add_column("case", no_wrap=True)
     table.add_column("figure", no_wrap=True)
-    for name in ("measured", "yardstick", "floor"):
+    for name in ("measured", "baseline", "floor"):
         table.add_column(name, justify="right")
     for figures in found:
         for line in figures.lines():

@@ -1,4 +1,4 @@
-"""The yardstick of the operations benchmark: the same files, copied as anybody would.
+"""The baseline of the operations benchmark: the same files, copied as anybody would.
 
     upload    boto3's `upload_file`, one file after the other, each in parts side by side
     download  boto3's `download_file` and fsync

@@ -1,4 +1,4 @@
-"""The yardstick: how often this disk, at this moment, makes a small write durable.
+"""The baseline: how often this disk, at this moment, makes a small write durable.
 
 One thread appends to one file in the directory of the cluster and calls `fdatasync`, again and
 again. Nothing that acknowledges one record at a time can be faster than that.

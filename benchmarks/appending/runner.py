@@ -1,4 +1,4 @@
-"""Runs one case, round by round, each beside the yardstick."""
+"""Runs one case, round by round, each beside the baseline."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ class World(Protocol):
 
     @property
     def directory(self) -> Path:
-        """On the disk of the cluster, for the yardstick."""
+        """On the disk of the cluster, for the baseline."""
         ...
 
     @property

@@ -21,7 +21,7 @@ class Line:
     figure: str
     measured: str
     beside: str = ""
-    """The yardstick of the same run."""
+    """The baseline of the same run."""
     floor: str = ""
 
 
@@ -106,8 +106,8 @@ class TransferFigures:
             ("… speed then", beside_appends, self._speed("plain_seconds_beside_appends"), ""),
         ]
         return [
-            Line(self.case, name, measured, yardstick, floor if self._has_floor(name) else "")
-            for name, measured, yardstick, floor in rows
+            Line(self.case, name, measured, baseline, floor if self._has_floor(name) else "")
+            for name, measured, baseline, floor in rows
         ]
 
     def _speed(self, attribute: str) -> str:

@@ -55,7 +55,7 @@ def test_figures_are_medians() -> None:
     assert figures.as_json()["rounds_records_per_s"] == [500, 4500, 1000]
 
 
-def test_a_round_without_yardstick_has_no_ratio() -> None:
+def test_a_round_without_baseline_has_no_ratio() -> None:
     """Goal: no division by zero. How: a round whose raw loop did nothing."""
     alone = Round(10, 128, 1.0, 1.0, 1.0, 0, 0.0, 0.0)
     assert alone.records_per_raw_sync == alone.latency_per_raw_sync == 0.0

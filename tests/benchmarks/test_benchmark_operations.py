@@ -1,4 +1,4 @@
-"""The operations benchmark: its arguments, its figures, and its yardstick."""
+"""The operations benchmark: its arguments, its figures, and its baseline."""
 
 from __future__ import annotations
 
@@ -165,7 +165,7 @@ async def test_a_real_backup_is_replayed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("what", ["copy", "hashed"])
 async def test_a_plain_copy_leaves_nothing(tmp_path: Path, what: str) -> None:
-    """Goal: a yardstick that may be applied again. How: copy two files, then for some time."""
+    """Goal: a baseline that may be applied again. How: copy two files, then for some time."""
     source, target = tmp_path / "source", tmp_path / "target"
     source.mkdir()
     for name in ("a", "b"):
