@@ -12,17 +12,17 @@ from tests.process.node_processes import NodeProcess
 ROWS_MAX = 10_000
 
 
-def partition_rows(node: NodeProcess, partition: int = 0) -> dict[bytes, bytes]:
-    """Every row of the store, its applied position among them; the node must have stopped."""
+def partition_rows(node: NodeProcess, partition: int = 0) -> tuple[int, dict[bytes, bytes]]:
+    """The applied LSN and every row of the store; the node must have stopped."""
     return asyncio.run(_rows(node, PartitionId(partition)))
 
 
-async def _rows(node: NodeProcess, partition: PartitionId) -> dict[bytes, bytes]:
+async def _rows(node: NodeProcess, partition: PartitionId) -> tuple[int, dict[bytes, bytes]]:
     disk = RealDisk(node.data / node.name)
     store = await PartitionStore.open(disk, partition)
     try:
         rows = store.scan(b"", b"\xff" * 8, rows_max=ROWS_MAX)
         assert len(rows) < ROWS_MAX, "compare in pieces"
-        return dict(rows)
+        return store.applied, dict(rows)
     finally:
         await store.close()

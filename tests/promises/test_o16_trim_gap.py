@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from tests.promises.operations_cluster import OperatedCluster
-from tests.promises.partition_rows import partition_rows
 from tests.promises.two_workers import (
     applied,
     is_parked,
     lose_store,
     repository,
+    rows_at_one_lsn,
     start_two_workers,
     trim,
 )
@@ -37,7 +37,7 @@ def test_o16_three_lines(empty: OperatedCluster, tmp_path: Path, monkeypatch) ->
     tables = repository(f"file://{directory}")
     empty.partitions = 1
     start_two_workers(empty, tables)
-    first, worker = empty.nodes
+    _, worker = empty.nodes
     empty.write("before")
     worker.terminate()
     lose_store(worker)
@@ -58,7 +58,6 @@ def test_o16_three_lines(empty: OperatedCluster, tmp_path: Path, monkeypatch) ->
 
     empty.shown("restatectl snapshots create-snapshot 0")
     empty.settle().write("together")
-    empty.until(lambda: applied(empty, "N1") == applied(empty, "N2"), "both are equally far")
     assert worker.starts == 4
-    assert [node.terminate().code for node in (worker, first)] == [0, 0]
-    assert partition_rows(worker) == partition_rows(first)
+    leader, follower = rows_at_one_lsn(empty)
+    assert follower == leader

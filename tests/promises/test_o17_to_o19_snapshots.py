@@ -19,8 +19,14 @@ from restate_node.runtime.real.objects.s3_client import S3Client
 from restate_node.types.options.snapshots import SnapshotOptions
 from tests.process.node_processes import eventually
 from tests.promises.operations_cluster import OperatedCluster
-from tests.promises.partition_rows import partition_rows
-from tests.promises.two_workers import applied, lose_store, repository, start_two_workers, trim
+from tests.promises.two_workers import (
+    applied,
+    lose_store,
+    repository,
+    rows_at_one_lsn,
+    start_two_workers,
+    trim,
+)
 from tests.runtime.contracts.s3_service import create_bucket, s3_service
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -155,7 +161,7 @@ def test_o19_starting_from_a_snapshot(empty: OperatedCluster, bucket: Bucket) ->
     equal."""
     empty.partitions = 1
     start_two_workers(empty, bucket.tables())
-    first, worker = empty.nodes
+    _, worker = empty.nodes
     empty.write("before")
     worker.terminate()
     lose_store(worker)
@@ -169,5 +175,5 @@ def test_o19_starting_from_a_snapshot(empty: OperatedCluster, bucket: Bucket) ->
     assert "Downloaded partition snapshot" in said
     assert made[0][0] in said
     empty.until(lambda: applied(empty, "N1") == applied(empty, "N2") > made[0][1], "both equal")
-    assert [node.terminate().code for node in (worker, first)] == [0, 0]
-    assert partition_rows(worker) == partition_rows(first)
+    leader, follower = rows_at_one_lsn(empty)
+    assert follower == leader

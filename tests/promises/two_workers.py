@@ -12,8 +12,10 @@ from collections.abc import Sequence
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.promises.operations_cluster import OperatedCluster
 from tests.promises.page_tables import table
+from tests.promises.partition_rows import partition_rows
 
 PARKED_WITHIN_S = 45.0
+STOPS_MAX = 3
 
 
 def repository(destination: str, *more: str) -> list[str]:
@@ -56,6 +58,25 @@ def applied(cluster: OperatedCluster, node: str = "N1") -> int:
         if row["ID"] == "0" and row["NODE"].startswith(f"{node}:") and row["APPLIED"] != "-":
             return int(row["APPLIED"])
     return 0
+
+
+def rows_at_one_lsn(cluster: OperatedCluster) -> tuple[dict[bytes, bytes], dict[bytes, bytes]]:
+    """Stop both nodes, and return the rows of the leader and of the follower.
+
+    Some time after a snapshot, the leader appends `UpdateDurability`. If that happens between the
+    two stops, the nodes start again, so that the follower applies it too.
+    """
+    first, worker = cluster.nodes
+    for _ in range(STOPS_MAX):
+        cluster.until(lambda: applied(cluster, "N1") == applied(cluster, "N2"), "equal LSNs")
+        assert [node.terminate().code for node in (worker, first)] == [0, 0]
+        (leader_lsn, leader), (follower_lsn, follower) = map(partition_rows, cluster.nodes)
+        if leader_lsn == follower_lsn:
+            return leader, follower
+        for node in cluster.nodes:
+            node.start().wait_ready()
+        cluster.settle()
+    raise AssertionError("the replicas have never stopped at the same LSN")
 
 
 def is_parked(node: NodeProcess, line: str) -> None:
