@@ -341,7 +341,11 @@ class Disk(Protocol):
         ...
 
     def open_store(self, path: str, options: StoreOptions) -> KeyValueStore:
-        """Open or create; blocks for a few fsyncs: do it before serving. Raises StoreError."""
+        """Open or create. Raises StoreError.
+
+        It blocks for a few fsyncs, as do `write_file`, `remove_tree` and `rename`. So a serving
+        node first awaits `probe` or another sync: a hung disk then stops one task, not the loop.
+        """
         ...
 
     def exists(self, path: str) -> bool: ...

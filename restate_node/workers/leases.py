@@ -23,6 +23,7 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.workers.leases import DEAD_NODE_LEASE_S, GONE, LEASE_S, LeaseTable
 from restate_node.runtime.ports import Disk
 from restate_node.runtime.services import DispatchInfo
+from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import Peer, RpcFailure
@@ -56,6 +57,7 @@ class LeaseManager:
         me: GenerationalNodeId,
         fabric: Fabric,
         disk: Disk,
+        tasks: TaskCenter,
         local: LocalWorkers,
         presence: Presence,
         on_change: Callable[[], None],
@@ -67,7 +69,7 @@ class LeaseManager:
         self._presence = presence
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
-        self._file = HolderFile(disk, self._holders_to_store)
+        self._file = HolderFile(disk, tasks, self._holders_to_store)
         stored = self._file.holders
         self._absent = {holder.process: holder for node, holder in stored if node == me.id}
         self._unheard = [(node, holder) for node, holder in stored if node != me.id]
@@ -101,6 +103,10 @@ class LeaseManager:
         for invocation in invocations:
             worker.process.add_lease(invocation)
         self._on_change()
+
+    async def until_stored(self) -> None:
+        """Wait until a restart would remember the connected workers, unless the disk is failing."""
+        await self._file.until_written()
 
     def disconnect(self, worker: Worker, lease_s: float) -> None:
         """Its link has closed. It keeps its leases for so long."""

@@ -96,7 +96,9 @@ class WorkerPool:
         """Share workers with the other nodes."""
         self._presence = Presence(me, fabric, alive, self._tasks, self._refresh)
         self._pipes = FabricPipes(fabric, partial(LinkConnection, self._serve_relay))
-        self.leases = LeaseManager(me, fabric, disk, self.local, self._presence, self._refresh)
+        self.leases = LeaseManager(
+            me, fabric, disk, self._tasks, self.local, self._presence, self._refresh
+        )
         self.leases.refresh()
 
     def at_first_worker(self, action: Callable[[], None]) -> None:

@@ -68,7 +68,7 @@ class MemberRetirement:
             has_data=disk.exists(f"{self._directory}/{MARKER_FILE}"),
         )
         if action is MemberAction.RETIRE and not disk.exists(self._mark):
-            disk.write_file(self._mark, b"")
+            await disk.in_thread(lambda: disk.write_file(self._mark, b""))
             logger.info("member retires", name=self._name)
         return action
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Any, Final, Protocol
 
@@ -196,18 +196,33 @@ class LinkSession:
         self._departure = WorkerState.REGISTERED if offer.only_registers else WorkerState.LEFT
         if offer.process:
             self._process.use_leases(offer)
-        self.worker, accepted = await self._registrar.register(self._process, offer)
-        if offer.process and (leases := self._apis.node.workers.leases) is not None:
-            self._holder = self.worker
-            leases.connect(self.worker, offer.leases)
+        worker, accepted = await self._register(offer)
         if not self._link.is_open:
             self._closed()
         elif offer.is_leaving:
-            self.worker.preemption = self._at_shutdown(self.worker)
+            worker.preemption = self._at_shutdown(worker)
             self.withdraw(WorkerState.LEFT)
         else:
-            await self._apis.node.workers.versions.until_routed(self.worker.uri)
+            await self._apis.node.workers.versions.until_routed(worker.uri)
         respond(stream, 200, msgspec.json.encode(accepted))
+
+    async def _register(self, offer: ServeRequest) -> tuple[Worker, ServeResponse]:
+        """A new worker gets its slots once it is stored: a restart must wait for its steps."""
+        pool = self._apis.node.workers
+        leases = pool.leases if offer.process else None
+        is_new = leases is not None and not (offer.leases or offer.is_leaving)
+        worker, accepted = await self._registrar.register(
+            self._process, replace(offer, slots=0) if is_new else offer
+        )
+        self.worker = worker
+        if leases is not None:
+            self._holder = worker
+            leases.connect(worker, offer.leases)
+            if is_new:
+                await leases.until_stored()
+                worker.slots = offer.slots
+                pool.local.offer(worker)
+        return worker, accepted
 
     async def _set_slots(self, stream: LinkStream) -> None:
         slots = msgspec.json.decode(await stream.receive_all(NUMBER_BYTES_MAX), type=int)

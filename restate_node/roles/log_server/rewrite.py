@@ -59,6 +59,7 @@ async def rewrite(
             await asyncio.sleep(0)
         await disk.discard(NEW_COPY)
         _check_space(disk)
+        await disk.probe()  # See `Disk.open_store`.
         async with store.writing_directly:
             await _replace(store, writer, disk, _pages(store, is_gapless))
     except (StoreCorrupted, CorruptStore) as error:

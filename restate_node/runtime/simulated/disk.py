@@ -140,6 +140,8 @@ class SimDisk:
 
     async def in_thread(self, work: Callable[[], Result]) -> Result:
         await asyncio.sleep(self._volume.sync_seconds())
+        if (late_s := self._volume.stalled_until - asyncio.get_running_loop().time()) > 0:
+            await asyncio.sleep(late_s)
         return work()
 
     async def write_pieces(self, path: str, fill: Callable[[Write], Awaitable[None]]) -> None:

@@ -20,7 +20,7 @@ from restate_node.roles.log_server.log_store import (
 )
 from restate_node.roles.log_server.rewrite import DAMAGED, rewrite
 from restate_node.roles.log_server.writer import Writer
-from restate_node.runtime.ports import StoreCorrupted, StoreError
+from restate_node.runtime.ports import LOCK_FILE, StoreCorrupted, StoreError
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.types.messages.log import StoredRun
@@ -104,7 +104,7 @@ def test_only_the_rows_of_a_bad_block_are_lost(
         await store.store.close()
 
     asyncio.run(asyncio.wait_for(scenario(), 30))
-    assert {path.name for path in tmp_path.iterdir()} == {DIRECTORY, DAMAGED}
+    assert {path.name for path in tmp_path.iterdir()} == {LOCK_FILE, DIRECTORY, DAMAGED}
 
 
 def test_only_a_damaged_run_of_a_blob_file_is_lost(tmp_path: Path) -> None:

@@ -43,6 +43,8 @@ class Workspace(msgspec.Struct, frozen=True):
     @asynccontextmanager
     async def cleaned_up(self) -> AsyncGenerator[Workspace]:
         """Leave nothing behind after the block."""
+        with suppress(StoreError):  # The work reports it.
+            await self.disk.probe()  # See `Disk.open_store`.
         try:
             yield self
         finally:

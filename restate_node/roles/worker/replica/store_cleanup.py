@@ -69,6 +69,8 @@ class StoreCleanup:
         context = self._context
         if partition in self._running or not context.disk.exists(store_path(partition)):
             return
+        if context.before_opening is not None:  # Renaming a store blocks, too.
+            await context.before_opening(partition)
         stored = await context.metadata.get(epoch_metadata_key(partition))
         epoch = None if stored is None else decode_epoch_metadata(stored.data)
         if epoch is None or not has_moved_away(epoch, context.me.id):

@@ -410,6 +410,8 @@ class RocksStore:
 
     async def reopen(self) -> None:
         """Close, and open what the files hold; blocks. Raises StoreError, and is closed then."""
+        with suppress(OSError):  # If the disk hangs, wait here, without the loop.
+            await asyncio.to_thread(sync_directory, self._path.parent)
         with suppress(StoreError):  # It is closed all the same, and `lost_writes` shows any loss.
             await self.close()
         self._group_commit = self._begin()
