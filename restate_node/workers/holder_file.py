@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from operator import not_
+from functools import partial
 from typing import Final, TypeAlias
 
 import msgspec
+import structlog
 
 from restate_node.runtime.ports import Disk, StoreError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
@@ -22,12 +23,16 @@ from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.workers import LeaseHolder
 from restate_node.types.texts.decoding import UNDECODABLE
 
+logger = structlog.get_logger(__name__)
+
 HOLDERS_FILE: Final = ".workers"
 PROMPT_HOLDERS_MAX: Final = 16
 WRITE_DELAY_S: Final = 1.0
-"""A file with more workers is written with this delay, for many changes at once."""
+"""A file with more workers is written with this delay, unless a new worker waits for it."""
 WRITE_TIMEOUT_S: Final = 1.0
-"""A hung disk must not keep workers out."""
+"""A hung or full disk must not keep workers out."""
+RETRY_PAUSE_S: Final = WRITE_TIMEOUT_S / 4
+"""It does not grow, so that a retry comes before a new worker stops waiting."""
 
 Holders: TypeAlias = list[tuple[PlainNodeId, LeaseHolder]]
 
@@ -39,7 +44,9 @@ class HolderFile:
         self._disk = disk
         self._tasks = tasks
         self._current = current
-        self._is_writing = Watch(False)
+        self._revision = 0
+        self._written = Watch(0)
+        """The revision on the disk. One task writes for as long as that is behind."""
         self._loop = asyncio.get_running_loop()
         self._is_write_due = False
         self.holders: Holders = []
@@ -55,31 +62,40 @@ class HolderFile:
             self._loop.call_later(WRITE_DELAY_S, self._write)
 
     async def until_written(self) -> None:
-        """Wait for the writes that have begun, at most for `WRITE_TIMEOUT_S`."""
-        await wait_at_most(WRITE_TIMEOUT_S, self._is_writing.until(not_))
+        """Write the `current` holders now, and wait for that, at most for `WRITE_TIMEOUT_S`."""
+        self._write()
+        wanted = self._revision
+        await wait_at_most(WRITE_TIMEOUT_S, self._written.until(lambda written: written >= wanted))
 
     def _write(self) -> None:
         self._is_write_due = False
         if (holders := self._current()) != self.holders:
+            is_idle = self._written.value == self._revision
             self.holders = holders
-            if not self._is_writing.value:
-                self._start_write()
+            self._revision += 1
+            if is_idle:
+                writing = self._store_changes()
+                self._tasks.spawn(TaskKind.BACKGROUND, "store lease holders", writing, self._ended)
 
-    def _start_write(self) -> None:
-        holders = self.holders
+    async def _store_changes(self) -> None:
+        has_warned = False
+        while (revision := self._revision) != self._written.value:
+            try:
+                await self._disk.in_thread(partial(self._store, self.holders))
+            except StoreError as error:
+                if not has_warned:
+                    logger.warning("lease holders not stored yet", reason=str(error))
+                has_warned = True
+                await asyncio.sleep(RETRY_PAUSE_S)
+            else:
+                self._written.set(revision)
 
-        def ended(task: asyncio.Task[None]) -> None:
-            if task.cancelled():  # The node stops. Its next start must not wait for former workers.
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled():  # The node stops. Its next start must not wait for former workers.
+            with suppress(StoreError):
                 self._store(self.holders)
-            elif holders is not self.holders:
-                self._start_write()
-                return
-            self._is_writing.set(False)
-
-        self._is_writing.set(True)
-        writing = self._disk.in_thread(lambda: self._store(holders))
-        self._tasks.spawn(TaskKind.BACKGROUND, "store lease holders", writing, ended)
+        if task.cancelled() or task.exception():  # The next change starts another task.
+            self._written.set(self._revision)
 
     def _store(self, holders: Holders) -> None:
-        with suppress(StoreError):  # A full disk must not keep workers out.
-            self._disk.write_file(HOLDERS_FILE, msgspec.json.encode(holders))
+        self._disk.write_file(HOLDERS_FILE, msgspec.json.encode(holders))

@@ -105,7 +105,7 @@ class LeaseManager:
         self._on_change()
 
     async def until_stored(self) -> None:
-        """Wait for the `HolderFile`, but not for a hung disk or the delay of a large file."""
+        """Wait until a restart would remember the connected workers, unless the disk is failing."""
         await self._file.until_written()
 
     def disconnect(self, worker: Worker, lease_s: float) -> None:

@@ -5,9 +5,19 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from structlog.testing import capture_logs
 
+from restate_node.node.members.retirement import MemberRetirement
+from restate_node.protocol.member_plan import MemberAction
+from restate_node.roles.log_server.log_store import STORE_OPTIONS, LogStore
+from restate_node.roles.log_server.rewrite import DAMAGED, rewrite
+from restate_node.roles.log_server.writer import Writer
+from restate_node.roles.worker.backup.workspace import Workspace
+from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.simulated.disk import SimDisk
-from restate_node.workers.holder_file import HOLDERS_FILE
+from restate_node.types.archives.backups import Progress
+from restate_node.types.cluster.hosts import member_directory
+from restate_node.workers.holder_file import HOLDERS_FILE, PROMPT_HOLDERS_MAX, WRITE_TIMEOUT_S
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
 from tests.workers.step_lab import in_lab
@@ -52,6 +62,55 @@ def test_the_store_of_a_moved_partition_waits_for_the_disk(blocked) -> None:
     assert blocked == []
 
 
+def test_the_repair_of_a_log_store_waits_for_the_disk(blocked) -> None:
+    """Goal: it opens its copy after the hang. How: rewrite an idle store on a stalled disk."""
+
+    async def scenario(world: NodeWorld) -> None:
+        disk = SimDisk(world.volume("host"), world.loop.boot("host"))
+        store = LogStore.open(disk)
+        writer = Writer(store.store, pytest.fail, store.corruption.note_files)
+        running = asyncio.create_task(writer.run())
+        disk._volume.stall(HANG_S)
+        await rewrite(store, writer, disk, lambda _: True)
+        running.cancel()
+        assert disk.exists(DAMAGED)
+
+    run(scenario)
+    assert blocked == []
+
+
+def test_work_on_a_backup_waits_for_the_disk(blocked) -> None:
+    """Goal: it opens its stores after the hang. How: enter a workspace on a stalled disk."""
+
+    async def scenario(world: NodeWorld) -> None:
+        disk = SimDisk(world.volume("host"), world.loop.boot("host"))
+        disk._volume.stall(HANG_S)
+        async with Workspace(disk, "replay", Progress(), StoreJobPool(disk)).cleaned_up():
+            await disk.open_store("replay/0", STORE_OPTIONS).close()
+
+    run(scenario)
+    assert blocked == []
+
+
+def test_the_mark_of_a_retiring_member_waits_for_the_disk(blocked) -> None:
+    """Goal: it is written after the hang. How: the first member's disk stalls before it decides."""
+
+    async def scenario(world: NodeWorld) -> None:
+        world.start("node-1")
+        world.start("node-2")
+        await world.ready("node-1", "node-2")
+        await until(lambda: world.leads("node-1") and world.leads("node-2"))
+        first = world.nodes["node-1"]
+        retirement = MemberRetirement(first, first.running, 2)
+        retirement._name = "node-2"  # This world has no further members.
+        first.ports.disk._volume.stall(HANG_S)
+        assert await world.run("node-1", retirement.action(is_wanted=False)) is MemberAction.RETIRE
+        assert first.ports.disk.exists(f"{member_directory(2)}.retiring")
+
+    run(scenario)
+    assert blocked == []
+
+
 @in_lab
 async def test_a_worker_joins_a_node_whose_disk_hangs(lab, blocked):
     """Goal: a deploy goes on, and the node stores the worker later. How: stall one of three."""
@@ -83,6 +142,44 @@ async def test_a_worker_is_stored_before_its_first_step(lab):
     disk._volume.slow_seconds = 0.3
     worker = await lab.add_worker()
     assert worker.life.host in await call
+
+
+@in_lab
+async def test_each_worker_of_a_large_deploy_waits_for_its_own_write(lab):
+    """Goal: none serves before it is stored, or waits for later ones. How: they join faster than
+    the disk writes, and are so many that other changes of the file are delayed.
+    """
+
+    async def handler(ctx):
+        return None
+
+    async def join(number: int) -> None:
+        await asyncio.sleep(number * 0.05)
+        worker = await asyncio.wait_for(lab.add_worker("node-1", settle_s=0), WRITE_TIMEOUT_S / 2)
+        assert f'"{worker.life.host}"'.encode() in volume.files[HOLDERS_FILE]
+
+    await lab.open(handler)
+    volume = lab.world.volume("node-1")
+    volume.slow_seconds = 0.1
+    await asyncio.gather(*map(join, range(2 * PROMPT_HOLDERS_MAX)))
+
+
+@in_lab
+async def test_a_failed_write_of_the_holders_is_logged_and_retried(lab):
+    """Goal: a later restart waits for the worker's steps. How: it joins while the disk is full."""
+
+    async def handler(ctx):
+        return None
+
+    await lab.open(handler)
+    volume = lab.world.volume("node-1")
+    volume.capacity_bytes = 0
+    with capture_logs() as lines:
+        worker = await asyncio.wait_for(lab.add_worker("node-1"), 2)
+        await asyncio.sleep(10)
+    volume.capacity_bytes = None
+    await until(lambda: worker.life.host.encode() in volume.files[HOLDERS_FILE], WRITE_TIMEOUT_S)
+    assert [line["event"] for line in lines].count("lease holders not stored yet") == 1
 
 
 @in_lab

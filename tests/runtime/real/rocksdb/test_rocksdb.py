@@ -282,6 +282,21 @@ async def write_until_full(store: RocksStore) -> int:
     return number
 
 
+async def test_a_reopening_waits_for_a_hung_disk(tmp_path: Path, monkeypatch) -> None:
+    """Goal: the loop runs, and the store opens after the hang. How: `fsync` waits for the loop."""
+    store = RocksStore(tmp_path / "store", LOG, StoreMemory())
+    await store.close()
+    has_recovered = threading.Event()
+    monkeypatch.setattr(os, "fsync", lambda _: has_recovered.wait(2))
+    reopening = asyncio.create_task(store.reopen())
+    await asyncio.wait([reopening], timeout=0.05)
+    assert not store.is_open
+    has_recovered.set()
+    await reopening
+    assert store.is_open
+    await store.close()
+
+
 @pytest.mark.parametrize("options", [LOG, NO_LOG], ids=["log", "no-log"])
 async def test_a_store_survives_a_full_disk(tmp_path: Path, options: StoreOptions) -> None:
     """Goal: nothing that was synced is lost, and the same process goes on. How: fill the disk
