@@ -30,7 +30,7 @@ PROMPT_HOLDERS_MAX: Final = 16
 WRITE_DELAY_S: Final = 1.0
 """A file with more workers is written with this delay, unless a new worker waits for it."""
 WRITE_TIMEOUT_S: Final = 1.0
-"""A hung or full disk must not keep workers out."""
+"""A hung or full disk must not keep workers out of a cluster."""
 RETRY_PAUSE_S: Final = WRITE_TIMEOUT_S / 4
 """It does not grow, so that a retry comes before a new worker stops waiting."""
 
@@ -61,11 +61,14 @@ class HolderFile:
             self._is_write_due = True
             self._loop.call_later(WRITE_DELAY_S, self._write)
 
-    async def until_written(self) -> None:
-        """Write the `current` holders now, and wait for that, at most for `WRITE_TIMEOUT_S`."""
+    async def until_written(self, has_copies: Callable[[], bool]) -> None:
+        """Write the `current` holders now, and wait. If other nodes have them too, it times out."""
         self._write()
         wanted = self._revision
-        await wait_at_most(WRITE_TIMEOUT_S, self._written.until(lambda written: written >= wanted))
+        while self._written.value < wanted:
+            await wait_at_most(WRITE_TIMEOUT_S, self._written.until(lambda now: now >= wanted))
+            if has_copies():
+                return
 
     def _write(self) -> None:
         self._is_write_due = False

@@ -105,8 +105,8 @@ class LeaseManager:
         self._on_change()
 
     async def until_stored(self) -> None:
-        """Wait until a restart would remember the connected workers, unless the disk is failing."""
-        await self._file.until_written()
+        """Wait until this node or another would remember the connected workers after a crash."""
+        await self._file.until_written(lambda: bool(self._presence.alive.value - {self.me}))
 
     def disconnect(self, worker: Worker, lease_s: float) -> None:
         """Its link has closed. It keeps its leases for so long."""

@@ -52,6 +52,8 @@ class LinkedProcess:
     def __init__(self, link: LinkConnection, signer: RequestSigner) -> None:
         self.link = link
         self._signer = signer
+        self.is_stored = True
+        """False while a restart of this node would not wait for its steps."""
         self.is_leaving = False
         """The process has announced its end. So the end of its link is no failure."""
         self.id: ProcessId | None = None

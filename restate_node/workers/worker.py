@@ -173,7 +173,9 @@ class Worker:
 
     @property
     def has_room(self) -> bool:
-        return not self.is_stalled and (self.slots is None or self.taken < self.slots)
+        if self.is_stalled or (self.process is not None and not self.process.is_stored):
+            return False
+        return self.slots is None or self.taken < self.slots
 
     @property
     def is_stuck(self) -> bool:

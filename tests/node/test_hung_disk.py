@@ -200,3 +200,24 @@ async def test_a_stopping_node_forgets_the_workers_that_have_left(lab):
     assert volume.files[HOLDERS_FILE] != b"[]"
     node.tasks.request_shutdown("a test")
     await until(lambda: volume.files[HOLDERS_FILE] == b"[]", 3)
+
+
+@in_lab
+async def test_a_single_node_starts_no_step_on_a_worker_that_it_has_not_stored(lab, monkeypatch):
+    """Goal: no other node would remember it. How: only that write takes long; `connect` returns."""
+
+    async def handler(ctx):
+        return disk.read_file(HOLDERS_FILE).decode()
+
+    async def slowly(work):
+        await asyncio.sleep(HANG_S)
+        return work()
+
+    await lab.open(handler, ())
+    node = lab.world.nodes["node-1"]
+    disk = node.ports.disk
+    await lab.workers.popitem()[1].stop()
+    monkeypatch.setattr(disk, "in_thread", slowly)
+    worker = await asyncio.wait_for(lab.add_worker(), 2)
+    assert [one.is_stuck for one in node.workers.local] == [False]
+    assert worker.life.host in await lab.call()

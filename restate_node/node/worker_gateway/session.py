@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Final, Protocol
 
@@ -37,6 +37,8 @@ from restate_node.types.workers.link import (
     ServeRequest,
     ServeResponse,
 )
+from restate_node.workers.holder_file import WRITE_TIMEOUT_S
+from restate_node.workers.leases import LeaseManager
 from restate_node.workers.link_exchange import LinkedProcess
 from restate_node.workers.worker import PreemptionReason, Worker
 
@@ -99,6 +101,7 @@ class LinkSession:
         self._credentials = credentials
         self._process = LinkedProcess(link, apis.node.ports.signer)
         self._changing = asyncio.Lock()
+        self._storing: asyncio.Task[None] | None = None
         self._departure = WorkerState.LEFT
         self.worker: Worker | None = None
         self._holder: Worker | None = None
@@ -124,6 +127,8 @@ class LinkSession:
 
     def withdraw(self, why: WorkerState = WorkerState.RECONNECTING) -> Worker | None:
         """Give the process no further attempts. Returns its worker, which may still have some."""
+        if self._storing is not None:
+            self._storing.cancel()
         worker, self.worker = self.worker, None
         if worker is not None:
             worker.departure = why
@@ -208,21 +213,23 @@ class LinkSession:
 
     async def _register(self, offer: ServeRequest) -> tuple[Worker, ServeResponse]:
         """A new worker gets its slots once it is stored: a restart must wait for its steps."""
-        pool = self._apis.node.workers
-        leases = pool.leases if offer.process else None
-        is_new = leases is not None and not (offer.leases or offer.is_leaving)
-        worker, accepted = await self._registrar.register(
-            self._process, replace(offer, slots=0) if is_new else offer
-        )
+        leases = self._apis.node.workers.leases if offer.process else None
+        self._process.is_stored = leases is None or bool(offer.leases) or offer.is_leaving
+        worker, accepted = await self._registrar.register(self._process, offer)
         self.worker = worker
         if leases is not None:
             self._holder = worker
             leases.connect(worker, offer.leases)
-            if is_new:
-                await leases.until_stored()
-                worker.slots = offer.slots
-                pool.local.offer(worker)
+            if not self._process.is_stored:
+                storing = self._store(worker, leases)
+                self._storing = self._tasks.spawn(TaskKind.BACKGROUND, "store worker", storing)
+                await asyncio.wait([self._storing], timeout=WRITE_TIMEOUT_S)
         return worker, accepted
+
+    async def _store(self, worker: Worker, leases: LeaseManager) -> None:
+        await leases.until_stored()
+        self._process.is_stored = True
+        self._apis.node.workers.local.offer(worker)
 
     async def _set_slots(self, stream: LinkStream) -> None:
         slots = msgspec.json.decode(await stream.receive_all(NUMBER_BYTES_MAX), type=int)
