@@ -52,6 +52,8 @@ class HolderFile:
         self.holders: Holders = []
         with suppress(StoreError, *UNDECODABLE):
             self.holders = msgspec.json.decode(disk.read_file(HOLDERS_FILE) or b"[]", type=Holders)
+        self._added = {(node, holder.process): 0 for node, holder in self.holders}
+        """The revision since which each worker is in the file."""
 
     def update(self) -> None:
         """The `current` holders may have changed."""
@@ -61,10 +63,12 @@ class HolderFile:
             self._is_write_due = True
             self._loop.call_later(WRITE_DELAY_S, self._write)
 
-    async def until_written(self, has_copies: Callable[[], bool]) -> None:
-        """Write the `current` holders now, and wait. If other nodes have them too, it times out."""
+    async def until_written(
+        self, node: PlainNodeId, process: str, has_copies: Callable[[], bool]
+    ) -> None:
+        """Write now, and wait until the file has the worker. With copies, it times out."""
         self._write()
-        wanted = self._revision
+        wanted = self._added.get((node, process), self._revision)
         while self._written.value < wanted:
             await wait_at_most(WRITE_TIMEOUT_S, self._written.until(lambda now: now >= wanted))
             if has_copies():
@@ -76,6 +80,8 @@ class HolderFile:
             is_idle = self._written.value == self._revision
             self.holders = holders
             self._revision += 1
+            keys = ((node, holder.process) for node, holder in holders)
+            self._added = {key: self._added.get(key, self._revision) for key in keys}
             if is_idle:
                 writing = self._store_changes()
                 self._tasks.spawn(TaskKind.BACKGROUND, "store lease holders", writing, self._ended)

@@ -104,9 +104,14 @@ class LeaseManager:
             worker.process.add_lease(invocation)
         self._on_change()
 
-    async def until_stored(self) -> None:
-        """Wait until this node or another would remember the connected workers after a crash."""
-        await self._file.until_written(lambda: bool(self._presence.alive.value - {self.me}))
+    async def until_stored(
+        self, process: str, is_on_other_host: Callable[[GenerationalNodeId], bool]
+    ) -> None:
+        """Wait until this node or another host would remember the worker after a crash."""
+        informed = partial(self._presence.informed, self._presence.own.version)
+        await self._file.until_written(
+            self.me.id, process, lambda: any(map(is_on_other_host, informed()))
+        )
 
     def disconnect(self, worker: Worker, lease_s: float) -> None:
         """Its link has closed. It keeps its leases for so long."""

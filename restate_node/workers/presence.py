@@ -70,6 +70,12 @@ class Presence:
     def own(self) -> WorkerReport:
         return self._own.value
 
+    def informed(self, version: int) -> Iterator[GenerationalNodeId]:
+        """The other living nodes that have confirmed this version of `own`, or a later one."""
+        for node, known in self._confirmed.values():
+            if known is not None and known >= version and node in self.alive.value:
+                yield node
+
     def announce(
         self,
         groups: Groups,

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
+from restate_node.node.config import resolution
 from restate_node.node.members.retirement import MemberRetirement
 from restate_node.protocol.member_plan import MemberAction
 from restate_node.roles.log_server.log_store import STORE_OPTIONS, LogStore
@@ -16,7 +17,7 @@ from restate_node.roles.worker.backup.workspace import Workspace
 from restate_node.roles.worker.store_jobs import StoreJobPool
 from restate_node.runtime.simulated.disk import SimDisk
 from restate_node.types.archives.backups import Progress
-from restate_node.types.cluster.hosts import member_directory
+from restate_node.types.cluster.hosts import member_directory, member_name
 from restate_node.workers.holder_file import HOLDERS_FILE, PROMPT_HOLDERS_MAX, WRITE_TIMEOUT_S
 from tests.node.node_world import NodeWorld, run
 from tests.waiting import until
@@ -202,16 +203,18 @@ async def test_a_stopping_node_forgets_the_workers_that_have_left(lab):
     await until(lambda: volume.files[HOLDERS_FILE] == b"[]", 3)
 
 
+async def slowly(work):
+    """In place of `in_thread`, it delays the file of holders, and not the log."""
+    await asyncio.sleep(HANG_S)
+    return work()
+
+
 @in_lab
 async def test_a_single_node_starts_no_step_on_a_worker_that_it_has_not_stored(lab, monkeypatch):
     """Goal: no other node would remember it. How: only that write takes long; `connect` returns."""
 
     async def handler(ctx):
         return disk.read_file(HOLDERS_FILE).decode()
-
-    async def slowly(work):
-        await asyncio.sleep(HANG_S)
-        return work()
 
     await lab.open(handler, ())
     node = lab.world.nodes["node-1"]
@@ -221,3 +224,67 @@ async def test_a_single_node_starts_no_step_on_a_worker_that_it_has_not_stored(l
     worker = await asyncio.wait_for(lab.add_worker(), 2)
     assert [one.is_stuck for one in node.workers.local] == [False]
     assert worker.life.host in await lab.call()
+
+
+@pytest.mark.parametrize("peer", ["member", "cut off"])
+@in_lab
+async def test_only_another_host_that_knows_a_worker_replaces_the_file(lab, monkeypatch, peer):
+    """Goal: no step starts that a crash of this host would repeat. How: the write takes long, and
+    the other node shares the host, or still counts as alive but hears nothing.
+    """
+
+    async def handler(ctx):
+        return disk.read_file(HOLDERS_FILE).decode()
+
+    await lab.open(handler, ())
+    await lab.workers.popitem()[1].stop()
+    name = member_name("node-1", 2) if peer == "member" else "node-2"
+    monkeypatch.setattr(resolution, "_check_name", lambda *_: None)  # It refuses that of a member.
+    lab.world.start("node-2", node_name=name, roles=("http-ingress",))
+    await lab.world.ready("node-2")
+    await asyncio.sleep(5)
+    disk = lab.world.nodes["node-1"].ports.disk
+    monkeypatch.setattr(disk, "in_thread", slowly)
+    if peer == "cut off":
+        lab.world.network.cut("node-1", "node-2")
+    worker = await lab.add_worker("node-1")
+    assert worker.life.host in await lab.call()
+
+
+@in_lab
+async def test_a_worker_that_returns_after_its_lease_is_stored_again(lab, monkeypatch):
+    """Goal: a restart waits for its new steps. How: it returns with a step, to a slow disk."""
+
+    async def handler(ctx):
+        if ctx.key() == "old":
+            await lab.step(ctx, "step", 2 * HANG_S)
+        return disk.read_file(HOLDERS_FILE).decode()
+
+    await lab.open(handler, ("node-1",))
+    disk = lab.world.nodes["node-1"].ports.disk
+    (life,) = lab.workers
+    old = lab.call("old")
+    await lab.begun()
+    lab.world.network.cut(life.host, "node-1")
+    await until(lambda: disk.read_file(HOLDERS_FILE) == b"[]")
+    monkeypatch.setattr(disk, "in_thread", slowly)
+    lab.world.network.heal()
+    assert life.host in await lab.call("new")
+    await old
+
+
+@in_lab
+async def test_a_worker_that_is_in_the_file_waits_for_no_write(lab, monkeypatch):
+    """Goal: calls go on at once. How: it reconnects to a restarted node, whose writes are slow."""
+
+    async def handler(ctx):
+        return None
+
+    await lab.open(handler, ("node-1",))
+    world = lab.world
+    world.kill("node-1")
+    world.start("node-1")
+    await world.ready("node-1")
+    monkeypatch.setattr(world.nodes["node-1"].ports.disk, "in_thread", slowly)
+    await world.run("node-1", world._open_port("node-1"))
+    await asyncio.wait_for(lab.call(), HANG_S / 3)

@@ -26,7 +26,9 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import BodyTooLarge, LinkStream, StreamBroken
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.types.cluster.hosts import host_of
 from restate_node.types.execution.invocations import parse_id_text, partition_key_of_id
+from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.workers import StepResultStored, StoreStepResult, WorkerState
 from restate_node.types.workers import link as paths
@@ -212,24 +214,30 @@ class LinkSession:
         respond(stream, 200, msgspec.json.encode(accepted))
 
     async def _register(self, offer: ServeRequest) -> tuple[Worker, ServeResponse]:
-        """A new worker gets its slots once it is stored: a restart must wait for its steps."""
+        """A worker gets its slots once it is stored: a restart must wait for its steps."""
         leases = self._apis.node.workers.leases if offer.process else None
-        self._process.is_stored = leases is None or bool(offer.leases) or offer.is_leaving
+        self._process.is_stored = leases is None or offer.is_leaving
         worker, accepted = await self._registrar.register(self._process, offer)
         self.worker = worker
         if leases is not None:
             self._holder = worker
             leases.connect(worker, offer.leases)
             if not self._process.is_stored:
-                storing = self._store(worker, leases)
+                storing = self._store(worker, offer.process, leases)
                 self._storing = self._tasks.spawn(TaskKind.BACKGROUND, "store worker", storing)
                 await asyncio.wait([self._storing], timeout=WRITE_TIMEOUT_S)
         return worker, accepted
 
-    async def _store(self, worker: Worker, leases: LeaseManager) -> None:
-        await leases.until_stored()
+    async def _store(self, worker: Worker, process: str, leases: LeaseManager) -> None:
+        await leases.until_stored(process, self._is_on_other_host)
         self._process.is_stored = True
         self._apis.node.workers.local.offer(worker)
+
+    def _is_on_other_host(self, peer: GenerationalNodeId) -> bool:
+        """The members of one host share its disk, and crash together."""
+        node = self._apis.node
+        other = node.cache.nodes.value.node(peer.id)
+        return other is not None and other.host != host_of(str(node.options.node_name))
 
     async def _set_slots(self, stream: LinkStream) -> None:
         slots = msgspec.json.decode(await stream.receive_all(NUMBER_BYTES_MAX), type=int)
