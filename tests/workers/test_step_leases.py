@@ -12,6 +12,7 @@ import restate
 from structlog.testing import capture_logs
 
 import restate_node
+from restate_node.application.errors import TransientConnectError
 from restate_node.application.steps import runner
 from restate_node.protocol.workers.leases import LEASE_S
 from restate_node.roles.worker.leader import step_results
@@ -70,6 +71,25 @@ async def test_steps_outlive_links_and_leaders(lab, fault):
             world.network.cut(other, "node-3")
     assert await asyncio.gather(*calls) == [str(key) for key in range(18)]
     assert set(lab.starts.values()) == {1}
+
+
+@pytest.mark.parametrize("away_s", [2.5, 4.5])
+@in_lab
+async def test_a_step_outlives_the_restart_of_a_proxy(lab, away_s):
+    """Goal: it does not start on the other worker, although the node sees the same as when a
+    container is killed. How: reset the link, and refuse new ones for a while.
+    """
+
+    async def handler(ctx):
+        return await lab.step(ctx, "long", 8)
+
+    await lab.open(handler)
+    call = lab.call()
+    await lab.begun()
+    with patch.object(SimDialer, "_join_at", side_effect=TransientConnectError("refused")):
+        lab.world.network.reset(lab.worker_of["long"].host, "node-1")
+        await asyncio.sleep(away_s)
+    assert await call == "long" and lab.starts == {"long": 1}
 
 
 @in_lab
