@@ -17,8 +17,11 @@ from starlette.applications import Starlette
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Mount
 
+from restate_node.application.versions import source_digest
+from restate_node.application.versions.code_version import CodeVersion
 from restate_node.application.versions.source_digest import SourceVersion, source_version
 from restate_node.runtime.python_sdk import UnsupportedSdkError, new_client
+from restate_node.types.workers.link import ServeRequest
 
 JOBS = """
 import restate, priced.settings
@@ -46,7 +49,10 @@ FILES = {
     "site/priced/test_it.py": "",
     "site/tests/helper.py": "",
     "site/other_project/setup.py": "",
-    "site/script.py": "",
+    "site/script.py": "PLUGINS = ['named_plugin']",
+    "site/priced/venv/pyvenv.cfg": "",
+    "site/priced/venv/library.py": "",
+    "common/named_plugin.py": "",
     "site/src/taxes/rates.py": "",
     "site/priced/ab_test.py": "",
     "site/uploads/ada/homework.py": "",
@@ -80,7 +86,9 @@ def version(module: str = "priced.jobs") -> SourceVersion:
         ("site/priced/ab_test.py", True),
         ("site/uploads/ada/homework.py", False),
         ("common/late_rules.py", True),
+        ("common/named_plugin.py", True),
         ("common/unrelated.py", False),
+        ("site/priced/venv/library.py", False),
         ("site/priced/test_it.py", False),
         ("site/tests/helper.py", False),
         ("site/other_project/setup.py", False),
@@ -115,6 +123,34 @@ def test_handlers_without_a_file(tree: Path) -> None:
         return source_version(names["app"], "notebook")
 
     assert version_of(JOBS) == version_of(JOBS) != version_of(JOBS.replace("* 5", "* 6"))
+
+
+@pytest.mark.parametrize(
+    "helper",
+    [
+        "def rate(): return rate() * 7",
+        "def rate(): return lambda: 7",
+        "class rate:\n    def of(self): return 7",
+    ],
+)
+def test_helpers_without_a_file(tree: Path, helper: str) -> None:
+    """Goal: they count, wherever they are in a notebook. How: move one, and edit it."""
+
+    def version_with(text: str) -> SourceVersion:
+        exec(JOBS.replace("2 * 5", "rate()") + text, names := {"__name__": "notebook"})
+        return source_version(names["app"], "notebook")
+
+    edited = helper.replace("7", "8")
+    assert version_with(helper) == version_with(f"\n{helper}") != version_with(edited)
+
+
+def test_a_huge_tree_is_no_proof_of_identical_code(tree: Path, monkeypatch, caplog) -> None:
+    """Goal: the offer has no digest, and the log has the remedy. How: lower the limit."""
+    monkeypatch.setattr(source_digest, "FILES_MAX", 2)
+    code = CodeVersion(import_module("priced.jobs").app, None, sys._getframe())
+    offer = code.added_to(ServeRequest(version=None))
+    assert offer.version and not offer.digest
+    assert "more than 2 files. Give version=" in caplog.text
 
 
 class Reversing(JournalValueCodec):

@@ -232,6 +232,8 @@ def test_misfits_are_paused_once_and_go_on(rescue: str, log: list[Any]) -> None:
 
     run(story)
     assert sum(one["event"] == "invocation paused" for one in log) == 2
+    what = "resume_invocations" if rescue == "v1" else "move_invocations"
+    assert sum(one.get("resumed", 0) for one in audited(log, what)) == 2
 
 
 @pytest.mark.slow

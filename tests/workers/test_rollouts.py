@@ -15,7 +15,7 @@ from restate_node.types.workers.link import EXITED
 from tests.waiting import until
 from tests.workers.shop_app import Steps
 from tests.workers.test_kept_releases import Shop
-from tests.workers.worker_world import WorkerWorld, run
+from tests.workers.worker_world import NAMES, WorkerWorld, run
 
 APPLICATION = {"application": "shop"}
 
@@ -201,10 +201,13 @@ def test_reconnections_are_no_crash_loop() -> None:
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
-        worker = await shop.release("v1")
+        worker, workers = await shop.release("v1"), world.nodes["node-1"].workers.local
         for _ in range(3):
+            world.loop.pause(worker.life)  # Otherwise it may be back before the node notices.
             world.network.reset(worker.life.host, "node-1")
-            await asyncio.sleep(0.5)
+            await until(lambda: not list(workers))
+            world.loop.resume(worker.life)
+            await until(lambda: list(workers))
         assert "version-crash-loops" not in await shop.findings()
 
     run(story)
@@ -316,5 +319,77 @@ def test_a_run_that_the_fix_pauses_blocks_no_schedule() -> None:
         await old.stop()
         await until(lambda: written, 9)
         assert len(await shop.paused()) == 1
+
+    run(story)
+
+
+def test_a_release_does_not_undo_an_operator_s_pause_of_a_run() -> None:
+    """Goal: the run stays paused, and blocks its schedule. How: pause it while it retries."""
+    written: list[str] = []
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        node = shop.caller.node
+        await world.connect(reports("buggy", "write", written, 70), version="buggy")
+        await shop.caller.run(node.schedule("n", "Reports/nightly", every="1s"))
+        await asyncio.sleep(2)
+        (failing,) = await shop.caller.run(node.invocations())
+        await shop.admin(f"PATCH /invocations/{failing.id}/pause")
+        await until(shop.paused)
+        await world.connect(reports("fixed", "write", written), version="fixed")
+        await asyncio.sleep(5)
+        assert (await shop.paused(), written) == ({failing.id}, [])
+
+    run(story)
+
+
+def test_calls_fall_back_if_the_new_workers_die_with_their_node() -> None:
+    """Goal: the last report of that node does not count for good. How: kill both at once."""
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(3)
+        shop = Shop(world, await world.connect(None, "node-1"))
+        await shop.release("v1", "node-1")
+        new = await shop.release("v2", "node-3")
+        world.kill("node-3")
+        new.kill()
+        assert await asyncio.wait_for(shop.serving(), 25) == "v1"
+
+    run(story)
+
+
+@pytest.mark.slow
+def test_a_network_outage_is_no_rollback() -> None:
+    """Goal: a node that was cut off waits for the reports of the others. How: only the old worker
+    is connected to the controller.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, 3)
+        await shop.release("v1", "node-1")
+        await shop.release("v2", "node-3")
+        world.network.partition([[name] for name in NAMES])
+        await asyncio.sleep(25)
+        world.network.heal()
+        await asyncio.sleep(10)
+        assert await shop.serving() == "v2"
+
+    with capture_logs() as log:
+        run(story)
+    assert "roll_back" not in {one.get("what") for one in log}
+
+
+def test_a_fix_under_the_same_version_unblocks_a_schedule() -> None:
+    """Goal: by the check of replaced code, as in an embedded node. How: the reconciler is off."""
+    written: list[str] = []
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world, workers=WorkersOptions(move_after_ms=None))
+        old = await world.connect(reports("buggy", "write", written, 70))
+        await shop.caller.run(shop.caller.node.schedule("n", "Reports/nightly", every="1s"))
+        await asyncio.sleep(2)
+        await old.stop()
+        await world.connect(reports("fixed", "renamed", written))
+        await until(lambda: written, 4)
 
     run(story)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import count
 
 import pytest
 
 from restate_node.protocol.schema_registration import RegistrationResult, RejectionKind, without
 from restate_node.protocol.workers.releases import (
+    ORDER_KEY,
     WorkerRegistration,
     admit,
     application_named,
@@ -24,6 +26,7 @@ from restate_node.protocol.workers.releases import (
 )
 from restate_node.protocol.workers.versions import ANY
 from restate_node.types.execution.schema import Schema, Service
+from restate_node.types.execution.targets import ServiceType
 from restate_node.types.workers.embedding import APPLICATION_URI
 from tests.protocol.test_schema_registration import EMPTY, deployment, refused, registered, service
 
@@ -93,6 +96,7 @@ def test_accepted_calls_of_a_dropped_handler_go_to_its_last_version() -> None:
     assert dropped == [{}, {"S/old": "connect://shop/v3"}, {}]
     by_hand = registered(registered(EMPTY, deployment(1, wide)).schema, deployment(2)).schema
     assert by_hand.home_of("S", "old") is by_hand.latest_deployment("S")
+    assert dropped_handlers(by_hand, by_hand.deployments["dp_11"]) == {}
 
 
 def test_no_worker_takes_over_a_service() -> None:
@@ -190,3 +194,52 @@ def test_a_later_version_does_not_continue_the_embedded_deployment() -> None:
     embedded = replace_code(EMPTY, deployment(1, uri=APPLICATION_URI), "v0")
     schema = offered(embedded.schema, "v1", service("Other", "h")).schema
     assert offered(schema, "v2").deployment.id != embedded.deployment.id
+
+
+def test_one_address_has_one_application() -> None:
+    """Goal: no tunnel gets another's calls. How: two applications choose one name for theirs."""
+    first, second = (deployment(at, service(f"S{at}"), uri="connect://v1") for at in (1, 2))
+    schema = admit(EMPTY, first, WorkerRegistration("shop", "v1"), served=set()).schema
+    outcome = admit(schema, second, WorkerRegistration("other", "v1"), served=set())
+    assert "belongs to the application shop" in refused(outcome, RejectionKind.CONFLICT)
+
+
+def test_metadata_makes_no_version() -> None:
+    """Goal: only workers do. How: an HTTP deployment has the metadata of one."""
+    copy = replace(deployment(1), metadata=offered(EMPTY, "v1").deployment.metadata)
+    assert application_named(registered(EMPTY, copy).schema, "shop") is None
+
+
+def test_a_release_keeps_the_type_of_a_service() -> None:
+    """Goal: as for HTTP deployments. How: a service becomes a virtual object."""
+    outcome = offered(after(EMPTY, "v1"), "v2", service(kind=ServiceType.VIRTUAL_OBJECT))
+    assert "type" in refused(outcome, RejectionKind.CONFLICT, "META0006")
+
+
+def test_a_second_program_takes_over_what_its_token_grants() -> None:
+    """Goal: as the first would. How: it adds a service of an HTTP deployment to its version."""
+    schema = offered(registered(EMPTY, deployment(1)).schema, "v1", service("Other")).schema
+    assert latest(offered(schema, "v1", granted=frozenset({"S"})).schema) == "connect://shop/v1"
+
+
+def test_only_the_current_version_has_the_history_and_all_new_calls() -> None:
+    """Goal: the registry grows linearly, and an old worker learns why it idles. How: a release."""
+    shop = application_named(after(EMPTY, "v1", "v2"), "shop")
+    assert [ORDER_KEY in one.metadata for one in shop.versions.values()] == [False, True]
+    assert "the newer v2" in shop.why_no_new_calls("v1") and not shop.why_no_new_calls("v2")
+
+
+def test_a_check_counts_only_for_the_code_that_it_has_checked() -> None:
+    """Goal: no code runs unchecked. How: the next release, or a removal, comes during a check."""
+    found = deployment(1, uri=APPLICATION_URI)
+    second = replace_code(replace_code(EMPTY, found, "v1").schema, found, "v2")
+    for schema in (replace_code(second.schema, found, "v3").schema, EMPTY):
+        assert checked(schema, second.deployment, {"S"}).schema is schema
+
+
+def test_an_embedded_script_registers_no_service_again() -> None:
+    """Goal: that would reset an operator's options. How: it has a part of the site's services."""
+    site = deployment(1, service("A"), service("B"), uri=APPLICATION_URI)
+    before = replace_code(EMPTY, site, "v1")
+    script = replace_code(before.schema, deployment(2, service("A"), uri=APPLICATION_URI), "v1")
+    assert script.deployment.services == before.deployment.services

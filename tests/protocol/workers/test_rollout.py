@@ -199,3 +199,16 @@ def test_runnable_calls_get_further_passes() -> None:
 def test_the_reason_of_a_pause_tells_doubt_from_proof(verdict: Verdict, words: str) -> None:
     """Goal: only with a doubt may an operator force the move. How: each kind of verdict."""
     assert f"{deployment(2).uri} {words}: " in why_stranded(deployment(1), deployment(2), verdict)
+
+
+def test_passes_back_off_unless_a_call_has_woken() -> None:
+    """Goal: it gets a pass at once, although as many are runnable as before. How: of two calls,
+    one moves, and the other stays for many passes.
+    """
+    draining = DrainState({"S": MigrationTarget(deployment(1), STATES["L"])})
+    draining.must_pause("S", "h", None, is_idle=False)
+    draining.end_pass(2, 0)
+    assert draining.needs_pass(2, 0)
+    for _ in range(10):
+        draining.end_pass(1, 0)
+    assert [draining.needs_pass(1, 59), draining.needs_pass(1, 60)] == [False, True]

@@ -103,3 +103,11 @@ def test_the_history_is_bounded() -> None:
         history = history.seen(str(number), EMBEDDED)
     assert (len(history.order), history.order[0], history.current) == (33, "a", "a")
     assert history.seen("outdated", EMBEDDED, is_old=True).is_older("outdated", "a")
+
+
+def test_a_removed_version_is_forgotten() -> None:
+    """Goal: but not while its next start may continue a crash loop. How: both are removed."""
+    _, availability = played(released("ab"), CRASH_LOOP, LINK)
+    for now_s, kept in ((60, [("b", ANY)]), (700, [])):
+        availability.observe([], {}, now_s)
+        assert list(availability.statuses) == kept
