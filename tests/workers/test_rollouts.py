@@ -347,7 +347,7 @@ def test_calls_fall_back_if_the_new_workers_die_with_their_node() -> None:
     """Goal: the last report of that node does not count for good. How: kill both at once."""
 
     async def story(world: WorkerWorld) -> None:
-        await world.cluster(3)
+        await world.cluster(3, workers=WorkersOptions(overflow=False))
         shop = Shop(world, await world.connect(None, "node-1"))
         await shop.release("v1", "node-1")
         new = await shop.release("v2", "node-3")
@@ -360,8 +360,8 @@ def test_calls_fall_back_if_the_new_workers_die_with_their_node() -> None:
 
 @pytest.mark.slow
 def test_a_network_outage_is_no_rollback() -> None:
-    """Goal: a node that was cut off waits for the reports of the others. How: only the old worker
-    is connected to the controller.
+    """Goal: a node that was cut off waits for the reports of the others. How: the node of the new
+    worker returns last.
     """
 
     async def story(world: WorkerWorld) -> None:
@@ -370,8 +370,10 @@ def test_a_network_outage_is_no_rollback() -> None:
         await shop.release("v2", "node-3")
         world.network.partition([[name] for name in NAMES])
         await asyncio.sleep(25)
-        world.network.heal()
+        world.network.uncut("node-1", "node-2")
         await asyncio.sleep(10)
+        world.network.heal()
+        await asyncio.sleep(5)
         assert await shop.serving() == "v2"
 
     with capture_logs() as log:
