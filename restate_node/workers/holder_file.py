@@ -66,7 +66,9 @@ class HolderFile:
     async def until_written(
         self, node: PlainNodeId, process: str, has_copies: Callable[[], bool]
     ) -> None:
-        """Write now, and wait until the file has the worker. With copies, it times out."""
+        """Write now, and wait until the file has the worker. If `has_copies` says that another
+        host knows it, wait only for `WRITE_TIMEOUT_S`.
+        """
         self._write()
         wanted = self._added.get((node, process), self._revision)
         while self._written.value < wanted:

@@ -214,7 +214,9 @@ class LinkSession:
         respond(stream, 200, msgspec.json.encode(accepted))
 
     async def _register(self, offer: ServeRequest) -> tuple[Worker, ServeResponse]:
-        """A worker gets its slots once it is stored: a restart must wait for its steps."""
+        """A worker gets its slots once it is stored: a restart must wait for its steps. The
+        answer waits only briefly for that, so that a slow disk does not block `connect`.
+        """
         leases = self._apis.node.workers.leases if offer.process else None
         self._process.is_stored = leases is None or offer.is_leaving
         worker, accepted = await self._registrar.register(self._process, offer)
