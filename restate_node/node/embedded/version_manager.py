@@ -26,7 +26,8 @@ from restate_node.node.node import Node
 from restate_node.node.worker_gateway.compatibility_check import CompatibilityChecker
 from restate_node.node.worker_gateway.direct_transport import discover_worker
 from restate_node.node.worker_gateway.session import AdmissionError
-from restate_node.protocol.workers.releases import replace_code
+from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.workers.releases import VERSION_KEY, replace_code
 from restate_node.protocol.workers.versions import (
     ANY,
     EMBEDDED,
@@ -99,6 +100,8 @@ class VersionManager:
         self._choosing = asyncio.Lock()
         self._choices = 0
         self._stored = read_code_file(node.ports.disk.read_file(CODE_FILE) or b"")
+        self._written = msgspec.json.encode(self._stored)
+        node.tasks.spawn(TaskKind.BACKGROUND, "watch registry", self._watch_registry())
 
     async def add(
         self, connection: WorkerConnection, offer: ServeRequest, origin: WorkerInfo
@@ -173,6 +176,7 @@ class VersionManager:
     async def _choose(self, *, at_once: bool = False) -> None:
         """`at_once` expects no absent version back, as at a start. Raises NOT_REGISTERED."""
         async with self._choosing:
+            self._choices += 1
             history = self._stored.history
             now_s = asyncio.get_running_loop().time()
             states: Reports = {(None, (name, ANY)): self._state(name) for name in history.order}
@@ -181,26 +185,41 @@ class VersionManager:
             await self._run(
                 choose(history, history.current, statuses, EMBEDDED, inf if at_once else now_s)
             )
-        self._choices += 1
         if self._is_unserved and not at_once:
-            self._node.tasks.spawn(TaskKind.BACKGROUND, "go back", self._go_back(self._choices))
+            self._choose_later()
 
     async def _choose_again(self, *, at_once: bool = False) -> None:
         try:
             await self._choose(at_once=at_once)
         except NOT_REGISTERED as error:
             logger.error("remaining processes not registered", reason=str(error))
-
-    async def _go_back(self, choice: int) -> None:
-        """Let older code run, unless a later choice has overtaken this one."""
-        await asyncio.sleep(EMBEDDED.left_s)
-        if choice == self._choices:
-            await self._choose_again(at_once=True)
-            if self._is_unserved:
+            self._choose_later()
+        else:
+            if at_once and self._is_unserved:
                 logger.warning(
                     "no process runs handlers: the linked ones have code that was replaced",
                     remedy="restart the application",
                 )
+
+    def _choose_later(self) -> None:
+        """To retry a write or to let older code run, unless another choice comes first."""
+
+        async def later(choice: int) -> None:
+            await asyncio.sleep(EMBEDDED.left_s)
+            if choice == self._choices:
+                await self._choose_again(at_once=True)
+
+        self._node.tasks.spawn(TaskKind.BACKGROUND, "choose code", later(self._choices))
+
+    async def _watch_registry(self) -> None:
+        """Undo a registration that is stored after its timeout, when its process was refused."""
+        schema = self._node.cache.schema
+        while True:
+            revision, known = schema.revision, deployment_at(schema.value, APPLICATION_URI)
+            current = self._stored.history.current
+            if known and known.metadata.get(VERSION_KEY, current) != current:
+                await self._choose_again()
+            await schema.changed(revision)
 
     @property
     def _is_unserved(self) -> bool:
@@ -225,14 +244,19 @@ class VersionManager:
         return WorkerState.CONNECTED if new and may_run else WorkerState.LEFT
 
     async def _run(self, version: str) -> None:
-        """Attempts on other code suspend after their running steps, and go on in this version."""
+        """Attempts on other code suspend after their running steps, and go on in this version.
+
+        The promotion retires the older processes for good, so nothing after it may fail. A restart
+        needs only the order of the versions to choose this one again, and that is stored first.
+        """
         stored, registry = self._stored, self._registry
         former = stored.history.current
         chosen = self._usable(version)
+        if version != former:
+            await self._store()
         for worker in [worker for worker in self._processes if worker not in chosen]:
             self._withdraw(worker)
             worker.ask_all(PreemptionReason.NOW)
-        schema = registry.schema
         for process in chosen.values():
             decide = partial(
                 replace_code, found=registry.identified(process.found), version=version
@@ -241,8 +265,18 @@ class VersionManager:
                 await registry.change(decide)
         if stored.history.is_older(version, former):
             logger.warning("older code runs again", version=version, instead_of=former)
-        if version != former or registry.schema is not schema:
-            stored.history = stored.history.promoted(version)
-            self._node.ports.disk.write_file(CODE_FILE, msgspec.json.encode(stored))
+        stored.history = stored.history.promoted(version)
+        try:
+            await self._store()
+        except StoreError as error:
+            logger.warning("versions not stored yet", reason=str(error))
+            self._choose_later()
         for worker in filter(self._processes.__contains__, chosen):
             self.checks.add(worker)
+
+    async def _store(self) -> None:
+        """Raises StoreError."""
+        disk, content = self._node.ports.disk, msgspec.json.encode(self._stored)
+        if content != self._written:
+            await disk.in_thread(partial(disk.write_file, CODE_FILE, content))
+            self._written = content
