@@ -19,6 +19,7 @@ from restate_node.protocol.workers.versions import EMBEDDED
 from restate_node.roles.admin.registry import SchemaRegistry
 from restate_node.runtime.ports import StoreFull
 from restate_node.runtime.simulated.disk import SimDisk
+from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.types.workers.embedding import APPLICATION_URI, LocalJoinRequest
 from tests.waiting import until
 from tests.workers.test_kept_releases import Shop
@@ -63,6 +64,21 @@ def failing(monkeypatch) -> set[str]:
 
 async def serving(shop: Shop, within_s: float = 2) -> str:
     return await asyncio.wait_for(shop.serving(), within_s)
+
+
+def reports(handler: str, **options) -> restate.Service:
+    service = restate.Service("Reports", **options)
+
+    @service.handler(handler)
+    async def answer(_: restate.Context) -> str:
+        return handler
+
+    return service
+
+
+def registered_version(world: WorkerWorld) -> str:
+    (deployment,) = world.nodes["node-1"].cache.schema.value.deployments.values()
+    return deployment.metadata[VERSION_KEY]
 
 
 def stored_version(world: WorkerWorld) -> str:
@@ -110,18 +126,10 @@ def test_older_code_waits_for_the_return_of_the_release() -> None:
 def test_changed_handlers_under_a_known_name_are_a_release() -> None:
     """Goal: the node registers them. How: a second process of v1 has another handler."""
 
-    def service(handler: str) -> restate.Service:
-        async def answer(_: restate.Context) -> str:
-            return handler
-
-        made = restate.Service("Reports")
-        made.handler(handler)(answer)
-        return made
-
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
-        await shop.release("v1", more=[service("daily")])
-        await shop.release("v1", more=[service("weekly")])
+        await shop.release("v1", more=[reports("daily")])
+        await shop.release("v1", more=[reports("weekly")])
         assert await shop.request("/Reports/weekly") == "weekly"
         assert stored_version(world) == "v1#2"
 
@@ -165,19 +173,82 @@ def test_a_rollback_is_retried_until_it_is_stored(failing, write) -> None:
     run(story)
 
 
-def test_a_registered_release_serves_although_its_last_write_fails(failing, monkeypatch) -> None:
-    """Goal: the old processes are retired by then. How: the fault begins at the registration."""
+def test_a_release_is_undone_if_its_promotion_is_not_stored(failing, monkeypatch) -> None:
+    """Goal: a restart would forget that it has served. How: writes fail from its registration."""
     change = SchemaRegistry.change
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
         await shop.release("v1")
-        with monkeypatch.context() as patch:
-            patch.setattr(SchemaRegistry, "change", lambda *a: failing.add("file") or change(*a))
+        monkeypatch.setattr(SchemaRegistry, "change", lambda *a: failing.add("file") or change(*a))
+        with pytest.raises(EmbeddingError, match="no space left"):
             await shop.release("v2")
-        assert (await serving(shop), stored_version(world)) == ("v2", "v1")
-        failing.clear()
-        await until(lambda: stored_version(world) == "v2", EMBEDDED.left_s + 1)
+        assert await serving(shop) == registered_version(world) == "v1"
+
+    run(story)
+
+
+@pytest.mark.parametrize("write", [1, 2])
+def test_a_process_that_dies_during_its_release_retires_no_other(monkeypatch, write) -> None:
+    """Goal: the old one serves. How: kill the new one during each write of the file."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop, writes, lives = await Shop.open(world), [], []
+        await shop.release("v1")
+
+        async def slowly(work):
+            if CODE_FILE in getattr(work, "args", ()):
+                writes.append(work)
+                await asyncio.sleep(1)
+            return work()
+
+        boot = world.loop.boot
+        monkeypatch.setattr(world.loop, "boot", lambda host: lives.append(boot(host)) or lives[-1])
+        monkeypatch.setattr(world.nodes["node-1"].ports.disk, "in_thread", slowly)
+        starting = asyncio.create_task(shop.release("v2"))
+        await until(lambda: len(writes) == write)
+        world.loop.kill(lives[0], CrashKind.KILLED)
+        await asyncio.sleep(3)
+        assert await serving(shop) == registered_version(world) == stored_version(world) == "v1"
+        starting.cancel()
+
+    run(story)
+
+
+def test_code_that_cannot_be_registered_holds_up_no_other() -> None:
+    """Goal: neither a start nor a rollback. How: v2 has a wrong hook, and waits beside v1."""
+    wrong = [reports("daily", metadata={"on-failure": "Alerts/missing"})]
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await shop.release("v1")
+        starts = [shop.release(name, more=wrong * (name == "v2")) for name in ("v2", "v1") * 3]
+        started = await asyncio.gather(*starts, return_exceptions=True)
+        assert [isinstance(one, EmbeddingError) for one in started] == [True, False] * 3
+        newest = await shop.release("v3")
+        await shop.release("v2", more=wrong)
+        await shop.release("v1")
+        await newest.stop()
+        assert await serving(shop, EMBEDDED.left_s + 1) == "v1"
+
+    run(story)
+
+
+@pytest.mark.parametrize("late", ["v1", "v2"])
+def test_the_release_stays_if_the_file_is_lost(late) -> None:
+    """Goal: whichever process reconnects first. How: delete the file, and restart the node."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        processes = {name: await shop.release(name) for name in ("v1", "v2")}
+        world.network.cut(processes[late].life.host, "node-1")
+        world.kill("node-1")
+        del world.volume("node-1").files[CODE_FILE]
+        await world.cluster()
+        await asyncio.sleep(10)
+        world.network.heal()
+        await asyncio.sleep(20)
+        assert await serving(shop) == "v2"
 
     run(story)
 
@@ -206,7 +277,6 @@ def test_the_registry_has_the_code_that_runs_after_a_disk_fault(monkeypatch, fau
         with suppress(EmbeddingError):
             await shop.release("v2")
         await asyncio.sleep(130)
-        (registered,) = world.nodes["node-1"].cache.schema.value.deployments.values()
-        assert await serving(shop) == registered.metadata[VERSION_KEY] == stored_version(world)
+        assert await serving(shop) == registered_version(world) == stored_version(world)
 
     run(story)

@@ -4,6 +4,9 @@
 
 There is one deployment, whose code changes under its open invocations.
 
+Invariant: a release retires the older processes only when it is registered, `CODE_FILE` has its
+promotion, and one of its processes is still linked. Otherwise the former code is registered again.
+
 Drives `protocol.workers.versions`, with the policy `EMBEDDED`.
 """
 
@@ -73,7 +76,7 @@ def read_code_file(content: bytes) -> _CodeFile:
     return _CodeFile(VersionHistory(tuple(named), promotions)) if named else stored
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Process:
     """One that can run handlers. See `ServeRequest` for `program`, `sources` and `since`."""
 
@@ -82,6 +85,8 @@ class _Process:
     sources: dict[str, str]
     since: int
     found: Deployment
+    refusal: str | None = None
+    """Why its code cannot be registered."""
 
 
 class VersionManager:
@@ -101,6 +106,8 @@ class VersionManager:
         self._choices = 0
         self._stored = read_code_file(node.ports.disk.read_file(CODE_FILE) or b"")
         self._written = msgspec.json.encode(self._stored)
+        if not self._stored.history.order and (version := self._registered):  # The file is lost.
+            self._stored.history = VersionHistory((version,)).promoted(version)
         node.tasks.spawn(TaskKind.BACKGROUND, "watch registry", self._watch_registry())
 
     async def add(
@@ -119,18 +126,17 @@ class VersionManager:
         epoch = self._stored.history.epoch
         since = epoch if offer.since is None else min(offer.since, epoch)
         worker = Worker(connection, APPLICATION_URI, frozenset(found.services), offer.slots, origin)
-        self._processes[worker] = _Process(version, offer.program, offer.sources, since, found)
-        try:
-            await self._choose(at_once=offer.since is None)
-        except NOT_REGISTERED as error:
+        process = _Process(version, offer.program, offer.sources, since, found)
+        self._processes[worker] = process
+        is_starting = offer.since is None
+        await self._choose(at_once=is_starting, starting=worker if is_starting else None)
+        if reason := process.refusal:
             self.remove(worker)
-            raise AdmissionError(
-                REFUSED, f"the application cannot be registered: {error}"
-            ) from None
+            raise AdmissionError(REFUSED, f"the application cannot be registered: {reason}")
         history = self._stored.history
-        if offer.since is None and history.is_older(version, history.current):
+        if is_starting and history.is_older(version, history.current):
             logger.warning("a process with older code gets no attempts", version=version)
-        elif offer.since is None and version != history.current:
+        elif is_starting and version != history.current and served - worker.services:
             logger.warning(
                 "a process with other code lacks services, and gets attempts only when it is alone",
                 services=", ".join(sorted(served - worker.services)),
@@ -142,7 +148,7 @@ class VersionManager:
         """Give the process no further attempts."""
         self._withdraw(worker)
         if self._processes.pop(worker, None) is not None:
-            self._node.tasks.spawn(TaskKind.BACKGROUND, "choose code", self._choose_again())
+            self._node.tasks.spawn(TaskKind.BACKGROUND, "choose code", self._choose())
 
     def _withdraw(self, worker: Worker) -> None:
         self.checks.cancel(worker)
@@ -160,7 +166,8 @@ class VersionManager:
         names = (f"{offer.version}#{at}" if at > 1 else f"{offer.version}" for at in count(1))
         known = stored.manifests
         version = next(one for one in names if agree(digests, known.get(one, {})))
-        stored.history = stored.history.seen(version, EMBEDDED, is_old=offer.is_outdated)
+        is_old = offer.is_outdated or offer.since is not None  # A reconnection is no release.
+        stored.history = stored.history.seen(version, EMBEDDED, is_old=is_old)
         stored.manifests = {name: known.get(name, {}) for name in stored.history.order}
         current = stored.history.current
         if self._runs_already(offer.sources) and agree(digests, stored.manifests[current]):
@@ -173,41 +180,44 @@ class VersionManager:
         running = first.sources if first else {}
         return not running.keys().isdisjoint(sources) and agree(sources, running)
 
-    async def _choose(self, *, at_once: bool = False) -> None:
-        """`at_once` expects no absent version back, as at a start. Raises NOT_REGISTERED."""
+    async def _choose(self, *, at_once: bool = False, starting: Worker | None = None) -> bool:
+        """`at_once` expects no absent version back. Returns False if a write has failed, which is
+        retried. If it was for the version of a `starting` process, that is refused.
+        """
         async with self._choosing:
             self._choices += 1
-            history = self._stored.history
-            now_s = asyncio.get_running_loop().time()
-            states: Reports = {(None, (name, ANY)): self._state(name) for name in history.order}
-            self._availability.observe((key for _, key in states), states, now_s)
-            statuses = {name: one for (name, _), one in self._availability.statuses.items()}
-            await self._run(
-                choose(history, history.current, statuses, EMBEDDED, inf if at_once else now_s)
-            )
+            version = self._best(at_once=at_once)
+            try:
+                while not await self._run(version):
+                    version = self._best(at_once=at_once)
+            except NOT_REGISTERED as error:
+                logger.error("version not registered", version=version, reason=str(error))
+                if starting and (process := self._usable(version).get(starting)):
+                    process.refusal = str(error)
+                self._choose_later()
+                return False
         if self._is_unserved and not at_once:
             self._choose_later()
+        return True
 
-    async def _choose_again(self, *, at_once: bool = False) -> None:
-        try:
-            await self._choose(at_once=at_once)
-        except NOT_REGISTERED as error:
-            logger.error("remaining processes not registered", reason=str(error))
-            self._choose_later()
-        else:
-            if at_once and self._is_unserved:
-                logger.warning(
-                    "no process runs handlers: the linked ones have code that was replaced",
-                    remedy="restart the application",
-                )
+    def _best(self, *, at_once: bool) -> str:
+        history = self._stored.history
+        now_s = asyncio.get_running_loop().time()
+        states: Reports = {(None, (name, ANY)): self._state(name) for name in history.order}
+        self._availability.observe((key for _, key in states), states, now_s)
+        statuses = {name: one for (name, _), one in self._availability.statuses.items()}
+        return choose(history, history.current, statuses, EMBEDDED, inf if at_once else now_s)
 
     def _choose_later(self) -> None:
         """To retry a write or to let older code run, unless another choice comes first."""
 
         async def later(choice: int) -> None:
             await asyncio.sleep(EMBEDDED.left_s)
-            if choice == self._choices:
-                await self._choose_again(at_once=True)
+            if choice == self._choices and await self._choose(at_once=True) and self._is_unserved:
+                logger.warning(
+                    "no process runs handlers: the linked ones have code that was replaced",
+                    remedy="restart the application",
+                )
 
         self._node.tasks.spawn(TaskKind.BACKGROUND, "choose code", later(self._choices))
 
@@ -215,11 +225,15 @@ class VersionManager:
         """Undo a registration that is stored after its timeout, when its process was refused."""
         schema = self._node.cache.schema
         while True:
-            revision, known = schema.revision, deployment_at(schema.value, APPLICATION_URI)
-            current = self._stored.history.current
-            if known and known.metadata.get(VERSION_KEY, current) != current:
-                await self._choose_again()
+            revision = schema.revision
+            if self._registered not in (None, self._stored.history.current):
+                await self._choose()
             await schema.changed(revision)
+
+    @property
+    def _registered(self) -> str | None:
+        known = deployment_at(self._registry.schema, APPLICATION_URI)
+        return known and known.metadata.get(VERSION_KEY)
 
     @property
     def _is_unserved(self) -> bool:
@@ -231,6 +245,7 @@ class VersionManager:
             worker: one
             for worker, one in self._processes.items()
             if one.version == version and not is_retired(version, one.since, EMBEDDED)
+            if one.refusal is None and (worker.process is None or worker.process.link.is_open)
         }
 
     def _state(self, version: str) -> WorkerState:
@@ -243,40 +258,57 @@ class VersionManager:
         may_run = is_release or all(worker.services <= offered for worker in serving)
         return WorkerState.CONNECTED if new and may_run else WorkerState.LEFT
 
-    async def _run(self, version: str) -> None:
+    async def _run(self, version: str) -> bool:
         """Attempts on other code suspend after their running steps, and go on in this version.
-
-        The promotion retires the older processes for good, so nothing after it may fail. A restart
-        needs only the order of the versions to choose this one again, and that is stored first.
+        Returns False if its processes have ended or were refused. Raises NOT_REGISTERED.
         """
-        stored, registry = self._stored, self._registry
+        stored, chosen = self._stored, self._usable(version)
         former = stored.history.current
-        chosen = self._usable(version)
-        if version != former:
-            await self._store()
+        is_release = stored.history.is_older(former, version)
+
+        def remaining() -> list[Worker]:
+            return [worker for worker in self._usable(version) if worker in chosen]
+
+        if is_release:  # On a full disk, it fails before it has disturbed the running version.
+            await self._store(stored.history)
         for worker in [worker for worker in self._processes if worker not in chosen]:
             self._withdraw(worker)
             worker.ask_all(PreemptionReason.NOW)
-        for process in chosen.values():
-            decide = partial(
-                replace_code, found=registry.identified(process.found), version=version
-            )
-            if not registry.has(decide):
-                await registry.change(decide)
+        for worker in remaining():
+            await self._register(chosen[worker])
+        if remaining() or version == former:
+            await self._store(stored.history.promoted(version), may_retry=not is_release)
+        if chosen and not remaining():
+            return False
         if stored.history.is_older(version, former):
             logger.warning("older code runs again", version=version, instead_of=former)
         stored.history = stored.history.promoted(version)
+        for worker in remaining():
+            self.checks.add(worker)
+        return True
+
+    async def _register(self, process: _Process) -> None:
+        """Raises MetadataError."""
+        found = self._registry.identified(process.found)
+        decide = partial(replace_code, found=found, version=process.version)
         try:
-            await self._store()
+            if not self._registry.has(decide):
+                await self._registry.change(decide)
+        except RegistryError as error:
+            logger.error("version not registered", version=process.version, reason=str(error))
+            process.refusal = str(error)
+
+    async def _store(self, history: VersionHistory, *, may_retry: bool = False) -> None:
+        """Raises StoreError, unless a later choice `may_retry` the write."""
+        disk = self._node.ports.disk
+        content = msgspec.json.encode(_CodeFile(history, self._stored.manifests))
+        try:
+            if content != self._written:
+                await disk.in_thread(partial(disk.write_file, CODE_FILE, content))
+                self._written = content
         except StoreError as error:
+            self._written = b""  # The file has the old or the new content.
+            if not may_retry:
+                raise
             logger.warning("versions not stored yet", reason=str(error))
             self._choose_later()
-        for worker in filter(self._processes.__contains__, chosen):
-            self.checks.add(worker)
-
-    async def _store(self) -> None:
-        """Raises StoreError."""
-        disk, content = self._node.ports.disk, msgspec.json.encode(self._stored)
-        if content != self._written:
-            await disk.in_thread(partial(disk.write_file, CODE_FILE, content))
-            self._written = content
