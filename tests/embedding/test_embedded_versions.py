@@ -23,7 +23,7 @@ from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.types.workers.embedding import APPLICATION_URI, LocalJoinRequest
 from tests.waiting import until
 from tests.workers.test_kept_releases import Shop
-from tests.workers.worker_world import WorkerWorld, run
+from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
 
 
 @pytest.fixture(autouse=True)
@@ -66,11 +66,18 @@ async def serving(shop: Shop, within_s: float = 2) -> str:
     return await asyncio.wait_for(shop.serving(), within_s)
 
 
-def reports(handler: str, **options) -> restate.Service:
-    service = restate.Service("Reports", **options)
+async def restart_without(world: WorkerWorld, late: WorkerProcess) -> None:
+    world.network.cut(late.life.host, "node-1")
+    world.kill("node-1")
+    await world.cluster()
+    await asyncio.sleep(2 * EMBEDDED.left_s)
+
+
+def reports(handler: str, name: str = "Reports", **options) -> restate.Service:
+    service = restate.Service(name, **options)
 
     @service.handler(handler)
-    async def answer(_: restate.Context) -> str:
+    async def answer(_: restate.Context, incident: dict | None = None) -> str:
         return handler
 
     return service
@@ -138,7 +145,7 @@ def test_changed_handlers_under_a_known_name_are_a_release() -> None:
 
 @pytest.mark.parametrize("write", ["file", "registry"])
 def test_the_old_processes_serve_after_a_release_that_was_not_stored(failing, write) -> None:
-    """Goal: also while the fault lasts, and a second try succeeds. How: one write fails."""
+    """Goal: also while the fault lasts, and a later try is new. How: one write fails."""
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
@@ -148,6 +155,7 @@ def test_the_old_processes_serve_after_a_release_that_was_not_stored(failing, wr
             await shop.release("v2")
         assert await serving(shop) == stored_version(world) == "v1"
         failing.clear()
+        await shop.release("hotfix")
         await shop.release("v2")
         assert await serving(shop) == stored_version(world) == "v2"
 
@@ -174,16 +182,19 @@ def test_a_rollback_is_retried_until_it_is_stored(failing, write) -> None:
 
 
 def test_a_release_is_undone_if_its_promotion_is_not_stored(failing, monkeypatch) -> None:
-    """Goal: a restart would forget that it has served. How: writes fail from its registration."""
+    """Goal: absent programs and operators' settings stay. How: the last write fails."""
     change = SchemaRegistry.change
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
         await shop.release("v1")
+        await (await shop.release("v1", more=[reports("daily")])).stop()
+        await shop.admin("PATCH /services/Reports", {"public": False})
         monkeypatch.setattr(SchemaRegistry, "change", lambda *a: failing.add("file") or change(*a))
         with pytest.raises(EmbeddingError, match="no space left"):
-            await shop.release("v2")
+            await shop.release("v2", more=[reports("daily", "Jobs")])
         assert await serving(shop) == registered_version(world) == "v1"
+        assert (await shop.admin("GET /services/Reports"))["public"] is False
 
     run(story)
 
@@ -225,6 +236,7 @@ def test_code_that_cannot_be_registered_holds_up_no_other() -> None:
         starts = [shop.release(name, more=wrong * (name == "v2")) for name in ("v2", "v1") * 3]
         started = await asyncio.gather(*starts, return_exceptions=True)
         assert [isinstance(one, EmbeddingError) for one in started] == [True, False] * 3
+        await (await shop.release("v2")).stop()
         newest = await shop.release("v3")
         await shop.release("v2", more=wrong)
         await shop.release("v1")
@@ -234,20 +246,53 @@ def test_code_that_cannot_be_registered_holds_up_no_other() -> None:
     run(story)
 
 
-@pytest.mark.parametrize("late", ["v1", "v2"])
-def test_the_release_stays_if_the_file_is_lost(late) -> None:
-    """Goal: whichever process reconnects first. How: delete the file, and restart the node."""
+def test_a_rollback_registers_a_hook_before_the_program_that_needs_it() -> None:
+    """Goal: both programs serve. How: v2 has renamed the hook, and v1 starts in the wrong order."""
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
-        processes = {name: await shop.release(name) for name in ("v1", "v2")}
-        world.network.cut(processes[late].life.host, "node-1")
-        world.kill("node-1")
-        del world.volume("node-1").files[CODE_FILE]
-        await world.cluster()
-        await asyncio.sleep(10)
+        await (await shop.release("v1")).stop()
+        new = await shop.release("v2", more=[reports("renamed")])
+        jobs = reports("daily", "Jobs", metadata={"on-failure": "Reports/failed"})
+        await shop.release("v1", more=[jobs])
+        await shop.release("v1", more=[reports("failed")])
+        await new.stop()
+        assert await serving(shop, EMBEDDED.left_s + 1) == "v1"
+        assert await asyncio.wait_for(shop.request("/Jobs/daily"), 1) == "daily"
+
+    run(story)
+
+
+def test_a_script_that_reconnects_first_is_no_release() -> None:
+    """Goal: the site serves again. How: it is slow after a node restart, and the script ends."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        site = await shop.release("v1", sources={"app.py": "a"})
+        script = await shop.release("v2", sources={"app.py": "a", "script.py": "b"})
+        await restart_without(world, site)
+        await script.stop()
+        world.network.heal()
+        assert await serving(shop, 20) == "v1"
+
+    run(story)
+
+
+def test_older_code_serves_until_the_return_of_a_release_is_stored(failing) -> None:
+    """Goal: no call waits. How: v2 reconnects after a rollback, while the file is not writable."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await (await shop.release("v1")).stop()
+        new = await shop.release("v2")
+        await shop.release("v1")
+        await restart_without(world, new)
+        failing.add("file")
         world.network.heal()
         await asyncio.sleep(20)
+        assert await serving(shop) == "v1"
+        failing.clear()
+        await asyncio.sleep(EMBEDDED.left_s + 1)
         assert await serving(shop) == "v2"
 
     run(story)

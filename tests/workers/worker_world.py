@@ -82,6 +82,7 @@ class WorkerWorld(NodeWorld):
         request_timeout_s: float | None = None,
         digest: str = "",
         settle_s: float = 0.5,
+        **offer: Any,
     ) -> WorkerProcess:
         """Start a process. Raises EmbeddingError."""
         self._process_count += 1
@@ -94,7 +95,7 @@ class WorkerWorld(NodeWorld):
                 dialer,
                 app
                 and HandlerConfig(
-                    app, ServeRequest(version, slots, digest=digest, process=life.host)
+                    app, ServeRequest(version, slots, digest=digest, process=life.host, **offer)
                 ),
                 request_timeout_s,
             )

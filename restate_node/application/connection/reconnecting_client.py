@@ -114,6 +114,7 @@ class ReconnectingClient:
         self._tasks: set[asyncio.Task[None]] = set()
         self._attempts = handlers and AttemptRunner(handlers, self, self._report_slots)
         self._since = handlers and handlers.offer.since
+        self._assigned = handlers and handlers.offer.assigned
         self._offer_count = handlers.offer.connection if handlers else 0
         self._reported_limits: dict[str, int] = {}
         self._reported_slots: int | None = None
@@ -272,7 +273,12 @@ class ReconnectingClient:
     def successor(self) -> HandlerConfig:
         """The handlers for a link on another loop, which continues as the same process."""
         assert self._handlers is not None, "it has run steps"
-        offer = replace(self._handlers.offer, since=self._since, connection=self._offer_count)
+        offer = replace(
+            self._handlers.offer,
+            since=self._since,
+            assigned=self._assigned,
+            connection=self._offer_count,
+        )
         offer = replace(offer, is_leaving=True, has_failed=self._has_failed)
         return replace(self._handlers, offer=offer)
 
@@ -412,6 +418,7 @@ class ReconnectingClient:
             self._handlers.offer,
             slots=self._reported_slots if self._is_serving else 0,
             since=self._since,
+            assigned=self._assigned,
             connection=self._offer_count,
             leases=leases,
             handler_slots=FIRST_LIMIT if self._reported_slots is None else None,
@@ -421,7 +428,7 @@ class ReconnectingClient:
         if self._version is not None:
             offer = self._version.added_to(offer)
         answer = accepted(await ask(link, "POST", SERVE, (), encoded(offer)))
-        self._since = answer.get("since")
+        self._since, self._assigned = answer.get("since"), answer.get("assigned")
         if answer.get("notice") and self._offer_count == 1:
             logger.info("%s", answer["notice"])
         self._reported_limits = {}

@@ -5,7 +5,7 @@
 There is one deployment, whose code changes under its open invocations.
 
 Invariant: a release retires the older processes only when it is registered, `CODE_FILE` has its
-promotion, and one of its processes is still linked. Otherwise the former code is registered again.
+promotion, and one of its processes is still linked. Otherwise the former deployment is restored.
 
 Drives `protocol.workers.versions`, with the policy `EMBEDDED`.
 """
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -29,7 +30,7 @@ from restate_node.node.node import Node
 from restate_node.node.worker_gateway.compatibility_check import CompatibilityChecker
 from restate_node.node.worker_gateway.direct_transport import discover_worker
 from restate_node.node.worker_gateway.session import AdmissionError
-from restate_node.protocol.schema_registration import deployment_at
+from restate_node.protocol.schema_registration import deployment_at, register
 from restate_node.protocol.workers.releases import VERSION_KEY, replace_code
 from restate_node.protocol.workers.versions import (
     ANY,
@@ -106,8 +107,8 @@ class VersionManager:
         self._choices = 0
         self._stored = read_code_file(node.ports.disk.read_file(CODE_FILE) or b"")
         self._written = msgspec.json.encode(self._stored)
-        if not self._stored.history.order and (version := self._registered):  # The file is lost.
-            self._stored.history = VersionHistory((version,)).promoted(version)
+        self._former: Deployment | None = None
+        """As it was before a change of version that has not been completed."""
         node.tasks.spawn(TaskKind.BACKGROUND, "watch registry", self._watch_registry())
 
     async def add(
@@ -132,6 +133,8 @@ class VersionManager:
         await self._choose(at_once=is_starting, starting=worker if is_starting else None)
         if reason := process.refusal:
             self.remove(worker)
+            if not self._linked(version):
+                self._stored.history = self._stored.history.refused(version)
             raise AdmissionError(REFUSED, f"the application cannot be registered: {reason}")
         history = self._stored.history
         if is_starting and history.is_older(version, history.current):
@@ -142,7 +145,7 @@ class VersionManager:
                 services=", ".join(sorted(served - worker.services)),
                 remedy="give a release a version=, and a script embedded(None, …)",
             )
-        return worker, ServeResponse(since)
+        return worker, ServeResponse(since, assigned=version)
 
     def remove(self, worker: Worker) -> None:
         """Give the process no further attempts."""
@@ -163,13 +166,14 @@ class VersionManager:
             name: xxh3_64_hexdigest(repr((service, found.sdk_version)).encode())
             for name, service in found.services.items()
         }
-        names = (f"{offer.version}#{at}" if at > 1 else f"{offer.version}" for at in count(1))
+        current = stored.history.current
+        keeps_version = offer.assigned in stored.history.order and offer.version != current
+        base = offer.assigned if keeps_version else offer.version
+        names = (f"{base}#{at}" if at > 1 else f"{base}" for at in count(1))
         known = stored.manifests
         version = next(one for one in names if agree(digests, known.get(one, {})))
-        is_old = offer.is_outdated or offer.since is not None  # A reconnection is no release.
-        stored.history = stored.history.seen(version, EMBEDDED, is_old=is_old)
+        stored.history = stored.history.seen(version, EMBEDDED, is_old=offer.is_outdated)
         stored.manifests = {name: known.get(name, {}) for name in stored.history.order}
-        current = stored.history.current
         if self._runs_already(offer.sources) and agree(digests, stored.manifests[current]):
             version = current
         stored.manifests[version] |= digests
@@ -194,6 +198,9 @@ class VersionManager:
                 logger.error("version not registered", version=version, reason=str(error))
                 if starting and (process := self._usable(version).get(starting)):
                     process.refusal = str(error)
+                if version != self._stored.history.current:
+                    with suppress(*NOT_REGISTERED):
+                        await self._run(self._stored.history.current)
                 self._choose_later()
                 return False
         if self._is_unserved and not at_once:
@@ -226,26 +233,30 @@ class VersionManager:
         schema = self._node.cache.schema
         while True:
             revision = schema.revision
-            if self._registered not in (None, self._stored.history.current):
+            if self._has_other_code_registered:
                 await self._choose()
             await schema.changed(revision)
 
     @property
-    def _registered(self) -> str | None:
+    def _has_other_code_registered(self) -> bool:
         known = deployment_at(self._registry.schema, APPLICATION_URI)
-        return known and known.metadata.get(VERSION_KEY)
+        current = self._stored.history.current
+        return known is not None and known.metadata.get(VERSION_KEY, current) != current
 
     @property
     def _is_unserved(self) -> bool:
         return bool(self._processes) and not self._usable(self._stored.history.current)
 
     def _usable(self, version: str) -> dict[Worker, _Process]:
+        return {worker: one for worker, one in self._linked(version).items() if not one.refusal}
+
+    def _linked(self, version: str) -> dict[Worker, _Process]:
         is_retired = self._stored.history.is_retired
         return {
             worker: one
             for worker, one in self._processes.items()
             if one.version == version and not is_retired(version, one.since, EMBEDDED)
-            if one.refusal is None and (worker.process is None or worker.process.link.is_open)
+            if worker.process is None or worker.process.link.is_open
         }
 
     def _state(self, version: str) -> WorkerState:
@@ -262,7 +273,7 @@ class VersionManager:
         """Attempts on other code suspend after their running steps, and go on in this version.
         Returns False if its processes have ended or were refused. Raises NOT_REGISTERED.
         """
-        stored, chosen = self._stored, self._usable(version)
+        stored, chosen = self._stored, self._linked(version)
         former = stored.history.current
         is_release = stored.history.is_older(former, version)
 
@@ -274,29 +285,39 @@ class VersionManager:
         for worker in [worker for worker in self._processes if worker not in chosen]:
             self._withdraw(worker)
             worker.ask_all(PreemptionReason.NOW)
-        for worker in remaining():
-            await self._register(chosen[worker])
+        if self._former and self._has_other_code_registered:
+            undo = partial(register, discovered=self._former, force=True, breaking=True)
+            with suppress(RegistryError):  # A hook is gone. That must not block the next release.
+                await self._registry.change(undo)
+        if version != former and not self._has_other_code_registered:
+            self._former = deployment_at(self._registry.schema, APPLICATION_URI)
+        await self._register([one for at, one in self._linked(version).items() if at in chosen])
         if remaining() or version == former:
             await self._store(stored.history.promoted(version), may_retry=not is_release)
-        if chosen and not remaining():
-            return False
-        if stored.history.is_older(version, former):
-            logger.warning("older code runs again", version=version, instead_of=former)
-        stored.history = stored.history.promoted(version)
+        if version != former:
+            if not remaining():
+                return False
+            if not is_release and former:
+                logger.warning("older code runs again", version=version, instead_of=former)
+            stored.history, self._former = stored.history.promoted(version), None
         for worker in remaining():
             self.checks.add(worker)
         return True
 
-    async def _register(self, process: _Process) -> None:
-        """Raises MetadataError."""
-        found = self._registry.identified(process.found)
-        decide = partial(replace_code, found=found, version=process.version)
-        try:
-            if not self._registry.has(decide):
-                await self._registry.change(decide)
-        except RegistryError as error:
-            logger.error("version not registered", version=process.version, reason=str(error))
-            process.refusal = str(error)
+    async def _register(self, processes: list[_Process]) -> None:
+        """One program may need a hook of another, so the order matters. Raises MetadataError."""
+        for process in processes:
+            found = self._registry.identified(process.found)
+            decide = partial(replace_code, found=found, version=process.version)
+            try:
+                if not self._registry.has(decide):
+                    await self._registry.change(decide)
+                process.refusal = None
+            except RegistryError as error:
+                logger.error("program not registered", version=process.version, reason=str(error))
+                process.refusal = str(error)
+        if len(refused := [one for one in processes if one.refusal]) < len(processes):
+            await self._register(refused)
 
     async def _store(self, history: VersionHistory, *, may_retry: bool = False) -> None:
         """Raises StoreError, unless a later choice `may_retry` the write."""

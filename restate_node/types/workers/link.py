@@ -161,6 +161,8 @@ class ServeRequest:
     """
     has_failed: bool = False
     """It is leaving because its program ends with an error."""
+    assigned: str | None = None
+    """From the last `ServeResponse`."""
 
     @property
     def only_registers(self) -> bool:
@@ -176,6 +178,8 @@ class ServeResponse:
     """The epoch of `protocol.workers.versions.VersionHistory`."""
     notice: str = ""
     """Why the process may get no work."""
+    assigned: str | None = None
+    """The version that it has joined at an embedded node. See `ServeRequest.sources`."""
 
 
 @dataclass(frozen=True, slots=True)
