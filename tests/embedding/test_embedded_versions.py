@@ -145,7 +145,7 @@ def test_changed_handlers_under_a_known_name_are_a_release() -> None:
 
 @pytest.mark.parametrize("write", ["file", "registry"])
 def test_the_old_processes_serve_after_a_release_that_was_not_stored(failing, write) -> None:
-    """Goal: also while the fault lasts, and a later try is new. How: one write fails."""
+    """Goal: also while the fault lasts, and a second try succeeds. How: one write fails."""
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world)
@@ -155,7 +155,6 @@ def test_the_old_processes_serve_after_a_release_that_was_not_stored(failing, wr
             await shop.release("v2")
         assert await serving(shop) == stored_version(world) == "v1"
         failing.clear()
-        await shop.release("hotfix")
         await shop.release("v2")
         assert await serving(shop) == stored_version(world) == "v2"
 
@@ -236,7 +235,6 @@ def test_code_that_cannot_be_registered_holds_up_no_other() -> None:
         starts = [shop.release(name, more=wrong * (name == "v2")) for name in ("v2", "v1") * 3]
         started = await asyncio.gather(*starts, return_exceptions=True)
         assert [isinstance(one, EmbeddingError) for one in started] == [True, False] * 3
-        await (await shop.release("v2")).stop()
         newest = await shop.release("v3")
         await shop.release("v2", more=wrong)
         await shop.release("v1")
@@ -274,6 +272,39 @@ def test_a_script_that_reconnects_first_is_no_release() -> None:
         await script.stop()
         world.network.heal()
         assert await serving(shop, 20) == "v1"
+
+    run(story)
+
+
+def test_a_reconnecting_process_joins_the_release_of_its_own_tree() -> None:
+    """Goal: it is not retired. How: it had joined v1, and returns while a script releases v2."""
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        await (await shop.release("v1")).stop()
+        world.volume("node-1").slow_seconds = 0.3
+        script = asyncio.create_task(shop.release("v2"))
+        await until(lambda: b"v2" in world.volume("node-1").files[CODE_FILE])
+        await shop.release("v2", since=1, assigned="v1")
+        world.volume("node-1").slow_seconds = 0.0
+        await (await script).stop()
+        assert await serving(shop) == "v2"
+
+    run(story)
+
+
+def test_a_refused_release_keeps_its_name_and_place() -> None:
+    """Goal: its restarts and its correction retire nobody wrongly. How: v2 has a wrong hook."""
+    wrong = [reports("daily", metadata={"on-failure": "Alerts/missing"})]
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        with pytest.raises(EmbeddingError, match="missing"):
+            await shop.release("v2", more=wrong)
+        await shop.release("v2", more=[reports("daily")])
+        for more in ([reports("daily")], wrong):
+            await (await shop.release("v2", more=more)).stop()
+            assert (await serving(shop), stored_version(world)) == ("v2", "v2#2")
 
     run(story)
 

@@ -133,8 +133,6 @@ class VersionManager:
         await self._choose(at_once=is_starting, starting=worker if is_starting else None)
         if reason := process.refusal:
             self.remove(worker)
-            if not self._linked(version):
-                self._stored.history = self._stored.history.refused(version)
             raise AdmissionError(REFUSED, f"the application cannot be registered: {reason}")
         history = self._stored.history
         if is_starting and history.is_older(version, history.current):
@@ -160,6 +158,7 @@ class VersionManager:
     def _identify(self, offer: ServeRequest, found: Deployment) -> str:
         """Changed handlers or options under a known name make a version of their own. A process
         with the code that runs now joins its version, whatever else has changed in the source tree.
+        It stays there when it reconnects, unless another process has released that tree.
         """
         stored = self._stored
         digests = {
@@ -167,9 +166,10 @@ class VersionManager:
             for name, service in found.services.items()
         }
         current = stored.history.current
-        keeps_version = offer.assigned in stored.history.order and offer.version != current
-        base = offer.assigned if keeps_version else offer.version
-        names = (f"{base}#{at}" if at > 1 else f"{base}" for at in count(1))
+        base = f"{offer.version}"
+        if offer.assigned in stored.history.order and not (base == current or self._linked(base)):
+            base = offer.assigned
+        names = (f"{base}#{at}" if at > 1 else base for at in count(1))
         known = stored.manifests
         version = next(one for one in names if agree(digests, known.get(one, {})))
         stored.history = stored.history.seen(version, EMBEDDED, is_old=offer.is_outdated)

@@ -106,11 +106,6 @@ class VersionHistory:
         overruled = tuple(name for name in self.overruled if name in kept)
         return VersionHistory(tuple(order), promotions, overruled, self.is_pinned)
 
-    def refused(self, version: str) -> VersionHistory:
-        """A version that has never run is new again at its next try."""
-        kept = (name for name in self.order if name != version or name in self.promotions)
-        return replace(self, order=tuple(kept))
-
     def promoted(self, version: str) -> VersionHistory:
         if version == self.current:
             return self
