@@ -174,8 +174,9 @@ def test_a_rollback_is_retried_until_it_is_stored(failing, write) -> None:
         await new.stop()
         await asyncio.sleep(60)
         failing.clear()
-        await asyncio.sleep(EMBEDDED.left_s + 1)
-        assert await serving(shop) == stored_version(world) == "v1"
+        async with asyncio.timeout(EMBEDDED.left_s + 1):
+            assert await shop.serving() == "v1"
+            await until(lambda: stored_version(world) == "v1")
 
     run(story)
 
@@ -336,15 +337,11 @@ def test_the_registry_has_the_code_that_runs_after_a_disk_fault(monkeypatch, fau
     change = SchemaRegistry.change
 
     async def story(world: WorkerWorld) -> None:
-        shop, volume = await Shop.open(world), world.volume("node-1")
+        shop = await Shop.open(world)
 
         def begin() -> None:
             monkeypatch.setattr(SchemaRegistry, "change", change)
-            if fault == "hung":
-                volume.stall(100)
-            else:
-                volume.capacity_bytes = 0
-                world.loop.call_later(100, setattr, volume, "capacity_bytes", None)
+            world.fail_disk("node-1", fault, 100)
 
         await shop.release("v1")
         monkeypatch.setattr(SchemaRegistry, "change", lambda *given: begin() or change(*given))

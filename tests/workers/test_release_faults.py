@@ -51,16 +51,12 @@ def test_calls_return_from_a_version_that_was_registered_too_late(monkeypatch, f
     change = SchemaRegistry.change
 
     async def story(world: WorkerWorld) -> None:
-        shop, volume = await Shop.open(world), world.volume("node-1")
+        shop = await Shop.open(world)
 
         def begin() -> None:
             monkeypatch.setattr(SchemaRegistry, "change", change)
             world.network.cut("worker-3", "node-1")
-            if fault == "hung":
-                volume.stall(100)
-            else:
-                volume.capacity_bytes = 0
-                world.loop.call_later(100, setattr, volume, "capacity_bytes", None)
+            world.fail_disk("node-1", fault, 100)
 
         await shop.release("v1")
         monkeypatch.setattr(SchemaRegistry, "change", lambda *given: begin() or change(*given))

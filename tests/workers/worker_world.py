@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 from restate_node.application.api.client import IngressClient, sdk_client
 from restate_node.application.api.node import EmbeddedNode
@@ -70,6 +70,14 @@ class WorkerWorld(NodeWorld):
     def kill(self, name: str) -> None:
         del self.ports[name]
         super().kill(name)
+
+    def fail_disk(self, name: str, fault: Literal["full", "hung"], seconds: float) -> None:
+        volume = self.volume(name)
+        if fault == "hung":
+            volume.stall(seconds)
+        else:
+            volume.capacity_bytes = 0
+            self.loop.call_later(seconds, setattr, volume, "capacity_bytes", None)
 
     async def connect(
         self,

@@ -108,7 +108,7 @@ class VersionManager:
         self._stored = read_code_file(node.ports.disk.read_file(CODE_FILE) or b"")
         self._written = msgspec.json.encode(self._stored)
         self._former: Deployment | None = None
-        """As it was before a change of version that has not been completed."""
+        """The deployment to restore if the change of version in progress fails."""
         node.tasks.spawn(TaskKind.BACKGROUND, "watch registry", self._watch_registry())
 
     async def add(
@@ -305,7 +305,9 @@ class VersionManager:
         return True
 
     async def _register(self, processes: list[_Process]) -> None:
-        """One program may need a hook of another, so the order matters. Raises MetadataError."""
+        """A refused program is tried again after others, which may have the hook that it needs.
+        Raises MetadataError.
+        """
         for process in processes:
             found = self._registry.identified(process.found)
             decide = partial(replace_code, found=found, version=process.version)
