@@ -29,6 +29,8 @@ class Format(IntEnum):
     """Release 0.5.0."""
     SIXTH = 6
     """Release 0.6.0."""
+    SEVENTH = 7
+    """Release 0.7.0."""
 
 
 @unique

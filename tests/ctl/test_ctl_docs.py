@@ -74,12 +74,15 @@ def test_a_former_page_leads_to_its_section() -> None:
     assert find("docs/failures.md#hooks")[0] == "invocations/hooks"
 
 
-def test_released_topics_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_released_topics_are_found(
+    release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Goal: new and renamed headings break no topic. How: ask for each of the release, also by its
     section alone if that was unique.
     """
     current = topics()
-    released_manual = unpack_release(tmp_path, "0.5.0", ["docs"]) / "docs"
+    released_manual = unpack_release(tmp_path, release, ["docs"]) / "docs"
     monkeypatch.setattr("restate_node.runtime.manual.MANUAL", released_manual)
     released = topics()
     monkeypatch.setattr("restate_node.runtime.manual.topics", lambda: current)

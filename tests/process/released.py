@@ -16,6 +16,7 @@ RELEASES: Final = {
     "0.3.0": "963fe1da",
     "0.4.0": "51db0a69",
     "0.5.0": "3a192dc7",
+    "0.6.0": "aaa0e3f1",
 }
 """This release opens their data, and runs beside their nodes."""
 ROOT: Final = Path(__file__).parents[2]

@@ -1,6 +1,6 @@
 """Lists the public API that `docs/upgrading.md` names: for each owner, the names that it has.
 
-    python -m tests.promises.public_api > tests/promises/public_api_0.5.0.txt
+    python -m tests.promises.public_api > tests/promises/public_api_0.6.0.txt
 
 records it for a release. Run it on the code of that release.
 """
@@ -171,7 +171,7 @@ def _testing() -> Listing:
 
 
 def _embedding() -> Listing:
-    for name in ("embedded", "connect", "stream"):
+    for name in ("embedded", "connect", "should_stop", "stream"):
         yield f"restate_node.{name}", _parameters(getattr(import_module("restate_node"), name))
     for owner, names in _exported("embedding"):
         if owner != "embedding.BlockingClient":

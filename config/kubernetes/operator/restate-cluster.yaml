@@ -9,7 +9,7 @@ spec:
     autoProvision: false
   compute:
     replicas: 3
-    image: registry.example.com/restate-node:0.6.0
+    image: registry.example.com/restate-node:0.7.0
     env:
       - name: RESTATE_CLUSTER_SECRET
         valueFrom:
