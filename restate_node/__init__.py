@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from restate_node.former_paths import keep_former_paths
+from restate_node._compat.former_paths import keep_former_paths
 from restate_node.import_hook import after_import
 from restate_node.installation import check_distributions, installed
 from restate_node.version import RESTATE_VERSION as RESTATE_VERSION

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from restate_node.former_paths import current_path
+from restate_node._compat.former_paths import current_path
 
 DEFAULT: Final = "warn,restate=info"
 

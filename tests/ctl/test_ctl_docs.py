@@ -87,6 +87,7 @@ def test_released_topics_are_found(
     released = topics()
     monkeypatch.setattr("restate_node.runtime.manual.topics", lambda: current)
     uses = Counter(topic.rpartition("/")[2] for topic in released)
+    uses["tls"] += 1  # Since 0.6.0, it also means a former heading.
     for topic in released:
         section = topic.rpartition("/")[2]
         assert find(topic)[0] == MOVED.get(topic, topic)

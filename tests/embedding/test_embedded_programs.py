@@ -45,12 +45,11 @@ async def test_a_plain_script_stays_light(directory: Path) -> None:
     """
     code, printed = await output_of("-W", "error", *SCRIPT, "plain", directory)
     ours = [
+        "_compat",
         "application",
-        "former_paths",
         "import_hook",
         "installation",
         "protocol",
-        "renamed_names",
         "runtime",
         "types",
         "version",

@@ -6,14 +6,15 @@ import logging
 import pickle
 import subprocess
 import sys
+import zlib
 from collections.abc import Callable
 from importlib import import_module
 
 import pytest
 
-from restate_node.former_paths import PACKAGE, current_path
-from restate_node.moved_modules import MOVED
-from restate_node.renamed_names import RENAMED
+from restate_node._compat.former_paths import PACKAGE, current_path
+from restate_node._compat.moved_modules import MOVED
+from restate_node._compat.renamed_names import RENAMED
 from restate_node.runtime.log_filter import parse_log_filter
 from tests.process.released import RELEASES, classes_of, modules_of
 from tests.tidy.sources import ROOT, everything, imported
@@ -29,7 +30,7 @@ DELETED_CLASSES = {
     "protocol.workers.draining": "Fate",
     "roles.admin.invocation_list": "InvocationFilter ListedInvocation",
 }
-"""Internal classes of the last release that have no successor, by their modules in it."""
+"""Internal classes that have no successor, by their modules in the releases."""
 
 
 @pytest.mark.parametrize("release", [release for release in RELEASES if release >= "0.4.0"])
@@ -44,11 +45,16 @@ def test_no_released_module_is_lost(release: str) -> None:
     assert sorted({module.removeprefix(PACKAGE) for module in lost} - DELETED) == []
 
 
-def test_no_released_class_is_lost() -> None:
-    """Goal: a rename without its row in `RENAMED` fails here. How: import each class of the last
-    release, by the path and name that it has in git.
-    """
-    classes = classes_of(max(RELEASES))
+def test_the_table_of_names_is_frozen() -> None:
+    """Goal: no former name is added or removed. How: their number and checksum in 0.6.0."""
+    pairs = sorted(" ".join(RENAMED.values()).split())
+    assert (len(pairs), zlib.crc32(" ".join(pairs).encode())) == (869, 1903913474)
+
+
+@pytest.mark.parametrize("release", [release for release in RELEASES if release >= "0.5.0"])
+def test_no_released_class_is_lost(release: str) -> None:
+    """Goal: a rename fails here. How: import each class by the path and name that it has in git."""
+    classes = classes_of(release)
     lost = [
         f"{module}.{name}"
         for module, name in sorted(classes)
@@ -168,7 +174,8 @@ def test_an_application_pays_nothing() -> None:
     """Goal: other imports do not pass our finder or load its table. How: a new interpreter."""
     code = (
         "import sys; before = list(sys.meta_path); import restate_node.types.ids;"
-        "assert sys.meta_path[1:-1] == before and 'restate_node.moved_modules' not in sys.modules"
+        "assert sys.meta_path[1:-1] == before;"
+        "assert 'restate_node._compat.moved_modules' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True, timeout=60)
     package = import_module("restate_node")

@@ -1,7 +1,7 @@
 """Keeps the imports working that programs wrote for earlier releases, with a DeprecationWarning.
 
 `moved_modules.MOVED` has the modules with a new path, `SPLIT` those from which names have moved,
-and `renamed_names.RENAMED` those with new names. Add a row when you move or rename released code.
+and `renamed_names.RENAMED` those with new names. Add a row when you move a released module.
 
 No other module knows its past, and an application's imports pay nothing: Python asks our finder
 last, and the former names are added when a module is bound to its package.
@@ -17,7 +17,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final, cast
 
-from restate_node.renamed_names import RENAMED
+from restate_node._compat.renamed_names import RENAMED
 
 PACKAGE: Final = "restate_node."
 SPLIT: Final = {
@@ -62,7 +62,7 @@ def current_path(module: str) -> str:
     """The name that a module has today. Loggers have the names of their modules."""
     if not module.startswith(PACKAGE):
         return module
-    from restate_node.moved_modules import MOVED
+    from restate_node._compat.moved_modules import MOVED
 
     former = module.removeprefix(PACKAGE)
     return PACKAGE + MOVED.get(former, former)
@@ -91,7 +91,7 @@ class _MovedModules:
 
 
 def _had_modules(former: str) -> bool:
-    from restate_node.moved_modules import MOVED
+    from restate_node._compat.moved_modules import MOVED
 
     return any((PACKAGE + path).startswith(f"{former}.") for path in MOVED)
 

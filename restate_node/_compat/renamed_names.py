@@ -1,4 +1,7 @@
-"""The classes, functions and attributes with a new name since a release. See `former_paths`."""
+"""The classes, functions and attributes that were renamed up to 0.6.0. See `former_paths`.
+
+This table is frozen: no name is added or removed. A row only follows its module when that moves.
+"""
 
 from typing import Final
 

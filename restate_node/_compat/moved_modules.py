@@ -3,6 +3,9 @@
 from typing import Final
 
 _TO_OTHER_PACKAGE: Final = {
+    "former_paths": "_compat.former_paths",
+    "moved_modules": "_compat.moved_modules",
+    "renamed_names": "_compat.renamed_names",
     "application.attempts": "application.steps.attempt_runner",
     "application.block": "application.api.entry_points",
     "application.blocking_client": "application.api.blocking_client",
