@@ -5,14 +5,17 @@ from __future__ import annotations
 import gc
 import signal
 
+import pytest
 from hypothesis import HealthCheck, settings
 from structlog.dev import ConsoleRenderer, plain_traceback
 
+from tests.prerequisites import extend_path, require
 from tests.process.node_processes import clean_environment
 
 
 def pytest_configure() -> None:
     clean_environment()
+    extend_path()
     gc.set_threshold(100_000)  # With the default, collecting garbage takes longer than parsing.
     ConsoleRenderer.get_active().exception_formatter = plain_traceback  # Those of rich are slow.
     patient = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
@@ -21,3 +24,8 @@ def pytest_configure() -> None:
     # A shell ignores SIGINT for a job in the background, and children would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for mark in item.iter_markers("needs"):
+        require(*mark.args)

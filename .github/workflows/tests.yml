@@ -29,6 +29,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - if: matrix.python != '3.11' # the work of a call is recorded, and compared, on one Python
+        run: echo PYTEST_ADDOPTS=--deselect=tests/benchmarks/test_benchmark_work.py::test_no_count_has_risen >> "$GITHUB_ENV"
       - run: .ci/run
 
   packages:
@@ -36,6 +38,8 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
       - uses: actions/setup-python@v6
         with:
           python-version: "3.15" # runs workers, while make chooses an older one for the node
@@ -88,8 +92,16 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11" # has recorded counts
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: echo madvise | sudo tee /sys/kernel/mm/transparent_hugepage/enabled
+      - run: sudo git config --system --add safe.directory "$PWD"
+      # The tests of power loss need root. Root in a user namespace cannot enter a private home.
+      - run: chmod o+x "$HOME"
       # An interrupted run still prints its table, so stop it before the job's limit.
-      - run: timeout 340m .ci/run test-long SEEDS=200 MINUTES=30
+      - run: sudo env "PATH=$PATH:$CONDA/condabin" PYTHON=python3.11 timeout 340m .ci/run test-long SEEDS=200 MINUTES=30
       - uses: actions/upload-artifact@v6
         if: always()
         with:

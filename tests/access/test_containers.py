@@ -44,7 +44,7 @@ def test_a_revocation_keeps_the_inode(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif("os.system('unshare -rm true') != 0", reason="needs user namespaces")
+@pytest.mark.needs("namespaces")
 async def test_a_file_that_is_mounted_by_itself(tmp_path: Path) -> None:
     """Goal: revocations arrive, and a replaced file is reported. How: a namespace of mounts."""
     outside, inside = tmp_path / "tokens.toml", tmp_path / "mounted tokens.toml"

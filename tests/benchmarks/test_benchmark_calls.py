@@ -7,7 +7,6 @@ import json
 import subprocess
 import sys
 from contextlib import closing
-from importlib.util import find_spec
 from pathlib import Path
 from urllib.request import Request, urlopen
 
@@ -17,7 +16,6 @@ from benchmarks.calling import applications
 from benchmarks.calling.call_load import CallRound, caller_of
 from benchmarks.calling.cases import Case, all_cases, as_markdown
 from benchmarks.calling.duplex_service import duplex_service
-from benchmarks.calling.postgres import find_pg_ctl
 from benchmarks.calling.workloads import FANOUT, LARGE_BYTES, STEPS, WORKLOADS
 from benchmarks.calls import main
 from benchmarks.common.processes import free_ports
@@ -93,14 +91,12 @@ def test_each_column_compares_with_the_better_dbos() -> None:
     assert last_row.split(" | ")[1:3] == ["0.50 (0.50–0.50)", "0.25 (0.25–0.25)"]
 
 
-HAS_DBOS = pytest.mark.skipif(
-    not (find_spec("dbos") and find_pg_ctl()), reason="needs the extra dbos, and PostgreSQL"
-)
+NEEDS_DBOS = pytest.mark.needs("dbos", "postgresql")
 
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=HAS_DBOS)])
+@pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=NEEDS_DBOS)])
 def test_applications(other: str) -> None:
     """Goal: each set-up starts twice and serves calls. How: one very short round."""
     command = [sys.executable, "-m", "benchmarks.calls", "--sdk", "--json", *other.split()]
@@ -187,7 +183,7 @@ def test_the_workloads_do_what_the_manual_says(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=HAS_DBOS)])
+@pytest.mark.parametrize("other", ["", pytest.param("--vs dbos", marks=NEEDS_DBOS)])
 def test_streams(other: str) -> None:
     """Goal: each set-up delivers all words, and has its row. How: one round of two agents."""
     command = [sys.executable, "-m", "benchmarks.calls", "--sdk", "--streams", "2", *other.split()]

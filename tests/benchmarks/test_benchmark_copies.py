@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-from benchmarks.copies import CAN_COUNT
 from tests.tidy.sources import ROOT
 
 COUNTS_MAX = {
@@ -19,7 +18,8 @@ COUNTS_MAX = {
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.skipif(not CAN_COUNT, reason="needs Linux and a C compiler")
+@pytest.mark.needs("cc")
+@pytest.mark.skipif("sys.platform != 'linux'", reason="copies are counted only on Linux")
 def test_no_count_has_risen() -> None:
     """Goal: no change adds a copy or a write of each payload unnoticed. How: count again."""
     command = [sys.executable, "-m", "benchmarks.copies", "--json"]

@@ -42,7 +42,7 @@ def test_partitions_share_their_fixed_costs(workload: str) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.skipif(PYTHON not in VERSIONS, reason="no counts are recorded for this Python")
+@pytest.mark.needs("recorded-counts")
 @pytest.mark.parametrize(
     "cases", [QUICK, pytest.param((), marks=pytest.mark.slow)], ids=["quick", "all"]
 )

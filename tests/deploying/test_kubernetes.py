@@ -24,6 +24,7 @@ from restate_node.types.options.node import NodeOptions
 from tests.access.guarded_node import WITHIN_S, token, write_tokens
 from tests.access.provider import Signer
 from tests.ports import free_ports
+from tests.prerequisites import require
 from tests.process.node_processes import HOST, eventually, guarded, http, run
 from tests.tidy.sources import ROOT
 
@@ -250,13 +251,10 @@ def test_three_pods(tmp_path: Path) -> None:
 @pytest.fixture
 def kubectl(tmp_path: Path) -> Iterator[list[str]]:
     """The command, for an API server of its own on the loopback address."""
-    path = os.pathsep.join((os.environ["PATH"], str(tmp_path / "tools/bin")))
-    names = ("etcd", "kube-apiserver", "kubectl")
-    if not all(shutil.which(name) for name in names):
-        packages = ("etcd", "kubernetes-server", "kubernetes-client")
-        install = ("create", "-qy", "-p", tmp_path / "tools", "-c", "conda-forge", *packages)
-        subprocess.run(["micromamba", *install], check=True)
-    etcd, server, client = (str(shutil.which(name, path=path)) for name in names)
+    require("kubernetes")
+    etcd, server, client = (
+        str(shutil.which(name)) for name in ("etcd", "kube-apiserver", "kubectl")
+    )
     store, peers, api = (f"{HOST}:{port}" for port in free_ports(3))
     forms = serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL
     key, users = tmp_path / "key.pem", tmp_path / "users.csv"

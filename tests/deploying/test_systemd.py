@@ -69,6 +69,7 @@ def test_a_watchdog_is_for_one_process(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     """Goal: no key is wrong, and the unit is hardened. How: `systemd-analyze`, with the program of
     this installation.

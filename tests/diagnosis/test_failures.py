@@ -242,6 +242,7 @@ def test_a_certificate_that_expires(node: NodeProcess, tmp_path: Path) -> None:
     be_healthy(node, *trust)
 
 
+@pytest.mark.needs("namespaces")
 def test_a_disk_that_fills(node: NodeProcess) -> None:
     """Goal: a warning at 93 %, an error when it is full, and health when there is space. How: a
     small file system, which only the node's own namespace has.

@@ -87,7 +87,7 @@ async def test_signals_end_a_script_in_order(directory: Path, number: int) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.skipif("os.system('unshare -rmu true') != 0", reason="needs user namespaces")
+@pytest.mark.needs("namespaces")
 def test_other_hosts_and_bad_disks(tmp_path: Path) -> None:
     """Goal: the data does not depend on the host's name, and a full or read-only disk gives one
     error. How: four starts in a container's kind of namespaces, each under another name.

@@ -48,7 +48,7 @@ until grep -q 'member serves' n2.log; do sleep 0.2; done
 """
 
 
-@pytest.mark.skipif("os.system('unshare -rnpf true') != 0", reason="needs user namespaces")
+@pytest.mark.needs("namespaces")
 def test_three_nodes_serve_with_members_and_tls(tmp_path: Path) -> None:
     """Goal: nothing needs IPv4. How: a network namespace without it, and certificates for
     addresses of IPv6. All processes end with the namespace.

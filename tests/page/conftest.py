@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect
 
-from tests.page.browser import DESKTOP, PROGRAM, chromium
+from tests.page.browser import DESKTOP, chromium
 from tests.page.shop import WITHIN_S, cluster, register
+from tests.prerequisites import require
 from tests.process.node_processes import NodeProcess
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     """It ends with the module, because its event loop would block asynchronous tests."""
-    if PROGRAM is None and os.environ.get("CI") != "true":
-        pytest.skip("the tests of the web page need chromium on PATH")
+    require("chromium")
     with chromium() as started:
         yield started
 

@@ -10,13 +10,13 @@ from threading import Event
 
 import pytest
 
-from tests.process.disk_brake import COMPILER, HANGS_MS, brake, fit_brake
+from tests.process.disk_brake import HANGS_MS, brake, fit_brake
 from tests.process.node_processes import NodeProcess, end, eventually, http
 
 pytestmark = [
     pytest.mark.process,
     pytest.mark.slow,
-    pytest.mark.skipif(COMPILER is None, reason="needs a C compiler"),
+    pytest.mark.needs("cc"),
 ]
 
 WITHIN_S = 60.0

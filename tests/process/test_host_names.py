@@ -56,7 +56,7 @@ timeout 50 sh -c 'until grep -q " serving " n2.log; do sleep 0.2; done'
 """
 
 
-@pytest.mark.skipif("os.system('unshare -rnpf true') != 0", reason="needs user namespaces")
+@pytest.mark.needs("namespaces")
 def test_names_that_do_not_resolve(tmp_path: Path) -> None:
     """Goal: `status` needs one address, and the name of a dead node keeps no others apart. How:
     ask from outside; then remove a node with its name, and restart another one.

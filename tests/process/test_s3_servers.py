@@ -14,14 +14,14 @@ from tests.process.node_processes import NodeProcess, end, eventually, http
 from tests.process.released import unpack_release
 from tests.process.test_blob_files import check_values, start_and_fill
 from tests.process.test_three_nodes import PARTITIONS, identity, leaders, trio
-from tests.runtime.contracts.s3_servers import BUCKET, PACKAGES, s3_server
+from tests.runtime.contracts.s3_servers import BUCKET, SERVERS, s3_server
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 URL = f"s3://{BUCKET}/backup"
 
 
-@pytest.fixture(params=PACKAGES)
+@pytest.fixture(params=SERVERS)
 def access(
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,

@@ -37,7 +37,6 @@ from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 pytestmark = pytest.mark.process
 
 CLIENTS = 16
-NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 NGINX_CONFIG = """
 daemon off; master_process off; pid nginx.pid; error_log nginx.log;
 events {{}}
@@ -122,7 +121,15 @@ def nginx(directory: Path, nodes: Sequence[NodeProcess]) -> Iterator[Callable[[]
     address = f"{HOST}:{free_ports(1)[0]}"
     servers = " ".join(f"server {HOST}:{node.ingress_port} max_fails=0;" for node in nodes)
     (directory / "nginx.conf").write_text(NGINX_CONFIG.format(servers=servers, address=address))
-    command = [NGINX, "-p", str(directory), "-c", "nginx.conf", "-e", "nginx.log"]
+    command = [
+        str(shutil.which("nginx")),
+        "-p",
+        str(directory),
+        "-c",
+        "nginx.conf",
+        "-e",
+        "nginx.log",
+    ]
     with subprocess.Popen(guarded(command)) as proxy:
         try:
             url = f"http://{address}"
@@ -176,10 +183,10 @@ def call_until(ended: Event, call: Callable[[], int], statuses: list[object]) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("members", [1, 2])
-@pytest.mark.parametrize("balancer", [pools, nginx] if NGINX else [pools])
+@pytest.mark.parametrize("balancer", [pools, pytest.param(nginx, marks=pytest.mark.needs("nginx"))])
 def test_a_rolling_restart_fails_no_call(tmp_path: Path, members: int, balancer: Any) -> None:
     """Goal: clients notice nothing. How: they call without keys and without retries, while each
-    of three nodes is restarted. Where nginx is installed, they also call through it.
+    of three nodes is restarted. They call directly, or through nginx.
     """
     nodes, ended, statuses = trio(tmp_path), Event(), []
 

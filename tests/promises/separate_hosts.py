@@ -30,7 +30,7 @@ IPV4_QUESTION = b"\0\1"
 
 
 def isolated(test: Callable[[Path], None]) -> Callable[[Path], None]:
-    @pytest.mark.skipif("os.system('unshare -rnpf true') != 0", reason="needs user namespaces")
+    @pytest.mark.needs("namespaces")
     @wraps(test)
     def outside(tmp_path: Path) -> None:
         if INSIDE in os.environ:

@@ -14,7 +14,7 @@ import pytest
 from tests.process.released import ROOT, unpack_release
 
 RELEASE = "0.6.0"
-FILES = ("tests", "examples", "docs", "config", "benchmarks", "README.md", "pyproject.toml")
+FILES = (".ci", "tests", "examples", "docs", "config", "benchmarks", "README.md", "pyproject.toml")
 SUITES = {
     "examples": "examples tests/promises/test_examples.py",
     "fixture": "tests/testing",

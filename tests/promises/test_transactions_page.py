@@ -18,6 +18,7 @@ import pytest
 import restate as sdk
 
 from tests.embedding.embedded_nodes import end_node
+from tests.prerequisites import require
 from tests.promises.pages import FILE, application, manual_page, page_module, section
 from tests.testing.test_testing_page import ALONE, run
 
@@ -38,6 +39,7 @@ SCENARIOS = [
 @pytest.fixture
 def postgres(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """An empty server on a unix socket, which the environment names."""
+    require("postgresql")
     debian = map(str, Path("/usr/lib/postgresql").glob("*/bin"))
     monkeypatch.setenv("PATH", os.pathsep.join([*debian, os.environ["PATH"]]))
     user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses root.

@@ -26,6 +26,7 @@ from restate_node.types.execution.streams import NOT_UPGRADED, EventParser, Stre
 from tests.access.guarded_node import ENTRIES, entry, running, token, write_tokens
 from tests.page.shop import WITHIN_S, cluster, register, send
 from tests.ports import HOST, free_ports
+from tests.prerequisites import require
 from tests.process.node_processes import NodeProcess, end, eventually, guarded, http
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import trio
@@ -133,8 +134,8 @@ def process(command: Sequence[str], port: int, directory: Path = ROOT) -> Iterat
 @contextmanager
 def nginx(directory: Path, port: int, *upstream_ports: int) -> Iterator[None]:
     """It has no settings but `proxy_pass`."""
-    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    assert program is not None, "there is no nginx on PATH: install it"
+    require("nginx")
+    program = str(shutil.which("nginx"))
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     settings = NGINX.format(
         temporary=" ".join(f"{kind}_temp_path {kind};" for kind in kinds),
@@ -243,6 +244,7 @@ def test_tokens_and_signed_addresses(tmp_path: Path) -> None:
         assert status(f"{by_key}-address?expires-in=31d", "invoke", "POST") == 400
 
 
+@pytest.mark.needs("npm")
 def test_the_typescript_writer_of_the_manual(tmp_path: Path) -> None:
     """Goal: a retry replaces only its own text. How: three steps share a part and a name, and one
     fails after the results of the others.

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -145,10 +143,7 @@ def unit_test(alert: str, number: int, jobs: str) -> dict[str, Any]:
     }
 
 
-@pytest.mark.skipif(
-    shutil.which("promtool") is None and os.environ.get("CI") != "true",
-    reason="needs promtool, from Debian's package prometheus",
-)
+@pytest.mark.needs("promtool")
 @pytest.mark.parametrize("rule", GROUP["rules"], ids=lambda rule: rule["alert"])
 def test_when_a_rule_fires(rule: dict[str, str], tmp_path: Path) -> None:
     """Goal: each rule fires when it should, whether Prometheus scrapes a node once, twice or not

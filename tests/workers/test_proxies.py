@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 import ssl
 from base64 import b64encode
@@ -18,6 +17,7 @@ from restate_node.installation import Extra
 from restate_node.runtime.link.websocket import UNAUTHENTICATED_BYTES_MAX, WebSocket
 from tests.access.guarded_node import token
 from tests.ports import HOST, free_ports
+from tests.prerequisites import require
 from tests.streams.test_real_streams import process
 from tests.waiting import until
 from tests.workers.shop_app import Steps
@@ -63,8 +63,8 @@ UPGRADE = WebSocket(is_client=True).upgrade_request(HOST, "/")
 def reverse_proxy(
     site: Site, home: Path, name: str, port: int, prefix: str
 ) -> AbstractContextManager[object]:
-    program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
-    assert program is not None, f"there is no {name} on PATH: install it"
+    require(name)
+    program = str(shutil.which(name))
     template, flags = PROXIES[name]
     files = (site.ca_file.with_name(file).read_text() for file in ("n1.pem", "n1.key"))
     (home / "both.pem").write_text("".join(files))

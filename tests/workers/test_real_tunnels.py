@@ -13,6 +13,7 @@ import pytest
 
 from restate_node.runtime.trust_store import client_context
 from tests.access.guarded_node import WITHIN_S, token, wait_for_line, write_tokens
+from tests.prerequisites import require
 from tests.process.node_processes import http
 from tests.promises.test_typescript_page import node_js
 from tests.workers.tunnel_site import PYTHON_WORKER, tunnel_site
@@ -55,6 +56,7 @@ def typescript_worker(directory: Path) -> tuple[str, ...]:
     """Installs the SDK, and returns the command."""
     variables = os.environ | {"PATH": node_js(directory / "programs")}
     packages = ["@restatedev/restate-sdk", "@restatedev/restate-sdk-tunnel"]
+    require("npm")
     install = ["npm", "install", "--silent", "--prefix", str(directory), *packages]
     subprocess.run(install, env=variables, check=True, timeout=300)
     (directory / "worker.mjs").write_text(TYPESCRIPT_WORKER, encoding="utf-8")
@@ -128,7 +130,7 @@ def test_mistakes_get_one_line(tmp_path: Path) -> None:
             assert signs or remedy in site.node.ctl("workers", "key", "shop").refused()
 
 
-@pytest.mark.skipif("os.system('unshare -rnm ip link set lo up') != 0", reason="needs namespaces")
+@pytest.mark.needs("namespaces")
 def test_the_public_connect_of_python(tmp_path: Path) -> None:
     """Goal: the printed key, an SRV record and SSL_CERT_FILE suffice. How: a network namespace
     without routes, with a resolver of its own.

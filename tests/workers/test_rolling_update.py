@@ -23,6 +23,7 @@ import httpx
 import pytest
 
 from tests.ports import HOST, free_ports
+from tests.prerequisites import require
 from tests.process.node_processes import NodeProcess, end, guarded
 from tests.streams.test_real_streams import process
 from tests.waiting import until
@@ -209,8 +210,8 @@ async def test_callers_notice_no_deploy(tmp_path: Path) -> None:
     """Goal: no call fails or is paused, and only a kill repeats a step. How: a good version, two
     crash-looping ones, an incompatible one, its undo, and an outage of a minute.
     """
-    nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    assert nginx is not None, "there is no nginx on PATH: install it"
+    require("nginx")
+    nginx = str(shutil.which("nginx"))
     site = Site(tmp_path)
     try:
         site.node.start().wait_ready()

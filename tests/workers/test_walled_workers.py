@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 NAMESPACES = ("--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 
-@pytest.mark.skipif("os.system('unshare -rnpf true') != 0", reason="needs user namespaces")
+@pytest.mark.needs("namespaces")
 def test_releases_under_load_and_faults(tmp_path: Path) -> None:
     """Goal: nothing is lost or doubled, and exactly the misfits are paused. How: `walled_site`
     has three nodes and six workers, each in a network namespace.

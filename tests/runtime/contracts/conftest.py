@@ -41,7 +41,7 @@ from restate_node.types.options.tls import TlsOptions
 from tests.runtime.authority import Authority
 from tests.runtime.contracts.cloud_services import azurite, create_container, google_service
 from tests.runtime.contracts.habit_service import HabitService
-from tests.runtime.contracts.s3_servers import PACKAGES, s3_server
+from tests.runtime.contracts.s3_servers import SERVERS, s3_server
 from tests.runtime.contracts.s3_service import OPTIONS, create_bucket, s3_service
 
 ZEROS = 5000
@@ -330,14 +330,14 @@ async def machine(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         *(f"simulated-{habit}" for habit in QUIRKS),
         *(
             pytest.param(name, marks=pytest.mark.slow)
-            for name in (*PACKAGES, *(f"{kind}-{one}" for kind in ("s3", "gs") for one in QUIRKS))
+            for name in (*SERVERS, *(f"{kind}-{one}" for kind in ("s3", "gs") for one in QUIRKS))
         ),
     ],
     ids=lambda opened: getattr(opened, "__name__", opened),
 )
 def opening(request: pytest.FixtureRequest, tmp_path: Path) -> AbstractAsyncContextManager[Bucket]:
     """Not asynchronous, because the fixtures that start servers block."""
-    if request.param in PACKAGES:
+    if request.param in SERVERS:
         return server_bucket(request.getfixturevalue(request.param))
     if isinstance(request.param, str):
         client, habit = request.param.split("-")

@@ -1,9 +1,4 @@
-"""Real S3 servers on loopback, with made-up credentials and without telemetry or update checks.
-
-Their programs must be on the PATH:
-
-    micromamba create -p DIRECTORY -c conda-forge minio-server seaweedfs
-"""
+"""Real S3 servers on loopback, with made-up credentials and without telemetry or update checks."""
 
 from __future__ import annotations
 
@@ -18,18 +13,17 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-import pytest
 from botocore.exceptions import ClientError
 
 from restate_node.runtime.ports import ObjectStoreError, Unconditional
 from restate_node.runtime.real.objects.s3 import S3ObjectStore
 from restate_node.types.options.snapshots import SnapshotOptions
 from tests.ports import free_ports
+from tests.prerequisites import require
 from tests.process.node_processes import HOST, eventually, guarded, http
 from tests.runtime.contracts.s3_service import OPTIONS, create_bucket
 
-PACKAGES = {"minio": "minio-server", "weed": "seaweedfs"}
-"""By the name of the program."""
+SERVERS = ("minio", "weed")
 KEY, SECRET, REGION, BUCKET = "made-up", "made-up-secret", "us-east-1", "tests"
 VARIABLES = {
     "MINIO_ROOT_USER": KEY,
@@ -43,9 +37,9 @@ VARIABLES = {
 
 @contextmanager
 def s3_server(name: str, directory: Path) -> Iterator[SnapshotOptions]:
-    """Yields the access to the server, which has `BUCKET`. Skips the test if it is missing."""
-    if (program := shutil.which(name)) is None:
-        pytest.skip(f"{name} is not on the PATH: install {PACKAGES[name]} from conda-forge")
+    """Yields the access to the server, which has `BUCKET`."""
+    require(name)
+    program = str(shutil.which(name))
     (port,) = free_ports(1)
     arguments = (_minio if name == "minio" else _seaweedfs)(directory, port)
     variables = VARIABLES | {"HOME": str(directory), "PATH": os.environ["PATH"]}
