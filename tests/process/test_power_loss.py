@@ -1,0 +1,87 @@
+"""Real nodes on a real file system lose power under load, and keep all that they have confirmed."""
+
+from __future__ import annotations
+
+import mmap
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from restate_node.runtime.real.file_writes import sync_directory
+from tests.process.counting_load import CountingLoad
+from tests.process.node_processes import NodeProcess, end, eventually
+from tests.process.test_three_nodes import trio
+from tests.process.volatile_disk import VolatileDisk, cut_power
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.needs("block-devices")]
+
+CALLS_BETWEEN_CUTS = 60
+FILE_BYTES = 256 * 1024
+
+
+def prove_volatile(disk: VolatileDisk) -> None:
+    """A power loss keeps what was synced, and loses writes in the kernel's and device's caches."""
+    old, new = b"o" * FILE_BYTES, b"n" * FILE_BYTES
+    synced, in_kernel, in_device = files = [disk.path / name for name in "abc"]
+    for path in files:
+        with path.open("wb", buffering=0) as file:
+            file.write(old)
+            os.fsync(file.fileno())
+    sync_directory(disk.path)
+    with mmap.mmap(-1, FILE_BYTES) as aligned:
+        aligned.write(new)
+        for path, flags in ((in_kernel, 0), (in_device, os.O_DIRECT)):
+            with open(os.open(path, os.O_WRONLY | flags), "wb", buffering=0) as file:
+                file.write(aligned)
+    assert in_kernel.read_bytes() == in_device.read_bytes() == new
+    cut_power([disk])
+    assert synced.read_bytes() == old
+    assert in_kernel.read_bytes() != new
+    assert set(in_device.read_bytes()) == set(b"on")
+    for path in files:
+        path.unlink()
+
+
+@contextmanager
+def under_load(nodes: list[NodeProcess]) -> Iterator[tuple[list[VolatileDisk], CountingLoad]]:
+    """Run each node on a disk of its own. At the end, each confirmed call has counted once."""
+    with ExitStack() as resources:
+        for node in nodes:
+            node.directory /= node.name
+        disks = [resources.enter_context(VolatileDisk(node.data)) for node in nodes]
+        prove_volatile(disks[0])
+        resources.callback(end, nodes)
+        start(nodes)
+        load = CountingLoad(nodes, clients=12)
+        load.start()
+        resources.callback(load.stop_soon)
+        load.wait_for_calls(CALLS_BETWEEN_CUTS)
+        yield disks, load
+        load.stop()
+        assert load.counted() == load.called
+
+
+def start(nodes: list[NodeProcess]) -> None:
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        node.wait_ready()
+
+
+@pytest.mark.parametrize(
+    "cuts", [[(0,)] * 5, [(0, 1, 2), (1,), (0, 1, 2), (0, 2), (0, 1, 2)]], ids=["one", "three"]
+)
+def test_a_power_loss_loses_no_confirmed_call(tmp_path: Path, cuts: list[tuple[int, ...]]) -> None:
+    """Goal: nodes confirm only what is on the disk, and start without an operator. How: clients
+    count, while these nodes lose power together.
+    """
+    nodes = trio(tmp_path) if len(cuts[0]) == 3 else [NodeProcess(tmp_path, "node-1")]
+    with under_load(nodes) as (disks, load):
+        for cut in cuts:
+            cut_power([disks[index] for index in cut], [nodes[index].running for index in cut])
+            start([nodes[index] for index in cut])
+            load.wait_for_calls(CALLS_BETWEEN_CUTS)
+        eventually(lambda: nodes[0].ctl("partitions", "verify").code == 0, 60, "equal", nodes)
