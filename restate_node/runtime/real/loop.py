@@ -201,7 +201,21 @@ class LoopWatchdog:
 def _stack_of(thread: int) -> str:
     """Keeps no frame: the values in it may be large, and the next stall may be days away. Reads no
     source file: while the loop computes, that takes longer than most stalls.
+
+    Python 3.11 may collect garbage while it creates the object for a frame. A finalizer then lets
+    the other thread run and leave that frame, and the object points into freed memory. So the
+    collector is off meanwhile.
     """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return _format_stack(thread)
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def _format_stack(thread: int) -> str:
     innermost = sys._current_frames().get(thread)  # pyright: ignore[reportPrivateUsage]
     if innermost is None:
         return ""

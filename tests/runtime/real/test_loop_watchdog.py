@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 import time
 import weakref
@@ -135,3 +136,11 @@ def test_repeated_pauses_add_up(
         watchdog._note_pause(length_s)
     clock.now += ago_s
     assert watchdog.paused_share() == pytest.approx(expected)
+
+
+def test_no_garbage_is_collected_while_a_stack_is_read(monkeypatch) -> None:
+    """Goal: no finalizer lets a thread leave the frame that is read: that crashes Python 3.11."""
+    enabled = []
+    monkeypatch.setattr(loop_module, "_format_stack", lambda _: enabled.append(gc.isenabled()))
+    loop_module._stack_of(threading.get_ident())
+    assert enabled == [False] and gc.isenabled()
