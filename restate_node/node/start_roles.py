@@ -59,6 +59,7 @@ from restate_node.types.execution.streams import ADDRESSES
 from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processors import GetNodeState, NodeState
+from restate_node.types.monitoring import metrics
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
 from restate_node.wire import journal_codec, service_control
@@ -94,6 +95,10 @@ async def open_log_server(node: BaseNode) -> OpenLogServer | None:
     await record_generation(generations, node.cache, node.client, clock)
     server = LogServer(store, node.fabric, node.tasks)
     node.closing.push_async_callback(server.close)
+    summaries = node.ports.meters.summaries
+    summaries[metrics.LOG_SYNC_DURATION] = server.writer.sync_seconds
+    summaries[metrics.LOG_GROUP_BYTES] = server.writer.group_bytes
+    summaries[metrics.LOG_GROUP_WRITES] = server.writer.group_writes
     server.start(mode)
     deleting = delete_dropped_segments(node.cache.logs, store, server.delete)
     node.tasks.spawn(TaskKind.BACKGROUND, "dropped segments", deleting)

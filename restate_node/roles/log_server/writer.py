@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import asynccontextmanager
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -34,6 +35,7 @@ from restate_node.runtime.ports import (
     StoreFull,
     WriteBatch,
 )
+from restate_node.runtime.summary import Summary
 from restate_node.runtime.waiters import Waiters
 from restate_node.runtime.watch import Watch
 
@@ -44,6 +46,7 @@ STAGED_BYTES_MAX: Final = 64 * 1024 * 1024
 GATHERED_BYTES_MAX: Final = 64 * 1024
 """Above this, staged rows are written without waiting for the next fsync."""
 BUSY_PAUSE_S: Final = 0.005
+_SIZE_BYTES: Final = attrgetter("size_bytes")
 
 OnDurable = Callable[[bool], None]
 """Called exactly once: with True when the rows are durable, with False if the disk failed."""
@@ -79,6 +82,11 @@ class Writer:
         self._is_paused = Watch(False)
         self._files = asyncio.Lock()
         self._syncing_since_s: float | None = None
+        self.sync_seconds = Summary()
+        self.group_bytes = Summary()
+        """The bytes that each sync has made durable."""
+        self.group_writes = Summary()
+        """The callers that have shared each sync."""
 
     @property
     def syncing_s(self) -> float:
@@ -165,7 +173,7 @@ class Writer:
 
     async def _sync(self) -> None:
         syncing, self._written = self._written, []
-        self._syncing_since_s = self._loop.time()
+        self._syncing_since_s = began_s = self._loop.time()
         try:
             await self._store.sync()
         except (StoreFull, StoreCorrupted) as error:
@@ -177,8 +185,12 @@ class Writer:
             return
         finally:
             self._syncing_since_s = None
+        size_bytes = sum(map(_SIZE_BYTES, syncing))
+        self._bytes -= size_bytes
+        self.sync_seconds.observe(self._loop.time() - began_s)
+        self.group_bytes.observe(size_bytes)
+        self.group_writes.observe(len(syncing))
         for staged in syncing:
-            self._bytes -= staged.size_bytes
             staged.on_durable(True)
 
     def _pause(self, error: StoreFull | StoreCorrupted) -> None:

@@ -292,6 +292,16 @@ LOG_STORE_DAMAGE: Final = _LOG.counter(
 LOG_STORE_DAMAGED: Final = _LOG.gauge(
     "restate_log_server_damaged", "Whether the log store has corruption that is not repaired yet."
 )
+LOG_SYNC_DURATION: Final = _LOG.summary(
+    "restate_log_server_sync_duration_seconds", "Time that the log server waits for a sync."
+)
+LOG_GROUP_BYTES: Final = _LOG.summary(
+    "restate_log_server_group_commit_bytes", "Bytes that share a sync of the log server."
+)
+LOG_GROUP_WRITES: Final = _LOG.summary(
+    "restate_log_server_group_commit_writes",
+    "Writes that share a sync of the log server. Each has one or more records of one log.",
+)
 RECORDS_ENQUEUED: Final = _LOG.counter(
     "restate_bifrost_replicatedloglet_enqueued_records_total",
     "Records that the node passed to sequencers.",
@@ -406,6 +416,8 @@ ROCKSDB_TICKERS: Final = {
         ("number.keys.written", "Keys written."),
         ("block.cache.hit", "Blocks found in the cache."),
         ("block.cache.miss", "Blocks read from the disk."),
+        ("wal.bytes", "Bytes written to write-ahead logs."),
+        ("flush.write.bytes", "Bytes written by flushes."),
         ("compact.read.bytes", "Bytes read by compactions."),
         ("compact.write.bytes", "Bytes written by compactions."),
         ("stall.micros", "Microseconds for which writers waited."),

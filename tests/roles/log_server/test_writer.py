@@ -48,3 +48,19 @@ async def test_only_many_bytes_are_written_before_their_round(loop: SimLoop) -> 
         await asyncio.sleep(1)
         assert store.get(METADATA, ROW.key) == visible
     assert answers == []
+
+
+@simulated()
+async def test_each_sync_is_measured(loop: SimLoop) -> None:
+    """Goal: the metrics of group commit. How: three callers share one sync."""
+    disk = SimDisk(SimVolume("host", loop.streams.stream("disk")), loop.boot("host"))
+    answers: list[object] = []
+    writer = Writer(LogStore.open(disk).store, answers.append)
+    for _ in range(3):
+        writer.stage([ROW], answers.append)
+    running = asyncio.create_task(writer.run())
+    await asyncio.sleep(1)
+    running.cancel()
+    assert writer.group_writes.read()[:2] == (1, 3)
+    assert writer.group_bytes.read()[:2] == (1, 3 * ROW.size_bytes)
+    assert 0 < writer.sync_seconds.read().total < 1
