@@ -222,6 +222,10 @@ class KeyValueStore(Protocol):
         """
         ...
 
+    def estimate_rows(self, family: str) -> int:
+        """About how many rows a compaction of the family reads. Raises StoreError."""
+        ...
+
     async def drop_cache(self) -> None:
         """Make the operating system read the files from the disk again. Raises StoreError."""
         ...
@@ -247,7 +251,7 @@ class KeyValueStore(Protocol):
         ...
 
     async def compact(self) -> None:
-        """Merge files and drop what was deleted."""
+        """Merge files and drop what was deleted. Raises StoreError."""
         ...
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:

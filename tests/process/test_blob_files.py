@@ -11,7 +11,6 @@ from urllib.request import urlopen
 import pytest
 import restate
 
-from restate_node.runtime.real.rocksdb.options import BLOB_BYTES_MIN
 from tests.diagnosis.doctor_calls import be_healthy
 from tests.process.node_processes import NodeProcess, end, eventually, http
 from tests.process.released import unpack_release
@@ -20,7 +19,7 @@ from tests.process.test_three_nodes import trio
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-VALUES = [json.dumps(Random(key).randbytes(BLOB_BYTES_MIN).hex()).encode() for key in range(32)]
+VALUES = [json.dumps(Random(key).randbytes(16 * 1024).hex()).encode() for key in range(32)]
 
 shelf = restate.VirtualObject("Shelf")
 

@@ -97,9 +97,9 @@ class LogletWorker:
         state: LogletState,
         store: LogStore,
         writer: Writer,
-        on_deleted: Callable[[DeleteRange], None] = lambda _: None,
+        on_deleted: Callable[[DeleteRange, int], None] = lambda _rows, _records: None,
     ) -> None:
-        """`on_deleted` gets the range of trimmed rows when their deletion is durable."""
+        """`on_deleted` gets the rows of a trim and its number of records, when they are deleted."""
         self.state = state
         self._store = store
         self._writer = writer
@@ -177,12 +177,13 @@ class LogletWorker:
         """Trim the loglet. The answer comes when the trim point is durable. The records are deleted
         afterwards.
         """
+        records = trim.trim_point - self.state.trim_point
         decision = self.state.trim(trim)
         match decision:
             case PersistTrim(persist):
                 row = persisted_row(self.state.loglet, persist)
                 point = persist.trim_point
-                self._write([row], lambda done: self._trim_written(point, reply, done))
+                self._write([row], lambda done: self._trim_written(point, records, reply, done))
             case AlreadyTrimmed():
                 reply(TrimReply(self.state.header(), self.state.trim_point))
             case Reject(status):
@@ -356,16 +357,18 @@ class LogletWorker:
             reply(self.state.header(status if done else Status.DISABLED))
         self._wake_tail_waiters()
 
-    def _trim_written(self, trim_point: LogletOffset, reply: Reply, done: bool) -> None:
+    def _trim_written(
+        self, trim_point: LogletOffset, records: int, reply: Reply, done: bool
+    ) -> None:
         if done:
             self.state.durable(LogletOffset(trim_point + 1))
             self._wake_in_flight_waiters()
             self._wake_tail_waiters()
-            self._delete_below(trim_point)
+            self._delete_below(trim_point, records)
         status = Status.OK if done else Status.DISABLED
         reply(TrimReply(self.state.header(status), self.state.trim_point))
 
-    def _delete_below(self, trim_point: LogletOffset) -> None:
+    def _delete_below(self, trim_point: LogletOffset, records: int) -> None:
         """Delete the trimmed rows. If a corrupted row prevents it, they stay: the trim is valid all
         the same, and the log server must go on.
         """
@@ -378,7 +381,7 @@ class LogletWorker:
                 reason=str(error),
             )
             return
-        self._write([rows], lambda done: self._on_deleted(rows) if done else None)
+        self._write([rows], lambda done: self._on_deleted(rows, records) if done else None)
 
     def _wait(self, waiters: list[tuple[Waited, Reply]], awaited: Waited, reply: Reply) -> None:
         if len(waiters) >= WAITERS_MAX:

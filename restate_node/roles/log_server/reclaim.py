@@ -1,16 +1,18 @@
 """Frees the disk space of trimmed records.
 
     trim ─▶ range deleted ─▶ a row of some bytes: nothing is free yet
-                 └─ `PAUSE_S` later ─▶ memory to files, so that the write-ahead log goes
-                                    ─▶ files in that range merged ─▶ what was deleted is gone
+                 └─ when it pays ─▶ memory to files, so that the write-ahead log goes
+                                 ─▶ sorted files merged ─▶ blob files without a record go
 
 The database merges files only when there are enough of them. So without this task, a log that is
-trimmed and gets no more records would keep its disk space. Only files that overlap the trimmed
-range are merged. Rows are sorted by loglet: a record of another loglet is rewritten once, when it
-leaves the newest files, and then not again. Trims of the same moment are merged together, on a
-thread of their own.
+trimmed and gets no more records would keep its disk space.
 
-The ranges are in memory only. After a restart, the next trim of a loglet covers them.
+Each sorted file has rows of all loglets, so a merge writes all of them again. The records lie in
+blob files and stay there, but each row that is kept costs a pointer of about 25 bytes. So a merge
+waits until enough records are trimmed to pay for that. A few records may be large, so time pays,
+too: their space returns on an idle node, after a wait that grows with the store.
+
+The count is in memory only. After a restart, the next merge covers the earlier trims.
 
 Driven by one task of `LogServer`.
 """
@@ -22,55 +24,67 @@ from typing import Final, Protocol
 
 import structlog
 
-from restate_node.roles.log_server.log_store import DeleteRange
+from restate_node.roles.log_server.log_store import DATA, DeleteRange
 from restate_node.runtime.ports import StoreError
 
 logger = structlog.get_logger(__name__)
 
 PAUSE_S: Final = 10.0
-RANGES_MAX: Final = 1_000
-"""The loglets that wait for their turn. Others wait until their next trim."""
+ROWS_PER_RECORD: Final = 4
+"""A merge may read so many rows for each trimmed record,"""
+ROWS_PER_S: Final = 1_000
+"""and so many for each second that it has waited."""
+_LAST_KEY: Final = b"\xff" * 16
 
 
 class CompactableStore(Protocol):
-    """The part of a store that this module uses."""
+    """The part of a store that this module uses. All methods raise StoreError."""
+
+    def estimate_rows(self, family: str) -> int:
+        """About how many rows a compaction of the family reads."""
+        ...
 
     async def flush(self) -> None:
-        """Write the rows in memory to files. Raises StoreError."""
+        """Write the rows in memory to files."""
         ...
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
-        """Free the space of deleted rows in the range. Raises StoreError."""
+        """Free the space of deleted rows in the range."""
         ...
 
 
 class SpaceReclaimer:
-    """The deleted ranges whose files are not merged yet."""
+    """Counts the trimmed records that still occupy space, and merges their files."""
 
     def __init__(self) -> None:
-        self._ranges: dict[bytes, DeleteRange] = {}
+        self._records = 0
         self._noted = asyncio.Event()
 
-    def note(self, deleted: DeleteRange) -> None:
-        """These deleted rows still occupy space. A later trim of a loglet includes them."""
-        if deleted.start >= deleted.end:
-            return
-        if len(self._ranges) < RANGES_MAX or deleted.start in self._ranges:
-            self._ranges[deleted.start] = deleted
+    def note(self, deleted: DeleteRange, records: int = 0) -> None:
+        """These rows are deleted. `records` counts the newly trimmed ones, if that is known."""
+        if deleted.start < deleted.end:
+            self._records += records
             self._noted.set()
 
     async def run(self, store: CompactableStore) -> None:
         """Run until cancelled. One merge may continue after that."""
         while True:
             await self._noted.wait()
-            await asyncio.sleep(PAUSE_S)
-            self._noted.clear()
-            ranges, self._ranges = self._ranges, {}
             try:
+                await self._wait_until_it_pays(store)
                 # The write-ahead log also holds the records, until all column families are flushed.
                 # The other family is small, and would stay in memory for a long time.
                 await store.flush()
-                for one in ranges.values():
-                    await store.compact_range(one.family, one.start, one.end)
+                await store.compact_range(DATA, b"", _LAST_KEY)
             except StoreError as error:
                 logger.info("disk space of trimmed records not freed yet", reason=str(error))
+
+    async def _wait_until_it_pays(self, store: CompactableStore) -> None:
+        waited_s = 0.0
+        while True:
+            await asyncio.sleep(PAUSE_S)
+            waited_s += PAUSE_S
+            self._noted.clear()
+            if store.estimate_rows(DATA) <= self._records * ROWS_PER_RECORD + waited_s * ROWS_PER_S:
+                self._records = 0
+                return

@@ -145,6 +145,10 @@ class SimStore:
             found.append(row)
         return found
 
+    def estimate_rows(self, family: str) -> int:
+        self._check_open()
+        return len(self._rows(family))
+
     async def drop_cache(self) -> None:
         self._check_open()
 

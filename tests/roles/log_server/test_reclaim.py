@@ -5,19 +5,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+import pytest
+
 from restate_node.roles.log_server.log_store import DATA, DeleteRange
-from restate_node.roles.log_server.reclaim import PAUSE_S, RANGES_MAX, SpaceReclaimer
+from restate_node.roles.log_server.reclaim import PAUSE_S, SpaceReclaimer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.simulated.loop import SimLoop, simulate
 
 
 class Merging:
-    """The one method of a store that is needed; notes what it is asked for, and may refuse."""
+    """A store that notes what it is asked for, and may refuse."""
 
     def __init__(self) -> None:
         self.merged: list[tuple[bytes, bytes]] = []
         self.refuses = False
         self.flushes = 0
+        self.rows = 0
+
+    def estimate_rows(self, family: str) -> int:
+        return self.rows
 
     async def flush(self) -> None:
         self.flushes += 1
@@ -40,37 +46,55 @@ def run(main: Callable[[SpaceReclaimer, Merging], Awaitable[None]]) -> None:
 
 
 def test_trims_of_the_same_moment_are_merged_once() -> None:
-    """Goal: the last range of each loglet, after the pause, and later ones again. How: two
-    loglets, one trimmed twice, on simulated time."""
+    """Goal: one merge covers all loglets, and none runs without a trim. How: simulated time."""
 
     async def main(reclaim: SpaceReclaimer, store: Merging) -> None:
         reclaim.note(DeleteRange(DATA, b"a0", b"a1"))
-        reclaim.note(DeleteRange(DATA, b"b0", b"b0"))
-        reclaim.note(DeleteRange(DATA, b"a0", b"a2"))
-        reclaim.note(DeleteRange(DATA, b"c0", b"c5"))
         await asyncio.sleep(PAUSE_S / 2)
+        reclaim.note(DeleteRange(DATA, b"c0", b"c5"))
         assert store.merged == []
         await asyncio.sleep(PAUSE_S)
-        assert store.merged == [(b"a0", b"a2"), (b"c0", b"c5")]
-        reclaim.note(DeleteRange(DATA, b"a0", b"a3"))
-        await asyncio.sleep(PAUSE_S * 2)
-        assert store.flushes == 2
-        assert store.merged[2:] == [(b"a0", b"a3")]
+        reclaim.note(DeleteRange(DATA, b"b0", b"b0"))
+        await asyncio.sleep(PAUSE_S * 5)
+        [(start, end)] = store.merged
+        assert start <= b"a0" and end >= b"c5" and store.flushes == 1
+
+    run(main)
+
+
+@pytest.mark.parametrize(
+    ("rows", "trims", "waits_s"),
+    [
+        (5_000, [1], 10),
+        (1_000_000, [1_000_000], 10),
+        (1_000_000, [125_000, 125_000], 10),
+        (1_000_000, [125_000], 500),
+        (1_000_000, [1], 1000),
+    ],
+)
+def test_a_merge_waits_until_it_pays(rows: int, trims: list[int], waits_s: int) -> None:
+    """Goal: a small trim of a large store waits, but not forever. How: a table, twice each."""
+
+    async def main(reclaim: SpaceReclaimer, store: Merging) -> None:
+        store.rows = rows
+        for earlier in range(2):
+            for records in trims:
+                reclaim.note(DeleteRange(DATA, b"a0", b"a1"), records)
+            await asyncio.sleep(waits_s - 1)
+            assert len(store.merged) == earlier
+            await asyncio.sleep(2)
+            assert len(store.merged) == earlier + 1
 
     run(main)
 
 
 def test_a_store_that_refuses_is_asked_again_after_the_next_trim() -> None:
-    """Goal: the task survives. How: refuse, then not; and more loglets than are kept."""
+    """Goal: the task survives. How: refuse, then not."""
 
     async def main(reclaim: SpaceReclaimer, store: Merging) -> None:
-        store.refuses = True
-        reclaim.note(DeleteRange(DATA, b"a0", b"a1"))
-        await asyncio.sleep(PAUSE_S * 2)
-        store.refuses = False
-        for number in range(RANGES_MAX + 5):
-            reclaim.note(DeleteRange(DATA, b"%06d" % number, b"%06d-" % number))
-        await asyncio.sleep(PAUSE_S * 2)
-        assert len(store.merged) == RANGES_MAX
+        for store.refuses in (True, False):
+            reclaim.note(DeleteRange(DATA, b"a0", b"a1"))
+            await asyncio.sleep(PAUSE_S * 2)
+        assert len(store.merged) == 1
 
     run(main)

@@ -23,6 +23,7 @@ from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import LOCK_FILE, StoreCorrupted, StoreError
 from restate_node.runtime.real.clock import RealClock
 from restate_node.runtime.real.disk import RealDisk
+from restate_node.runtime.real.rocksdb import options
 from restate_node.types.messages.log import StoredRun
 
 LOGLETS = (1, 2, 3)
@@ -72,11 +73,12 @@ def flip(directory: Path, value: bytes, files: str = "*.sst") -> None:
     ("finder", "is_gapless"), [("scrubber", False), ("scrubber", True), ("compaction", False)]
 )
 def test_only_the_rows_of_a_bad_block_are_lost(
-    tmp_path: Path, finder: str, is_gapless: bool, victim: int
+    tmp_path: Path, finder: str, is_gapless: bool, victim: int, monkeypatch
 ) -> None:
     """Goal: newer files keep their rows, damaged rows stand for all lost ones, and writes go on.
-    How: the bad block is within a loglet, or between two.
+    How: the bad block is within a loglet, or between two. It holds the runs, as in release 0.6.0.
     """
+    monkeypatch.setattr(options, "LOG_BLOB_BYTES_MIN", 16 * 1024)
     files = [runs(0), runs(1), runs(2)]
 
     async def scenario() -> None:
@@ -130,3 +132,27 @@ def test_only_a_damaged_run_of_a_blob_file_is_lost(tmp_path: Path) -> None:
         await store.store.close()
 
     asyncio.run(asyncio.wait_for(scenario(), 30))
+
+
+def flip_pointers(directory: Path) -> None:
+    table = max(directory.rglob("*.sst"), key=lambda file: file.stat().st_size)
+    content = bytearray(table.read_bytes())
+    content[6000] ^= 0xFF
+    table.write_bytes(content)
+
+
+async def test_a_bad_block_of_pointers_loses_only_its_runs(tmp_path: Path) -> None:
+    """Goal: a damaged row stands for them, and later runs stay. How: the second block flips."""
+    rows = [run_row(1, StoredRun(1 + 3 * n, 3, b"%04d" % n * 100), 1) for n in range(1000)]
+    disk = await with_bad_block(tmp_path, [rows], rows[0].value, "*.blob")
+    flip_pointers(tmp_path)
+    store, failures = LogStore.open(disk), list[StoreError]()
+    writer = Writer(store.store, failures.append, store.corruption.note_files)
+    running = asyncio.create_task(writer.run())
+    await rewrite(store, writer, disk, lambda _: True)
+    kept = dict(store.store.scan(DATA, b"", b"\xff", rows_max=1000))
+    blob, *block = [n for n, row in enumerate(rows) if kept.get(row.key) != row.value]
+    assert block == list(range(block[0], block[-1] + 1)) and len(block) < 250
+    assert store.corruption.rows == {rows[blob].key, rows[block[0]].key} and not failures
+    running.cancel()
+    await store.store.close()

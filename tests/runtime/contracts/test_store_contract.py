@@ -173,10 +173,12 @@ async def test_a_range_is_merged(machine: Machine, options: StoreOptions) -> Non
     store = machine.disk.open_store("merged", options)
     fill(store, "data", {b"a": b"1", b"b": b"2", b"c": b"3"})
     await store.flush()
+    rows = store.estimate_rows("data")
     batch = store.batch()
     batch.delete_range("data", b"a", b"c")
     store.write(batch)
     await store.compact_range("data", b"a", b"c")
+    assert store.estimate_rows("data") == rows - 2
     assert store.scan("data", b"", b"z", rows_max=9) == [(b"c", b"3")]
     await store.close()
 

@@ -11,9 +11,12 @@ Measured: a store costs about 0.4 MB when it is open and idle.
 
 What the two kinds of store need differs:
 
-    with a write-ahead log     appended to and trimmed (logs): not compressed, since what comes in
-                               bulk goes in bulk, and the fsync is the price
-    without                    overwritten in place (partition state): LZ4, flushed rarely
+    with a write-ahead log     appended to and trimmed (logs). Nearly all rows lie in blob files,
+                               which are written once, and deleted whole after trims. They are not
+                               compressed: the fsync is the price
+    without                    overwritten in place (partition state), and flushed in small pieces.
+                               So the levels begin small. What stays for long is compressed with
+                               zstd, and the rest with LZ4
 """
 
 from __future__ import annotations
@@ -42,9 +45,16 @@ WAL_BUFFERS_MAX = 4
 OPEN_FILES_MAX = 128
 LOG_FILES_BEFORE_COMPACTION = 12
 MANIFEST_PREALLOCATION_BYTES = 64 * 1024
+MANIFEST_BYTES_MAX = 4 * 1024 * 1024
+"""Each flush extends the manifest. Above this, RocksDB begins a new one with the live files."""
 INFO_LOG_FILES_MAX = 2
 INFO_LOG_BYTES_MAX = 1024 * 1024
-BLOB_BYTES_MIN = 16 * 1024
+BLOB_BYTES_MIN = 1024
+"""Shorter rows are often scanned, and a scan needs a read of the disk for each blob."""
+LOG_BLOB_BYTES_MIN = 128
+"""The blobs of a log lie in the order in which they are read. Each takes 44 bytes more."""
+FIRST_LEVEL_BYTES = 2 * 1024 * 1024
+LEVEL_GROWTH = 4
 DIRECT_WRITE_BYTES = 512 * 1024
 """An fsync is several disk requests in a row, and each waits behind a write of a running flush. So
 this size determines the tail latency of appends. Smaller writes only make flushes slower.
@@ -106,7 +116,7 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode
     _be_quiet(tuned)
     tuned.enable_statistics()
     tuned.set_enable_blob_files(options.blob_files)
-    tuned.set_min_blob_size(BLOB_BYTES_MIN)
+    tuned.set_min_blob_size(LOG_BLOB_BYTES_MIN if options.write_ahead_log else BLOB_BYTES_MIN)
     if options.direct_io:
         tuned.set_use_direct_io_for_flush_and_compaction(True)
         tuned.set_writable_file_max_buffer_size(DIRECT_WRITE_BYTES)
@@ -122,7 +132,9 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode
         )
     else:
         tuned.set_compression_type(DBCompressionType.lz4())
-        tuned.set_blob_compression_type(DBCompressionType.lz4())
+        tuned.set_bottommost_compression_type(DBCompressionType.zstd())
+        tuned.set_blob_compression_type(DBCompressionType.zstd())
+        _compact_in_small_levels(tuned)
         # Each new call looks for rows that do not exist. The filter saves a search of the memtable.
         tuned.set_memtable_whole_key_filtering(True)
         tuned.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE)
@@ -162,11 +174,13 @@ def _bound_memory(tuned: Options, options: StoreOptions, memory: StoreMemory) ->
 def _bound_files(tuned: Options, options: StoreOptions) -> None:
     tuned.set_max_total_wal_size(WAL_BUFFERS_MAX * options.write_buffer_bytes)
     tuned.set_max_open_files(OPEN_FILES_MAX)
+    tuned.set_table_cache_num_shard_bits(0)  # In 64 shards, any third file could displace another.
     tuned.set_max_file_opening_threads(1)  # By default, each opening starts 15 threads.
     tuned.set_max_background_jobs(2)
     tuned.set_max_subcompactions(1)
     # Preallocation of 4 MiB per manifest would be 100 MiB of disk for two dozen empty stores.
     tuned.set_manifest_preallocation_size(MANIFEST_PREALLOCATION_BYTES)
+    tuned.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
     tuned.set_level_compaction_dynamic_level_bytes(True)
     # Written back little by little, so that no fsync of ours waits behind a whole table.
     tuned.set_bytes_per_sync(1024 * 1024)
@@ -179,6 +193,19 @@ def _compact_seldom(tuned: Options) -> None:
     tuned.set_level_zero_file_num_compaction_trigger(LOG_FILES_BEFORE_COMPACTION)
     tuned.set_level_zero_slowdown_writes_trigger(LOG_FILES_BEFORE_COMPACTION * 3)
     tuned.set_level_zero_stop_writes_trigger(LOG_FILES_BEFORE_COMPACTION * 4)
+
+
+def _compact_in_small_levels(tuned: Options) -> None:
+    """Keys are random, so each few flushes are merged with the whole first level. By default that
+    has up to 256 MiB, a thousand times the size of a usual flush.
+
+    Universal compaction writes a third less. But it needs room for a second copy of a store, and
+    keeps deleted rows for longer.
+    """
+    tuned.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES)
+    tuned.set_max_bytes_for_level_multiplier(LEVEL_GROWTH)
+    tuned.set_target_file_size_base(2 * FIRST_LEVEL_BYTES)
+    tuned.set_target_file_size_multiplier(2)
 
 
 def _be_quiet(tuned: Options) -> None:

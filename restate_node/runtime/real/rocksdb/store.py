@@ -16,8 +16,8 @@ The binding has traps that lose data without an error; each was reproduced, each
     handles keep the files locked after `close()`,  `ColumnFamilyScanner` owns them and drops them
       also those in the frames of a traceback
     a dropped handle flushes, and holds the         `ColumnFamilyScanner` closes it first, which
-                                                    releases
-      interpreter lock meanwhile                    the lock
+      interpreter lock meanwhile                    releases the lock
+    `compact_range` never raises                    `compaction` asks for the errors
     the default mode pickles                        raw mode everywhere
     it reads the options of column families         each column family is named, with its options
       from a file, unless they are given
@@ -84,6 +84,7 @@ from restate_node.runtime.ports import (
 from restate_node.runtime.real.file_writes import sync_directory
 from restate_node.runtime.real.rocksdb.blobs import BlobCollector
 from restate_node.runtime.real.rocksdb.column_family import DELETIONS_PER_SWEEP, ColumnFamilyScanner
+from restate_node.runtime.real.rocksdb.compaction import compact
 from restate_node.runtime.real.rocksdb.files import (
     check_files,
     drop_cache,
@@ -277,6 +278,11 @@ class RocksStore:
         except Exception as error:
             raise self._error(error, "scan") from error
 
+    def estimate_rows(self, family: str) -> int:
+        """About how many rows a compaction of the family reads. Raises StoreError."""
+        self._opened()
+        return self._families[family].rows.property_int_value("rocksdb.estimate-num-keys") or 0
+
     def batch(self) -> RocksBatch:
         """An empty batch for this store."""
         return RocksBatch(self._families)
@@ -372,20 +378,14 @@ class RocksStore:
 
     async def compact(self) -> None:
         """Merge all files of all families. Cancellation leaves it running."""
-        await self._in_thread(self._compact_families)
+        await self._in_thread(lambda: self._compact(self._columns(), None, None))
         self._poll_blobs()
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         """Merge the files that overlap the range. Cancellation leaves it running."""
-
-        def work() -> None:
-            try:
-                home = self._families[family]
-                home.rows.compact_range(home.prefix + start, home.prefix + end)
-            except Exception as error:
-                raise self._error(error, "compact") from error
-
-        await self._in_thread(work)
+        self._opened()
+        home = self._families[family]
+        await self._in_thread(lambda: self._compact([home], home.prefix + start, home.prefix + end))
         self._poll_blobs()
 
     def _poll_blobs(self) -> None:
@@ -476,10 +476,12 @@ class RocksStore:
         with self._noting:
             note_manifest(self._path)
 
-    def _compact_families(self) -> None:
+    def _compact(
+        self, columns: list[ColumnFamilyScanner], start: bytes | None, end: bytes | None
+    ) -> None:
         try:
-            for home in self._columns():
-                home.rows.compact_range(None, None)
+            for home in columns:
+                compact(self._opened(), home.rows, start, end)
         except Exception as error:
             raise self._error(error, "compact") from error
 

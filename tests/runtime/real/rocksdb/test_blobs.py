@@ -13,7 +13,7 @@ import pytest
 from restate_node.runtime.ports import StoreCorrupted, StoreOptions
 from restate_node.runtime.real.rocksdb import blobs
 from restate_node.runtime.real.rocksdb.blobs import BlobUsage
-from restate_node.runtime.real.rocksdb.options import BLOB_BYTES_MIN, StoreMemory
+from restate_node.runtime.real.rocksdb.options import LOG_BLOB_BYTES_MIN, StoreMemory
 from restate_node.runtime.real.rocksdb.store import RocksStore
 from tests.waiting import until
 
@@ -53,7 +53,7 @@ def blob_files(path: Path) -> dict[str, int]:
 async def test_compactions_leave_long_rows_where_they_are(tmp_path: Path, options) -> None:
     """Goal: a long row is written once, also in a store that an earlier release has created."""
     old = RocksStore(tmp_path, replace(options, blob_files=False), StoreMemory())
-    rows = await flushed(old, rows_of(0, 4, BLOB_BYTES_MIN - 1))
+    rows = await flushed(old, rows_of(0, 4, LOG_BLOB_BYTES_MIN - 1))
     await old.close()
     store = RocksStore(tmp_path, options, StoreMemory())
     for file in (1, 2, 3):
