@@ -29,9 +29,9 @@ if not TYPE_CHECKING:  # A type checker would accept any misspelt name.
 
 def _number_steps() -> None:
     """A service over HTTP calls nothing of ours before its first step."""
-    from restate_node.runtime import sdk_hooks
+    from restate_node.sdk import patches
 
-    sdk_hooks.number_steps()
+    patches.number_steps()
 
 
 check_distributions(installed())

@@ -32,7 +32,7 @@ SPLIT: Final = {
     "roles.worker.leader": "roles.worker.leader",
     "roles.worker.snapshots": "roles.worker.snapshots",
     "roles.worker.snapshots.snapshotter": "roles.worker.snapshots.exports",
-    "runtime.python_sdk": "runtime.step_function",
+    "sdk.python_sdk": "sdk.step_function",
     "runtime.real.rocksdb": "runtime.real.rocksdb",
     "runtime.simulated.loop": "runtime.simulated.handles",
     "sim.history": "sim.history",

@@ -359,7 +359,7 @@ RENAMED: Final = {
     "runtime.log_buffer": "RecentLines=LogBuffer",
     "runtime.memory_budget": "Share=Reservation",
     "runtime.ports": "StoreDamaged=StoreCorrupted NoListener=ConnectionRefused",
-    "runtime.python_sdk": "UnusableSdk=UnsupportedSdkError",
+    "sdk.python_sdk": "UnusableSdk=UnsupportedSdkError",
     "runtime.real.aws_session": "FoundCredentials=LazyCredentials",
     "runtime.real.control_plane.handlers": "Page=HttpReply",
     "runtime.real.host.applications": "NoApplication=AppImportError NamedApplication=ImportTarget",

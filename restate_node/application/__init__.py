@@ -15,6 +15,6 @@ public names.
 
 from restate_node.application.api.entry_points import connect, embedded
 from restate_node.application.streams.writers import stream
-from restate_node.runtime.step_context import should_stop
+from restate_node.sdk.step_context import should_stop
 
 __all__ = ["connect", "embedded", "should_stop", "stream"]

@@ -18,11 +18,11 @@ from contextlib import suppress
 
 from restate_node.dev.console import say
 from restate_node.dev.tracebacks import TracebackDeduplicator
-from restate_node.runtime import python_sdk, step_function
 from restate_node.runtime.asgi import AsgiApplication, Headers
 from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.terminal import print_any_text
+from restate_node.sdk import python_sdk, step_function
 
 
 def load(target: str) -> AsgiApplication:

@@ -25,12 +25,12 @@ from typing import Final, get_args
 from restate_node.node.node import Node
 from restate_node.roles.admin.discovery import DeploymentAddress, DiscoveryFailed
 from restate_node.roles.admin.registry import Registration, RegistryError, SchemaRegistry
-from restate_node.runtime import python_sdk
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.runtime.simulated.hosts import Incarnation
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.network import SimNetwork
 from restate_node.runtime.simulated.services import SimServices
+from restate_node.sdk import python_sdk
 from restate_node.testing.applications import Application
 from restate_node.testing.asgi import AsgiApplication
 from restate_node.testing.client import Ask, Client, InvocationStatus, Reply

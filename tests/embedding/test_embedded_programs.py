@@ -51,6 +51,7 @@ async def test_a_plain_script_stays_light(directory: Path) -> None:
         "installation",
         "protocol",
         "runtime",
+        "sdk",
         "types",
         "version",
     ]

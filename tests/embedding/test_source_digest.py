@@ -20,7 +20,7 @@ from starlette.routing import Mount
 from restate_node.application.versions import source_digest
 from restate_node.application.versions.code_version import CodeVersion
 from restate_node.application.versions.source_digest import SourceVersion, source_version
-from restate_node.runtime.python_sdk import UnsupportedSdkError, new_client
+from restate_node.sdk.python_sdk import UnsupportedSdkError, new_client
 from restate_node.types.workers.link import ServeRequest
 
 JOBS = """

@@ -33,8 +33,8 @@ TASK_EXCEPTIONS = {
     "restate_node/application/host/loop_thread.py": "the main task of its thread",
     "restate_node/application/streams/chunk_batcher.py": "it ends with its block",
     "restate_node/application/steps/step.py": "the step runner owns it",
-    "restate_node/runtime/sdk_hooks.py": "in an application: the SDK ends them with the attempt",
-    "restate_node/runtime/step_function.py": "in an application: the step runner owns the thread",
+    "restate_node/sdk/patches.py": "in an application: the SDK ends them with the attempt",
+    "restate_node/sdk/step_function.py": "in an application: the step runner owns the thread",
     "restate_node/application/connection/reconnecting_client.py": "its tasks end with the link",
 }
 
@@ -65,7 +65,7 @@ AMBIENT_EXCEPTIONS = {
 
 BESIDE_THE_LOOP = ("threading", "subprocess", "multiprocessing", "concurrent")
 BESIDE_THE_LOOP_EXCEPTIONS = {
-    "restate_node/runtime/step_function.py": "catches an error in the threads of steps",
+    "restate_node/sdk/step_function.py": "catches an error in the threads of steps",
     "restate_node/dev/supervisor.py": "a program of its own, which must notice its parent's end",
     "restate_node/dev/process_group.py": "a program for people: it starts a node, and is none",
     "restate_node/node/job_child.py": "a program of its own, which must notice its parent's end",

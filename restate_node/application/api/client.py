@@ -21,8 +21,8 @@ from uuid import UUID
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import ConfigurationError
 from restate_node.application.host.tracing import trace_headers
-from restate_node.runtime import python_sdk
 from restate_node.runtime.terminal import visible
+from restate_node.sdk import python_sdk
 from restate_node.types.workers.link import SERIES_BYTES, TICKET_BYTES, TICKET_HEADER
 
 if TYPE_CHECKING:

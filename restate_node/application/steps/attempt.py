@@ -15,9 +15,9 @@ from restate_node.application.steps.output import StepOutput
 from restate_node.application.steps.step import CURRENT_STEP, StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.application.streams.transports import StreamTransport
-from restate_node.runtime import python_sdk
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.runtime.step_host import StepCall
+from restate_node.sdk import python_sdk
+from restate_node.sdk.step_host import StepCall
 from restate_node.types.execution.step_codes import STEP_ERROR_MESSAGE, StepError
 
 STOP_POLL_S: Final = 0.05

@@ -35,8 +35,8 @@ from restate_node.runtime.asgi_calls import request_scope
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import answer_with
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.runtime.step_host import STEP_HOST
 from restate_node.runtime.waiters import Waiters, wait_at_most
+from restate_node.sdk.step_host import STEP_HOST
 from restate_node.types.execution.streams import STREAM_HEADER
 from restate_node.types.workers.link import (
     BUSY,

@@ -13,8 +13,8 @@ from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.runtime.python_sdk import terminal_failure
-from restate_node.runtime.step_host import StepCall
+from restate_node.sdk.python_sdk import terminal_failure
+from restate_node.sdk.step_host import StepCall
 from restate_node.types.workers.link import BUSY, LEFT
 
 

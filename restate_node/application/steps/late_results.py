@@ -17,7 +17,7 @@ from restate_node.application.errors import EmbeddingError
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.step import StepTask
 from restate_node.runtime.link.requests import LinkResponse
-from restate_node.runtime.python_sdk import terminal_failure
+from restate_node.sdk.python_sdk import terminal_failure
 from restate_node.types.workers.link import NOT_NOW, RESULT, STEP_HEADER, FinishedStep
 
 DELAY_S: Final = 0.25

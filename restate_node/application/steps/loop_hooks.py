@@ -22,7 +22,7 @@ from typing import Any, Final
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.attempt import CURRENT, Attempt
 from restate_node.import_hook import after_import
-from restate_node.runtime.sdk_hooks import OWN_TASKS
+from restate_node.sdk.patches import OWN_TASKS
 
 _ANYIO: Final = "anyio._backends._asyncio"
 

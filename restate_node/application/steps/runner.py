@@ -22,7 +22,7 @@ from restate_node.application.steps.threads import Job
 from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import LinkStream
-from restate_node.runtime.step_host import StepCall
+from restate_node.sdk.step_host import StepCall
 from restate_node.types.workers.link import CANCELLED, LEFT, MOVED, RELEASED, TIMED_OUT
 
 RESULTS_BYTES_MAX: Final = 256 * 1024 * 1024

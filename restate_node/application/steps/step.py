@@ -13,7 +13,7 @@ from typing import Final
 
 from restate_node.application.steps.output import StepOutput
 from restate_node.application.steps.threads import Job
-from restate_node.runtime.step_host import StepCall
+from restate_node.sdk.step_host import StepCall
 
 
 class StepTask:

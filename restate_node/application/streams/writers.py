@@ -21,7 +21,7 @@ from restate_node.application.streams.transports import (
     HttpStreamTransport,
     StreamTransport,
 )
-from restate_node.runtime import python_sdk, step_context
+from restate_node.sdk import python_sdk, step_context
 from restate_node.types.execution.streams import (
     INCOMPLETE_MESSAGE,
     NAME_CHARACTERS_MAX,

@@ -22,7 +22,7 @@ from types import ModuleType
 from typing import Final, NamedTuple, TypeAlias
 
 from restate_node.application.versions.loaded_code import code_digest, functions_behind, is_outdated
-from restate_node.runtime import python_sdk
+from restate_node.sdk import python_sdk
 
 FILES_MAX: Final = 20_000
 VERSION_DIGITS: Final = 12

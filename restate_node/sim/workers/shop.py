@@ -25,7 +25,7 @@ from restate_node.protocol.partition.rows.tables import TableReader
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.simulated.hosts import SimClock
 from restate_node.runtime.simulated.services import CallerDisconnected, ServiceCall
-from restate_node.runtime.step_host import STEP_HOST, StepCall
+from restate_node.sdk.step_host import STEP_HOST, StepCall
 from restate_node.sim.workers.application import application_of
 from restate_node.sim.workers.step_checker import StepChecker
 from restate_node.sim.workloads.fake_sdk import Handler, SdkContext, served
@@ -156,7 +156,7 @@ class Shop:
 
 
 async def _run_hosted(ctx: SdkContext, work: Callable[[], Awaitable[bytes]]) -> None:
-    """Run the handler's only step as `runtime.sdk_hooks` would."""
+    """Run the handler's only step as `sdk.patches` would."""
     if (host := STEP_HOST.get()) is None:
         await ctx.run(work)
         return

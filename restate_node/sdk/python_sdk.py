@@ -1,5 +1,5 @@
 """Reads the insides of Restate's SDK for Python: for the embedded node, for `restate-node dev`, and
-for the clusters of tests. `sdk_hooks` changes how it runs handlers.
+for the clusters of tests. `patches` changes how it runs handlers.
 
 Each function works with all releases from `OLDEST` on. Slow tests run the oldest and the newest
 one. An application of another SDK has no handlers and no serdes here.
@@ -20,8 +20,8 @@ from importlib import import_module
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
-from restate_node.runtime import sdk_hooks, step_context
-from restate_node.runtime.sdk_endpoint import endpoint_of, is_codec_defined
+from restate_node.sdk import patches, step_context
+from restate_node.sdk.endpoint import endpoint_of, is_codec_defined
 
 OLDEST: Final = (0, 18)
 LOGGERS: Final = (
@@ -87,7 +87,7 @@ def prepare() -> str | None:
         return None
     release = _loaded_release()
     if release is None or tuple(map(int, re.findall(r"\d+", release))) >= OLDEST:
-        sdk_hooks.install()
+        patches.install()
         return None
     oldest = ".".join(map(str, OLDEST))
     return f"restate-sdk {release} is too old: pip install 'restate-sdk[client]>={oldest}'"
@@ -230,12 +230,12 @@ def clock_patches(convert_ms: Callable[[int], int], clock: object) -> list[Patch
     `clock` in the place of the module `time`. Empty if the SDK is not loaded.
     """
     machine = getattr(sys.modules.get("restate.vm"), "VMWrapper", None)
-    patches: list[Patch] = [
+    wanted: list[Patch] = [
         (machine, "sys_sleep", partial(_converting_sleep, convert_ms)),
         (machine, "sys_send", partial(_converting_send, convert_ms)),
         (sys.modules.get("restate.server_context"), "time", lambda _: clock),
     ]
-    return [patch for patch in patches if hasattr(patch[0], patch[1])]
+    return [patch for patch in wanted if hasattr(patch[0], patch[1])]
 
 
 def database_wait() -> tuple[object, str] | None:

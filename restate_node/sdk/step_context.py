@@ -1,4 +1,4 @@
-"""The attempt and the step in which code runs. `sdk_hooks` keeps both up to date.
+"""The attempt and the step in which code runs. `patches` keeps both up to date.
 
 Applications import this module, so it MUST need only the standard library.
 """
@@ -11,8 +11,8 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final
 
-from restate_node.runtime.ordered_waits import OrderedWaits
-from restate_node.runtime.step_host import StepHost
+from restate_node.sdk.ordered_waits import OrderedWaits
+from restate_node.sdk.step_host import StepHost
 
 logger = logging.getLogger("restate_node.steps")
 

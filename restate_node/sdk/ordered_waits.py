@@ -8,7 +8,7 @@ in a replay, each would get the other's results. So one task waits for all of th
 The SDK's state machine takes notifications in the order of the journal, and stops at the first that
 ends a wait. That one task is also the only reader of the input, so no coroutine misses its answer.
 
-Used by `sdk_hooks`. Applications import this module, so it MUST need only the standard library.
+Used by `patches`. Applications import this module, so it MUST need only the standard library.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks which of the `sdk_hooks` fit the loaded SDK. It only reads the SDK's code.
+"""Checks which of the `patches` fit the loaded SDK. It only reads the SDK's code.
 
 Applications import this module, so it MUST need only the standard library.
 """

@@ -16,8 +16,8 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from restate_node.runtime.step_context import STEP, RunningStep, logger, should_stop
-from restate_node.runtime.step_host import StepCall
+from restate_node.sdk.step_context import STEP, RunningStep, logger, should_stop
+from restate_node.sdk.step_host import StepCall
 from restate_node.types.execution.step_codes import (
     UNSERIALIZABLE_RESULT,
     StepError,

@@ -1,14 +1,9 @@
 """The one module that changes how Restate's SDK for Python runs handlers.
 
-    hook                              gives
-    VMWrapper.sys_run                 each step its position in the journal
-    create_run_coroutine              the step to `step_function`, and so to its `StepHost`
-    create_poll_or_cancel_coroutine   a handler its cancellation or its end only after its steps
-    LazyFuture.__await__              concurrent coroutines to `ordered_waits`
-    sleep, do_raw_call                a negative delay the meaning "now"
+The docstring of the package lists each patch with its reason.
 
 `number_steps` changes no behaviour, and applies to any process that imports this package. `install`
-adds the rest. Both leave out the hooks that `sdk_compatibility` rejects.
+adds the rest. Both leave out the hooks that `compatibility` rejects.
 
 Applications import this module, so it MUST need only the standard library.
 """
@@ -24,9 +19,9 @@ from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any, Final
 
-from restate_node.runtime.ordered_waits import OrderedWaits, WaitsChanged
-from restate_node.runtime.sdk_compatibility import NUMBERS, ORDER, STEPS, missing_guarantees
-from restate_node.runtime.step_context import (
+from restate_node.sdk.compatibility import NUMBERS, ORDER, STEPS, missing_guarantees
+from restate_node.sdk.ordered_waits import OrderedWaits, WaitsChanged
+from restate_node.sdk.step_context import (
     ATTEMPT,
     STEP,
     UNSEEN,
@@ -35,13 +30,13 @@ from restate_node.runtime.step_context import (
     logger,
     should_stop,
 )
-from restate_node.runtime.step_function import (
+from restate_node.sdk.step_function import (
     Function,
     refuse_if_stray,
     report_last_attempt,
     step_result,
 )
-from restate_node.runtime.step_host import STEP_HOST
+from restate_node.sdk.step_host import STEP_HOST
 
 MODULE: Final = "restate.server_context"
 START_TURNS: Final = 4

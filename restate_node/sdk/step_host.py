@@ -1,4 +1,4 @@
-"""What an SDK asks of the step runner. `sdk_hooks` makes the SDK for Python do so, the simulator's
+"""What an SDK asks of the step runner. `patches` makes the SDK for Python do so, the simulator's
 SDK does it by itself, and `application.steps` answers.
 
 Applications import this module, so it MUST need only the standard library.
