@@ -35,6 +35,7 @@ def start_reconciler(node: ComposedNode) -> None:
         replay_checks(node),
         InvocationControl(parts.calls, rng, node.cluster_format),
         rollout,
+        node.workers.service_counts,
     )
     reconciler = Reconciler(context, has_turn, node.tasks)
     node.tasks.spawn(TaskKind.ADMIN, "release reconciler", reconciler.run())

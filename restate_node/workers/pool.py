@@ -138,6 +138,13 @@ class WorkerPool:
             counts[group.uri] += group.count
         return counts
 
+    def service_counts(self) -> Counter[tuple[str, str]]:
+        """The same, by address and service."""
+        counts = Counter[tuple[str, str]]()
+        for group in self._all_groups():
+            counts.update({(group.uri, service): group.count for service in group.services})
+        return counts
+
     def served(self) -> dict[str, set[str]]:
         """The services that have a worker at each address, on any node."""
         served: dict[str, set[str]] = {}

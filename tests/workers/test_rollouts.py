@@ -26,7 +26,8 @@ def test_calls_overflow_after_a_second(nodes: int, overflow: bool) -> None:
 
     async def story(world: WorkerWorld) -> None:
         shop = await Shop.open(world, nodes, workers=WorkersOptions(overflow=overflow))
-        await shop.release("v1", f"node-{nodes}", step="old step", slots=1)
+        for _ in range(2):
+            await shop.release("v1", f"node-{nodes}", step="old step", slots=1)
         await shop.release("v2", slots=1)
         await shop.begin("long", step_s=4)
         for name in "abc":
@@ -39,6 +40,27 @@ def test_calls_overflow_after_a_second(nodes: int, overflow: bool) -> None:
             await shop.approve(name)
         await until(lambda: len(shop.shipped) == 4, 2)
         assert shop.shipped == dict.fromkeys("abc", "v1" if overflow else "v2") | {"long": "v2"}
+
+    run(story)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_overflow_ends_with_the_rollout(replicas: int) -> None:
+    """Goal: for good. How: the new version gets as many workers as the old one, and keeps one.
+    Then the node restarts.
+    """
+
+    async def story(world: WorkerWorld) -> None:
+        shop = await Shop.open(world)
+        for _ in range(replicas):
+            await shop.release("v1")
+        _, *surplus = [await shop.release("v2", slots=1) for _ in range(replicas)]
+        for worker in surplus:
+            await worker.stop()
+        world.kill("node-1")
+        await world.cluster(1)
+        await shop.begin("long", step_s=4)
+        assert await shop.serving() == "v2"
 
     run(story)
 

@@ -139,6 +139,7 @@ class AdmissionController:
             candidate.version,
             granted,
             candidate.digest[:VERSION_CHARACTERS_MAX],
+            self._node.workers.service_counts(),
         )
         served = self._node.workers.served().get(candidate.uri, set())
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import quote
 
@@ -31,6 +31,7 @@ from restate_node.protocol.workers.versions import (
     ANY,
     LINK,
     TUNNEL,
+    Key,
     Program,
     VersionHistory,
     VersionPolicy,
@@ -54,6 +55,8 @@ UNRELEASED_KEY: Final = "restate-node.unreleased"
 """The same, for the programs of an embedded application that have not run this version yet."""
 UNCHECKED_KEY: Final = "restate-node.unchecked"
 """The services, between spaces, whose open invocations began with other code."""
+ROLLOUT_KEY: Final = "restate-node.rollout"
+"""JSON with the `rollout_targets`. Nodes of 0.6.0 ignore it."""
 PROGRAMS_MAX: Final = 64
 
 
@@ -66,6 +69,8 @@ class WorkerRegistration:
     granted: frozenset[str] = frozenset()
     """The services that its token names. It may take these from a deployment with an address."""
     digest: str = ""
+    workers: Mapping[Key, int] = field(default_factory=dict[Key, int])
+    """How many others are connected, by address and service."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +167,7 @@ def admit(
     facts = {
         SOURCE_KEY: registration.digest,
         PROGRAMS_KEY: _programs_text([Program(found.services)]),
+        ROLLOUT_KEY: _targets_text(_next_targets(application, registration.workers)),
     }
     found = _with(replace(found, metadata=names), facts)
     if application is None and (embedded := _embedded_with(schema, found)) is not None:
@@ -253,6 +259,25 @@ def pin(schema: Schema, name: str, version: str | None) -> Decision:
     return _promoted(schema, application, application.versions[history.current], history)
 
 
+def rollout_targets(version: Deployment) -> dict[str, int]:
+    """The services that are still being rolled out, and how many workers each had at the release.
+    Only their calls overflow.
+    """
+    with suppress(KeyError, ValueError, TypeError, AttributeError):
+        return {name: int(n) for name, n in json.loads(version.metadata[ROLLOUT_KEY]).items()}
+    return {}
+
+
+def rolled_out(application: Application, workers: Mapping[Key, int]) -> Deployment | None:
+    """A version that has reached some of its `rollout_targets`, without those."""
+    for version in application.versions.values():
+        targets = rollout_targets(version)
+        left = {name: n for name, n in targets.items() if workers.get((version.uri, name), 0) < n}
+        if left != targets:
+            return _with(version, {ROLLOUT_KEY: _targets_text(left)})
+    return None
+
+
 def has_same_source(old: Deployment, new: Deployment) -> bool:
     """Whether two versions have identical source trees."""
     digest = old.metadata.get(SOURCE_KEY)
@@ -302,6 +327,19 @@ def checked(schema: Schema, deployment: Deployment, services: Set[str]) -> Regis
     if known is None or is_replaced or unchecked_services(known).isdisjoint(services):
         return RegistrationResult(schema, known or deployment, is_new=False)
     return _put(schema, _with_unchecked(known, unchecked_services(known) - services))
+
+
+def _next_targets(application: Application | None, workers: Mapping[Key, int]) -> dict[str, int]:
+    """A release during a rollout inherits its target. The first worker reaches a target of 1."""
+    if application is None:
+        return {}
+    targets: dict[str, int] = {}
+    for service, name in application.homes.items():
+        home = application.versions[name]
+        count = max(workers.get((home.uri, service), 0), rollout_targets(home).get(service, 0))
+        if count > 1:
+            targets[service] = count
+    return targets
 
 
 def _not_registered(what: str) -> RegistrationRejection:
@@ -478,6 +516,10 @@ def _listed_programs(version: Deployment, key: str) -> list[Program]:
 
 def _programs_text(programs: Iterable[Program]) -> str:
     return json.dumps([" ".join(sorted(program)) for program in programs][-PROGRAMS_MAX:])
+
+
+def _targets_text(targets: Mapping[str, int]) -> str:
+    return json.dumps(targets) if targets else ""
 
 
 def _promotion(deployment: Deployment) -> int:

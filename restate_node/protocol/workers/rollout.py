@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from restate_node.protocol.workers.draining import MigrationTarget
-from restate_node.protocol.workers.releases import Application
+from restate_node.protocol.workers.releases import Application, rollout_targets
 from restate_node.protocol.workers.versions import ANY, LINK, Availability, VersionStatus, choose
 from restate_node.types.execution.schema import Deployment
 from restate_node.types.execution.targets import TargetKind
@@ -70,6 +70,8 @@ class Rollout:
         """The previous version, if it may take a call that finds no room at its home."""
         history, versions = self.application.history, self.application.versions
         if history.is_pinned or (home := self.application.homes.get(service)) is None:
+            return None
+        if service not in rollout_targets(versions[home]):
             return None
         new = versions[home].services[service].handlers.get(handler)
         statuses = self._statuses(service)

@@ -4,8 +4,9 @@
 
 K7  no call waits for more than two seconds beside a healthy worker that has room and may run it
 
-Any worker may run a call that has not started. Others need their version, or the newest if theirs
-has no worker left. After a crash, the time counts from the end of the lease.
+A call that has not started needs the newest version, or any while that is being rolled out. Others
+need their version, or the newest if theirs has no worker left. After a crash, the time counts from
+the end of the lease.
 """
 
 from __future__ import annotations
@@ -102,6 +103,7 @@ class RolloutScenario:
         self.calls: list[_QuoteService] = []
         self._healthy: list[_Pod] = []
         self._pod_count = 0
+        self._rolled_out: set[str | None] = set()
 
     async def play(self) -> None:
         caller = await self._start(None)
@@ -124,6 +126,8 @@ class RolloutScenario:
         self._pod_count += 1
         pod = _Pod(self, f"pod{self._pod_count}", version)
         await self.world.loop.spawn(pod.life, pod.link.open())
+        if sum(other.version == version for other in self._healthy) + 1 >= REPLICAS:
+            self._rolled_out.add(version)
         return pod
 
     async def _roll(self, version: str) -> None:
@@ -174,8 +178,9 @@ class RolloutScenario:
 
     def _has_room_for(self, call: _QuoteService) -> bool:
         pods = self._healthy
-        if call.pod is not None:
-            versions = {pod.version or "" for pod in pods}
-            version = call.pod.version if call.pod.version in versions else max(versions)
+        versions = {pod.version or "" for pod in pods}
+        newest = max(versions)
+        if call.pod is not None or newest in self._rolled_out:
+            version = call.pod.version if call.pod and call.pod.version in versions else newest
             pods = [pod for pod in pods if pod.version == version]
         return any(pod.attempts < SLOTS for pod in pods)

@@ -48,7 +48,7 @@ class WorkersOptions:
         reloaded(
             flag(
                 "Whether a new call that finds no room in its version for a second may run on the "
-                "previous one."
+                "previous one, during a rollout."
             )
         ),
     ] = True

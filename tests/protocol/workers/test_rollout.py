@@ -109,7 +109,7 @@ def test_each_service_has_its_own_state(
         ("", "v1+S v3+S", "v1"),
         ("", "v1+S v2+S", None),
         ("WORKFLOW_RUN", "v2+S v3+S", "v2"),
-        *((case, "v2+S v3+S", None) for case in ("input", "pinned", "overruled")),
+        *((case, "v2+S v3+S", None) for case in ("input", "pinned", "overruled", "rolled out")),
         *((k, "v2+S v3+S", None) for k in ("OBJECT_EXCLUSIVE", "OBJECT_SHARED", "WORKFLOW_SHARED")),
     ],
 )
@@ -119,7 +119,9 @@ def test_overflow(case: str, report: str, expected: str | None) -> None:
     for name in ("v1", "v2", "v3"):
         rules = InputRules(()) if (case, name) == ("input", "v3") else InputRules()
         handlers = {"h": Handler(name="h", kind=kind, input=rules)}
-        schema = offered(schema, name, replace(service("S", "h"), handlers=handlers)).schema
+        workers = {("connect://shop/v1", "S"): 1 if case == "rolled out" else 2}
+        code = replace(service("S", "h"), handlers=handlers)
+        schema = offered(schema, name, code, workers=workers).schema
     if case == "pinned":
         schema = pin(schema, "shop", "v3").schema
     elif case == "overruled":

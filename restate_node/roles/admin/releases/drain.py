@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final, TypeAlias
@@ -61,6 +61,8 @@ class ReleaseContext:
     checks: ReplayChecker
     controls: InvocationControl
     rollout: Callable[[Application], Rollout]
+    worker_counts: Callable[[], Mapping[tuple[str, str], int]]
+    """By address and service."""
 
 
 def audit(what: str, version: Deployment, **details: object) -> None:

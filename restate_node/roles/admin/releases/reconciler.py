@@ -9,7 +9,7 @@ Drives `protocol.workers.rollout`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -21,13 +21,16 @@ from restate_node.protocol.schema_registration import (
     RegistrationRejection,
     RegistrationResult,
     RejectionKind,
+    with_deployment,
 )
 from restate_node.protocol.workers.releases import (
     Application,
     application_named,
     applications,
+    rolled_out,
     route,
 )
+from restate_node.protocol.workers.versions import Key
 from restate_node.roles.admin.registry import RegistryError
 from restate_node.roles.admin.releases.drain import RETRY_S, ReleaseContext, VersionDrainer, audit
 from restate_node.runtime.tasks import TaskCenter, TaskKind
@@ -37,6 +40,7 @@ from restate_node.wire.storage_codec import CodecError
 logger = structlog.get_logger(__name__)
 
 TICK_S: Final = 0.25
+_REMOVED: Final = RegistrationRejection(RejectionKind.NOT_FOUND, "the application was removed")
 
 
 class Reconciler:
@@ -66,6 +70,7 @@ class Reconciler:
             return
         self._jobs = {key: job for key, job in self._jobs.items() if not job.done()}
         former, self._drains = self._drains, {}
+        workers = self._context.worker_counts()
         for application in applications(self._context.registry.schema):
             name = application.name
             rollout = self._context.rollout(application)
@@ -75,6 +80,8 @@ class Reconciler:
                 self._start("promotion", name, partial(self._reroute, name))
             elif drain.has_work():
                 self._start("drain", name, drain.round)
+            if rolled_out(application, workers) is not None:
+                self._start("rollout", name, partial(self._end_rollout, name, workers))
 
     def _start(self, kind: str, name: str, job: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if (kind, name) not in self._jobs:
@@ -86,6 +93,20 @@ class Reconciler:
         self._jobs.clear()
         self._drains.clear()
 
+    async def _end_rollout(self, name: str, workers: Mapping[Key, int]) -> None:
+        def decide(schema: Schema) -> Decision:
+            if (found := application_named(schema, name)) is None:
+                return _REMOVED
+            if (version := rolled_out(found, workers)) is None:
+                return RegistrationResult(schema, found.versions[found.current], is_new=False)
+            return RegistrationResult(with_deployment(schema, version), version, is_new=False)
+
+        try:
+            await self._context.registry.change(decide)
+        except (RegistryError, MetadataError, CodecError) as error:
+            logger.warning("end of rollout not stored", application=name, reason=str(error))
+            await asyncio.sleep(RETRY_S)
+
     async def _reroute(self, name: str) -> None:
         """Make the changes that are due."""
         registry = self._context.registry
@@ -94,7 +115,7 @@ class Reconciler:
         def decide(schema: Schema) -> Decision:
             changes.clear()
             if (found := application_named(schema, name)) is None:
-                return RegistrationRejection(RejectionKind.NOT_FOUND, "the application was removed")
+                return _REMOVED
             rollout = self._context.rollout(found)
             if (change := rollout.next_route()) is None:
                 return RegistrationResult(schema, found.versions[found.current], is_new=False)
