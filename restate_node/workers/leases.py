@@ -33,6 +33,7 @@ from restate_node.types.messages.workers import (
     LeaseHolder,
     ReleaseLease,
     WorkerReport,
+    WorkerState,
 )
 from restate_node.types.workers.link import RELEASED
 from restate_node.workers.holder_file import HolderFile, Holders
@@ -288,7 +289,8 @@ def _report_of(worker: Worker) -> LeaseHolder:
     assert worker.process is not None and worker.process.id is not None
     process, connection = worker.process.id
     leases = tuple(worker.process.leases)
-    return LeaseHolder(process, connection, worker.uri, HolderState.CONNECTED, leases)
+    is_stopping = worker.process.is_leaving or worker.departure is WorkerState.RECONNECTING
+    return LeaseHolder(process, connection, worker.uri, HolderState.CONNECTED, leases, is_stopping)
 
 
 def _missing(holder: LeaseHolder) -> LeaseHolder:

@@ -502,33 +502,23 @@ async def test_the_stream_of_a_joined_step_goes_on(lab):
     assert text_of(events) == {"answer": "abcdef"} and lab.starts == {"talk": 1}
 
 
-@pytest.mark.parametrize("with_node", [False, True])
 @in_lab
-async def test_a_job_that_kills_its_worker_is_isolated(lab, with_node):
-    """Goal: its policy ends it, and its neighbours repeat once. How: a supervisor restarts all."""
-    crashes = []
+async def test_a_late_result_does_not_reach_an_attempt_that_joins_its_step(lab):
+    """Goal: the SDK would panic at the second result. How: the retry is due while the first one
+    waits for a slow disk, and reaches the step only after that.
+    """
 
     async def handler(ctx):
-        async def crash() -> None:
-            await asyncio.sleep(1.5)
-            crashes.append(current_incarnation.get())
-            await asyncio.sleep(100)
+        charge, ask = lab.step(ctx, "charge", 1), lab.step(ctx, "ask", 0.1, failures=1)
+        await (asyncio.sleep(3) if lab.starts else restate.gather(charge, ask))
+        return [await charge, await ask, await lab.step(ctx, "ship", 2)]
 
-        if ctx.key() == "poison":
-            await ctx.run_typed("crash", crash)
-        return await lab.step(ctx, ctx.key(), 3 if with_node else 17)
-
-    policy = restate.InvocationRetryPolicy(max_attempts=2, on_max_attempts="kill")
+    policy = restate.InvocationRetryPolicy(
+        initial_interval=2 * SECOND, max_attempts=2, on_max_attempts="kill"
+    )
     await lab.open(handler, (), invocation_retry_policy=policy)
-    calls = asyncio.gather(*map(lab.call, ["poison", *"abc"]), return_exceptions=True)
-    while not calls.done():
-        await asyncio.sleep(0.1)
-        if crashes and crashes[-1].alive:
-            lab.world.loop.kill(crashes[-1], CrashKind.KILLED)
-            if with_node:
-                lab.world.kill("node-1")
-                await lab.world.cluster(1)
-            await lab.add_worker()
-    poison, *others = await calls
-    assert others == list("abc") and "process has ended" in poison.body
-    assert set(lab.starts.values()) == {2} and len(crashes) == 2 + with_node
+    call = lab.call()
+    await until(lambda: "charge ended" in lab.events)
+    lab.world.fail_disk("node-1", "hung", 2)
+    assert await call == ["charge", "ask", "ship"]
+    assert lab.starts == {"charge": 1, "ask": 2, "ship": 1}

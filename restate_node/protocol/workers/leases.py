@@ -63,8 +63,9 @@ class LeaseTable:
         return [one for one in self.holders.values() if one.state is HolderState.MISSING]
 
     def has_unseen_crash(self, uris: Container[str]) -> bool:
-        """Whether a worker of these deployments has ended together with its node."""
+        """Whether a worker of these deployments has crashed together with its node."""
         return any(
             holder.state in GONE and holder.invocations is None and holder.uri in uris
             for holder in self.holders.values()
+            if not holder.is_stopping
         )

@@ -135,8 +135,6 @@ class AttemptFailure(msgspec.Struct, frozen=True, array_like=True):
     error_code: ErrorCode = ErrorCode.SERVICE_ERROR
     suspicion: int = 0
     """Above 0 if its worker has crashed. See `protocol.invocation.crashes`."""
-    crashed_deployment: str | None = None
-    """The id of that worker's deployment, if a leader has seen the crash."""
 
 
 class FailureCounts(msgspec.Struct, frozen=True, array_like=True):

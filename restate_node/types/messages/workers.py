@@ -64,6 +64,8 @@ class LeaseHolder(msgspec.Struct, frozen=True, array_like=True):
     state: HolderState
     invocations: tuple[str, ...] | None = None
     """None if they are not known."""
+    is_stopping: bool = False
+    """It or its node has begun an orderly stop. Nodes of 0.6.0 ignore this."""
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):

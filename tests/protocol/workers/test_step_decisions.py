@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from restate_node.protocol.invocation.crashes import crash_of, isolation_wait_s, needs_isolation
+from restate_node.protocol.invocation.crashes import crash_of, isolation_wait_s
 from restate_node.protocol.workers.backpressure import HandlerLoad, free_threads, next_limit
 from restate_node.protocol.workers.leases import LeaseTable
-from restate_node.types.execution.attempts import AttemptFailure
 from restate_node.types.messages.workers import HolderState, LeaseHolder
 
 EXPIRED, MISSING, DISCONNECTED, CONNECTED, DEAD = HolderState
@@ -23,6 +22,7 @@ EXPIRED, MISSING, DISCONNECTED, CONNECTED, DEAD = HolderState
         ([(2, CONNECTED, ("i",)), (1, EXPIRED, None)], True, True, False),
         ([(1, DEAD, ("i",)), (1, CONNECTED, ("i",))], False, True, False),
         ([(1, EXPIRED, None)], False, True, True),
+        ([(1, EXPIRED, None, True)], False, True, False),
     ],
 )
 def test_the_report_that_counts(reports, is_held, is_complete, has_crash):
@@ -66,27 +66,17 @@ def test_each_handler_gets_its_share_of_threads(busy, own, handlers, free):
 
 
 @pytest.mark.parametrize(
-    ("suspicion", "is_shared", "uses_retry", "waits_s"),
+    ("suspicion", "is_shared", "uses_retry", "wait_s"),
     [
-        (0, False, True, (30, 0)),
-        (0, True, True, (30, 0)),
-        (1, True, False, (300, 300)),
-        (1, False, True, (3600, 3600)),
-        (3, True, False, (3600, 3600)),
+        (0, False, False, 0),
+        (0, True, False, 0),
+        (1, True, False, 30),
+        (1, False, True, 30),
+        (2, False, True, 3600),
+        (3, True, False, 3600),
     ],
 )
-def test_what_a_crash_costs(suspicion, is_shared, uses_retry, waits_s):
-    """Goal: a retry the first time, and when alone. How: a table, with a short and a long queue."""
+def test_what_a_crash_costs(suspicion, is_shared, uses_retry, wait_s):
+    """Goal: nothing the first time; then isolation, and a retry when alone. How: a table."""
     crash = crash_of("ended", suspicion, is_shared=is_shared)
-    assert crash.uses_retry == uses_retry
-    assert tuple(isolation_wait_s(crash.failure.suspicion, queue) for queue in (0, 99)) == waits_s
-
-
-@pytest.mark.parametrize(
-    ("suspicion", "crashed", "waits"),
-    [(0, None, False), (1, "this", True), (1, None, True), (1, "other", False), (2, "other", True)],
-)
-def test_which_suspects_wait_for_isolation(suspicion, crashed, waits):
-    """Goal: all, except after a first crash of another version. How: a table."""
-    last = AttemptFailure(500, "ended", suspicion=suspicion, crashed_deployment=crashed)
-    assert needs_isolation(last, "this") == waits
+    assert (crash.uses_retry, isolation_wait_s(crash.failure.suspicion)) == (uses_retry, wait_s)

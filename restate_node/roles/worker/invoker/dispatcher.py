@@ -1,7 +1,7 @@
 """Decides which worker gets the next attempt of a run that has met a fault.
 
     a worker holds its lease     that one, when it is connected
-    a worker has crashed         one that runs no other suspect, if there is one in time
+    two workers have crashed     one that runs no other suspect, if there is one in time
     otherwise                    any
 
 Drives `protocol.invocation.crashes`.
@@ -21,7 +21,6 @@ from restate_node.protocol.invocation.crashes import (
     Crash,
     crash_of,
     isolation_wait_s,
-    needs_isolation,
     unseen_crash,
 )
 from restate_node.protocol.invocation.interruptions import Interrupted
@@ -99,16 +98,15 @@ class Dispatcher:
         self,
         destination: Destination,
         head: RequestHead,
-        last: AttemptFailure | None,
+        suspicion: int,
         redirect: Redirect | None,
     ) -> Exchange:
         """Wait for a slot, and begin the exchange. Raises ServiceUnreachable."""
         pool, uri = self._context.services.pool, destination.deployment.uri
         assert pool is not None, "leases need a pool"
         dispatch = self.dispatch
-        if last and needs_isolation(last, destination.deployment.id) and not dispatch.holder:
+        if (wait_s := isolation_wait_s(suspicion)) and not dispatch.holder:
             service = destination.handler.service
-            wait_s = isolation_wait_s(last.suspicion, pool.waiting_suspects(uri))
             self.dispatch = replace(dispatch, is_isolated=True)
             with suppress(TimeoutError):
                 async with _unless_moving(wait_s, pool, uri, service):
@@ -119,6 +117,10 @@ class Dispatcher:
         if self.follows_unseen_crash:  # The run pins it before it begins.
             redirect = None
         return await pool.open(destination.address, replace(head, dispatch=self.dispatch), redirect)
+
+    async def results_stored(self) -> None:
+        """See `TermLeases`. The attempt MUST read its journal next."""
+        await self._leases.results_stored(self._invocation)
 
     async def declined(self) -> None:
         """The worker has handed the attempt back."""

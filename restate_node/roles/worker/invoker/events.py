@@ -51,7 +51,6 @@ def describe_failure(failure: AttemptFailure) -> dict[str, Any]:
         "related_command_name": failure.related_command_name,
         "related_command_type": None if kind is None else command_type(kind),
         "crash_suspicion": failure.suspicion or None,
-        "crashed_deployment": failure.crashed_deployment,
     }
     return {name: value for name, value in content.items() if value is not None}
 
@@ -65,7 +64,6 @@ def failure_of_event(content: dict[str, Any]) -> AttemptFailure:
         related_command_name=content.get("related_command_name"),
         error_code=ErrorCode(content["restate_doc_error_code"]),
         suspicion=content.get("crash_suspicion", 0),
-        crashed_deployment=content.get("crashed_deployment"),
     )
 
 

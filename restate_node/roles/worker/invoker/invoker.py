@@ -110,6 +110,11 @@ class Invoker:
             run and run.waits_for_lease
         )
 
+    def storing_result(self, invocation: RawInvocationId) -> Callable[[], None]:
+        """See `TermLeases`."""
+        leases = self._context.leases
+        return leases.storing_result(invocation) if leases else lambda: None
+
     def prepare_pause(self, invocation: RawInvocationId) -> None:
         """A pause follows in the log. The journal needs the running steps before that, so that it
         can take their results.

@@ -9,6 +9,7 @@ Drives `protocol.workers.leases`.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
@@ -66,6 +67,18 @@ class TermLeases:
         self._fencing = asyncio.Lock()
         self._known: dict[str, bool] = {}
         """The services whose leases from earlier terms are known, and whether they had a crash."""
+        self._storing = Watch(Counter[RawInvocationId]())
+        """The results that workers have sent without an attempt, on their way through the log."""
+
+    def storing_result(self, invocation: RawInvocationId) -> Callable[[], None]:
+        """Hold back its next attempt, until the returned function is called."""
+        one = Counter([invocation])
+        self._storing.set(self._storing.value + one)
+        return lambda: self._storing.set(self._storing.value - one)
+
+    async def results_stored(self, invocation: RawInvocationId) -> None:
+        """An SDK takes a step's result only in its replay. Later, it would also run the step."""
+        await self._storing.until(lambda storing: invocation not in storing)
 
     def note_unreleased(self, invocation: RawInvocationId, process: str) -> None:
         self.unreleased[invocation] = process, self._now_s()

@@ -205,8 +205,8 @@ class InvocationRun:
                 elif isinstance(result, AttemptFailure):
                     await self._wait_after_failure(result)
                 elif isinstance(result, Crash):
-                    failure = replace(result.failure, crashed_deployment=self.deployment)
-                    await self._wait_after_failure(failure, is_interruption=not result.uses_retry)
+                    is_free = not result.uses_retry
+                    await self._wait_after_failure(result.failure, is_interruption=is_free)
                 if self._end is not None:
                     return
         except StaleRunError:
@@ -464,17 +464,15 @@ class InvocationRun:
         head: RequestHead,
         redirect: Redirect | None,
     ) -> Exchange:
-        last = self._failures and self._failures.last
-        exchange = await dispatcher.open(destination, head, last, redirect)
-        if not dispatcher.follows_unseen_crash:
-            return exchange
-        is_counted = dispatcher.dispatch.is_isolated
-        events = self._failures.counted_in_advance() if self._failures and is_counted else ()
+        exchange = await dispatcher.open(destination, head, self._suspicion, redirect)
         try:
-            self._write(
-                AttemptProgress(self.invocation, self.number, (), destination.pin, None, events)
-            )
-            await self.all_stored()
+            if dispatcher.follows_unseen_crash:
+                failures = self._failures if dispatcher.dispatch.is_isolated else None
+                events = failures.counted_in_advance() if failures else ()
+                pin = destination.pin
+                self._write(AttemptProgress(self.invocation, self.number, (), pin, None, events))
+                await self.all_stored()
+            await dispatcher.results_stored()
         except BaseException:
             exchange.abort()
             raise

@@ -301,11 +301,18 @@ class LeaderRequests:
         key = partition_key_of_id(request.invocation)
         self._admit(key)
         entry = completion_for(request, self._store, self._context.services)
-        if entry is None or has_attempt():
+        if entry is None or has_attempt() or self.unknown.is_full:
             reply(StepResultStored(False))
             return
+
+        def answer(outcome: Any) -> None:
+            resume()
+            reply(outcome)
+
         self._take(key, wal.Notify(request.invocation, entry), lambda _: None)
-        self._ask_the_log(key, lambda: reply(StepResultStored(not has_attempt())), reply)
+        resume = self._invoker.storing_result(request.invocation)
+        applied = self.unknown.ask(lambda: answer(StepResultStored(not has_attempt())), answer)
+        self._take(key, wal.NOTHING, applied)
 
     def pause_queue(self, request: PauseQueue, reply: Reply) -> None:
         """Pause or resume a queue; reply when that is in the log. Raises RpcFailure."""
