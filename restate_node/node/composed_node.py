@@ -36,6 +36,15 @@ class ComposedNode(BaseNode):
         """The clock of the cluster. While this node starts, its own clock."""
         return self.ports.clock if self.running is None else self.running.membership.clock
 
+    def cannot_write(self) -> str | None:
+        """Why all health routes answer 503: the disk is full, or a store has failed."""
+        log_server = self.running and self.running.log_server
+        if log_server and log_server.server.failure.value is not None:
+            return "the log store of this node has failed: check its disk, and restart it"
+        if self.partitions and self.partitions.has_failed_store:
+            return "a partition store of this node keeps failing: check its disk"
+        return self.disk_watch.no_room()
+
     async def synchronize(self) -> None:
         """Give the newest services and settings to the further members of the host."""
         if self.members is not None:

@@ -6,13 +6,19 @@ import asyncio
 from typing import Final
 
 from restate_node.cluster.membership import Membership
+from restate_node.node.base_node import BaseNode
+from restate_node.protocol.disk_health import can_do_without
+from restate_node.roles.log_server.service import LogServer
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.roles.worker.manager import PartitionManager
+from restate_node.runtime.ports import StoreError
 from restate_node.runtime.watch import first_change, revisions
+from restate_node.types.cluster.hosts import host_of
 from restate_node.types.ids import PlainNodeId
 
 HAND_OVER_INTERVAL_S: Final = 5.0
 """The metadata store takes no writes during an attempt."""
+PEERS_POLL_S: Final = 1.0
 
 
 async def leave_metadata(me: PlainNodeId, membership: Membership, server: MetadataServer) -> None:
@@ -35,3 +41,20 @@ async def leave_partitions(
         await membership.disks.until(lambda disks: me in disks.failing)
         partitions.yield_to(membership.leaders.value.values())
         await first_change(*revisions(membership.leaders, membership.disks))
+
+
+async def exit_after_failed_write(
+    node: BaseNode, membership: Membership, server: LogServer
+) -> None:
+    """Raise StoreError once the log server has failed and the cluster needs it.
+
+    A restart is safe, although the page cache may hold rows that the disk lacks: a store that opens
+    writes what it has recovered to new files, and syncs these.
+    """
+    error = await server.failure.until(lambda error: error is not None)
+    host, cache = host_of(str(node.options.node_name)), node.cache
+    while True:
+        tails = (chain.tail for chain in cache.logs.value.chains.values())
+        if not can_do_without(host, membership.disk_reports(), cache.nodes.value, tails):
+            raise StoreError(f"the log store has failed ({error}): check the disk, and restart")
+        await asyncio.sleep(PEERS_POLL_S)

@@ -19,7 +19,7 @@ import structlog
 
 from restate_node.cluster.membership import Membership
 from restate_node.node.base_node import BaseNode
-from restate_node.protocol.disk_health import DiskFailureDetector, delay_ms
+from restate_node.protocol.disk_health import STALLED_S, DiskFailureDetector, delay_ms
 from restate_node.runtime.ports import StoreError, StoreFull
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.watch import first_change, revisions
@@ -43,15 +43,17 @@ class DiskMonitor:
         self._membership = membership
         self._judge = DiskFailureDetector()
         self._probe_s = 0.0
+        self._store_wait_s: Callable[[], float] = lambda: 0.0
         self.report = DiskReport()
 
     def start(self, store_wait_s: Callable[[], float]) -> None:
         """Begin to probe the disk. `store_wait_s` returns the longest present wait for a store."""
-        self._node.tasks.spawn(TaskKind.MEMBERSHIP, "disk monitor", self._run(store_wait_s))
+        self._store_wait_s = store_wait_s
+        self._node.tasks.spawn(TaskKind.MEMBERSHIP, "disk monitor", self._run())
 
     def failure(self) -> str | None:
         """Why clients should use another node. None while the disk is sound."""
-        if not self.report.is_failing:
+        if not self.report.is_failing and self._store_wait_s() < STALLED_S:
             return None
         return "the disk of this node hangs or is slow: ask another node"
 
@@ -71,7 +73,7 @@ class DiskMonitor:
             return False
         return leader.node in self._membership.alive.value
 
-    async def _run(self, store_wait_s: Callable[[], float]) -> None:
+    async def _run(self) -> None:
         """Probe the disk in rounds. Cancellation abandons the probe."""
         while True:
             if not self._peers():
@@ -81,11 +83,11 @@ class DiskMonitor:
             try:
                 while not (await asyncio.wait((probe,), timeout=STEP_S))[0]:
                     waited_s += STEP_S
-                    self._publish(max(self._probe_s, waited_s), store_wait_s())
+                    self._publish(max(self._probe_s, waited_s), self._store_wait_s())
             finally:
                 probe.cancel()
             self._probe_s = inf if _has_failed(probe) else waited_s
-            self._publish(self._probe_s, store_wait_s())
+            self._publish(self._probe_s, self._store_wait_s())
             await asyncio.sleep(PROBE_INTERVAL_S - waited_s)
 
     def _peers(self) -> list[PlainNodeId]:

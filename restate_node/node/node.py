@@ -18,6 +18,7 @@ from restate_node.node.diagnostics.doctor import Doctor
 from restate_node.node.ports import Ports
 from restate_node.node.restore import Restorer
 from restate_node.node.start import boot
+from restate_node.runtime.ports import StoreError
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.tasks import ShutdownCause, TaskKind
 from restate_node.types.options.node import NodeOptions
@@ -80,4 +81,8 @@ class Node(ComposedNode):
             await self.tasks.stop(timeout_s=left_s(), last=TaskKind.INGRESS)
         await self.leaving.aclose()
         await self.tasks.stop(timeout_s=left_s())
-        await self.closing.aclose()
+        try:
+            await self.closing.aclose()
+        except StoreError:
+            if cause.error is None:  # Otherwise it would hide the first failure of that disk.
+                raise

@@ -153,6 +153,10 @@ def _start_membership(node: BaseNode, me: GenerationalNodeId) -> Membership:
 
 def _watch_disk(node: BaseNode, me: GenerationalNodeId, running: RunningNode) -> None:
     running.disk.start(partial(_store_wait_s, running))
+    if running.log_server is not None:
+        server = running.log_server.server
+        exiting = disk_failover.exit_after_failed_write(node, running.membership, server)
+        node.tasks.spawn(TaskKind.LOG_SERVER, "log store monitor", exiting)
     if node.metadata_server is not None:
         leaving = disk_failover.leave_metadata(me.id, running.membership, node.metadata_server)
         node.tasks.spawn(TaskKind.MEMBERSHIP, "metadata leaves a failing disk", leaving)

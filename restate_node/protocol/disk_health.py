@@ -16,17 +16,23 @@ skipped while the cluster is short of sound disks.
 
 Invariant: a disk without living peers is never failing.
 
-Driven by `node.disk_monitor`.
+A log server whose write has *failed* needs a restart. Its node exits, unless `can_do_without` says
+that the others keep all logs going: it then stays, for its vote and its records.
+
+Driven by `node.disk_monitor` and `node.disk_failover`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from math import inf
 from typing import Final
 
+from restate_node.protocol.log.quorum import NodesetChecker
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.log.chains import ReplicatedSegment, Segment
 from restate_node.types.messages.gossip import DiskReport
+from restate_node.types.nodes import NodesConfiguration
 
 DELAY_MS_MAX: Final = 60_000
 """Also the delay of a disk whose writes fail."""
@@ -41,6 +47,8 @@ RELAPSE_S: Final = 300.0
 STORE_WAIT_S: Final = 3.0
 """Shorter waits for a store say nothing about its disk: the write may be large, or a compaction
 behind."""
+STALLED_S: Final = 30.0
+"""After such a wait for a store, a node takes no clients, however the other disks are."""
 
 assert SLOW_MS < HUNG_MS <= DELAY_MS_MAX, "a disk whose writes fail counts as hung and slow"
 assert PROBATION_S <= PROBATION_S_MAX, "a relapse does not shorten the probation"
@@ -49,6 +57,22 @@ assert PROBATION_S <= PROBATION_S_MAX, "a relapse does not shorten the probation
 def hung_disks(reports: Mapping[PlainNodeId, DiskReport]) -> set[PlainNodeId]:
     """The nodes whose log servers would not confirm a write in time."""
     return {node for node, report in reports.items() if report.delay_ms >= HUNG_MS}
+
+
+def can_do_without(
+    host: str,
+    reports: Mapping[PlainNodeId, DiskReport],
+    nodes: NodesConfiguration,
+    tails: Iterable[Segment],
+) -> bool:
+    """Whether the living nodes of other hosts can write and seal the last segment of each log."""
+    peers = {node.id for node in nodes.all_nodes() if node.host != host and node.id in reports}
+    writing = {peer for peer in peers if reports[peer].delay_ms < DELAY_MS_MAX}
+    loglets = (tail.params for tail in tails if isinstance(tail, ReplicatedSegment))
+    checkers = (NodesetChecker(one.nodeset, nodes, one.replication) for one in loglets)
+    return bool(writing) and all(
+        checker.write_quorum(writing) and checker.f_majority(writing).passed for checker in checkers
+    )
 
 
 def delay_ms(probe_s: float, store_wait_s: float) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import mmap
 import os
 from collections.abc import Iterator
@@ -9,10 +10,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+import restate
 
+import restate_node
 from restate_node.runtime.real.file_writes import sync_directory
+from tests.node.counting_cluster import counter, increment
 from tests.process.counting_load import CountingLoad
-from tests.process.node_processes import NodeProcess, end, eventually
+from tests.process.node_processes import NodeProcess, end, eventually, with_members
 from tests.process.test_three_nodes import trio
 from tests.process.volatile_disk import VolatileDisk, cut_power
 
@@ -85,3 +89,33 @@ def test_a_power_loss_loses_no_confirmed_call(tmp_path: Path, cuts: list[tuple[i
             start([nodes[index] for index in cut])
             load.wait_for_calls(CALLS_BETWEEN_CUTS)
         eventually(lambda: nodes[0].ctl("partitions", "verify").code == 0, 60, "equal", nodes)
+
+
+@pytest.mark.parametrize("members", [1, 2])
+def test_a_power_loss_after_a_failed_write(tmp_path: Path, members: int) -> None:
+    """Goal: the node exits, and its next start relies on no page that only the kernel has. How:
+    fail writes until it exits, start it on the same mount, and cut the power after further calls.
+    """
+    node = NodeProcess(tmp_path, "node-1", [*with_members(members), "default-num-partitions = 4"])
+    with under_load([node]) as ([disk], load):
+        disk.fail_writes_of(b"client-", count=1 if members == 1 else 10**6)
+        assert node.ended() == 1 and "Input/output error" in node.last_lines()
+        disk.fail_writes_of(b"", count=0)
+        start([node])
+        load.wait_for_calls(CALLS_BETWEEN_CUTS)
+        cut_power([disk], [node.running])
+        start([node])
+        load.wait_for_calls(CALLS_BETWEEN_CUTS)
+
+
+async def test_an_embedded_node_is_restarted_after_a_failed_write(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Goal: the open call gets its result, once. How: its record cannot be written at first."""
+    with VolatileDisk(tmp_path / "disk") as disk:
+        async with restate_node.embedded(restate.app([counter]), disk.path / "data") as node:
+            assert await node.client.object_call(increment, "doomed", None) == 1
+            disk.fail_writes_of(b"doomed", count=1)
+            async with asyncio.timeout(60):
+                assert await node.client.object_call(increment, "doomed", None) == 2
+        assert "the log store has failed" in caplog.text

@@ -1,8 +1,9 @@
 """The process behind a `VolatileDisk`: a FUSE server of one file, with a volatile write cache.
 
 Its arguments are the descriptor of /dev/fuse, the image, and the disk's mount point. It takes
-commands of one byte on its input, and echoes each. The end of the input is the power loss: each
-block then keeps one of the contents that it had since the last flush, at random.
+commands on its input, and echoes each: `FREEZE`, or the number and content of writes that fail. The
+end of the input is the power loss: each block then keeps one of the contents that it had since the
+last flush, at random.
 
 `linux/fuse.h` defines the messages.
 """
@@ -20,7 +21,7 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import Final
 
-FREEZE, FAIL_ONE_WRITE = b"z", b"f"
+FREEZE: Final = b"freeze"
 BLOCK_BYTES: Final = 4096
 WRITE_BYTES_MAX: Final = 128 * 1024
 FLUSH_S: Final = 0.005
@@ -44,7 +45,8 @@ class Device:
         self._image = image
         self._overwritten: defaultdict[int, list[bytes]] = defaultdict(list)
         """By the offset of a block, its earlier contents since the last flush."""
-        self._fails_next_write = False
+        self._failures_left = 0
+        self._failing_content = b""
 
     def serve(self) -> None:
         """Raises EOFError at the power loss."""
@@ -61,12 +63,13 @@ class Device:
     def _take_command(self, within_s: float) -> None:
         if not select.select([sys.stdin], [], [], within_s)[0]:
             return
-        command = os.read(sys.stdin.fileno(), 1)
+        command = os.read(sys.stdin.fileno(), select.PIPE_BUF)
         os.write(sys.stdout.fileno(), command)
-        if command != FAIL_ONE_WRITE:
+        if command in (FREEZE, b""):
             sys.stdin.read()
             raise EOFError
-        self._fails_next_write = True
+        count, _, self._failing_content = command.partition(b" ")
+        self._failures_left = int(count)
 
     def _answer(self, request: bytes) -> None:
         opcode, unique = REQUEST.unpack_from(request)
@@ -100,8 +103,8 @@ class Device:
         raise OSError(errno.ENOSYS, "not needed")
 
     def _write(self, offset: int, data: bytes) -> None:
-        if self._fails_next_write:
-            self._fails_next_write = False
+        if self._failures_left and self._failing_content in data:
+            self._failures_left -= 1
             raise OSError(errno.EIO, "as ordered")
         for block in range(offset - offset % BLOCK_BYTES, offset + len(data), BLOCK_BYTES):
             self._overwritten[block].append(os.pread(self._image, BLOCK_BYTES, block))

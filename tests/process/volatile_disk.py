@@ -62,12 +62,13 @@ class VolatileDisk:
         """Answer no further request."""
         self._order(volatile_device.FREEZE)
 
-    def fail_one_write(self) -> None:
-        self._order(volatile_device.FAIL_ONE_WRITE)
+    def fail_writes_of(self, content: bytes, count: int) -> None:
+        """Fail the next writes that contain this. One of ext4's journal would end all writing."""
+        self._order(b"%d %s" % (count, content))
 
     def _order(self, command: bytes) -> None:
         self._device.stdin.write(command)
-        assert self._device.stdout.read(1) == command
+        assert self._device.stdout.read(len(command)) == command
 
 
 def cut_power(

@@ -80,7 +80,7 @@ def admin_api(node: Node, authenticator: Authenticator | None = None) -> AsgiApp
             ),
             origin_policy=_origin_policy(node.options),
             query=query_endpoint(_query_engine(node)),
-            no_room=node.disk_watch.no_room,
+            no_room=node.cannot_write,
         )
     )
 

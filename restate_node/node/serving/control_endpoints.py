@@ -66,7 +66,7 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
     late_metrics = Lazy(METRICS_MODULE, build_metrics)
 
     async def health() -> HttpReply:
-        status = 200 if node.disk_watch.has_room else 503
+        status = 503 if node.cannot_write() else 200
         return HttpReply(status, "application/json", handlers.health_json())
 
     async def metrics() -> HttpReply:

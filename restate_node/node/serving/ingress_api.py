@@ -95,7 +95,7 @@ def _stream_routes(node: Node) -> StreamRoutes:
 
 def cut_off(node: Node) -> str | None:
     """Why clients should use another node, although this one takes calls."""
-    return node.parts.isolation.cut_off() or node.parts.disk.failure()
+    return node.parts.isolation.cut_off() or node.cannot_write() or node.parts.disk.failure()
 
 
 def ingress_server(

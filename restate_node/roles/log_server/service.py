@@ -31,6 +31,7 @@ from restate_node.roles.log_server.start import StartMode
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import StoreError
 from restate_node.runtime.tasks import TaskCenter, TaskKind
+from restate_node.runtime.watch import Watch
 from restate_node.types.ids import LogId, LogletId, SegmentIndex
 from restate_node.types.messages.fabric import Peer, RpcCode, RpcFailure
 from restate_node.types.messages.log import (
@@ -81,6 +82,8 @@ class LogServer:
 
     def __init__(self, store: LogStore, fabric: Fabric, tasks: TaskCenter) -> None:
         self.state = LogServerState.STARTING_UP
+        self.failure = Watch[StoreError | None](None)
+        """Why the state is FAIL_SAFE."""
         self._store = store
         self._fabric = fabric
         self._tasks = tasks
@@ -229,5 +232,6 @@ class LogServer:
 
     def _disk_failed(self, error: StoreError) -> None:
         self.state = LogServerState.FAIL_SAFE
+        self.failure.set(error)
         for worker in self._workers.values():
             worker.fail_safe()

@@ -166,6 +166,10 @@ class PartitionManager:
             raise RpcFailure(RpcCode.NOT_READY, text)
         return running.processor
 
+    @property
+    def has_failed_store(self) -> bool:
+        return any(running.processor.has_failed_store for running in self._running.values())
+
     def blocked_s(self) -> float:
         """The longest time for which a replica has now waited for its store."""
         lives = (running.processor.life for running in self._running.values())

@@ -202,6 +202,7 @@ class PartitionProcessor:
         """Why the last life ended, unless an immediate retry may help."""
         self.obstacle = BlockedReason.OTHER
         """The kind of that problem."""
+        self._is_disk_at_fault = False
         self._peers: CheckpointClient | None = None
         if context.fabric is not None:
             self._peers = CheckpointClient(
@@ -218,6 +219,12 @@ class PartitionProcessor:
     def store(self) -> PartitionStore | None:
         """The open store, for reading; None between two lives."""
         return None if self._life is None else self._life.store
+
+    @property
+    def has_failed_store(self) -> bool:
+        """Whether errors of the disk keep ending its lives before they have caught up."""
+        has_caught_up = self._life is not None and self._life.replay.has_caught_up.is_set()
+        return self._is_disk_at_fault and self._problem is not None and not has_caught_up
 
     def sound_store(self, *, is_chosen: bool) -> PartitionStore:
         """The store, for another replica to copy. Raises RpcFailure."""
@@ -380,6 +387,7 @@ class PartitionProcessor:
 
     def _pause_after(self, cause: BaseException) -> float:
         """Remember and log why a life has ended. Returns the pause before the next one."""
+        self._is_disk_at_fault = type(cause) is StoreError
         if isinstance(cause, StoreCorrupted):
             return self._pause_before_rebuild(CorruptPartitionStore(cause), str(cause))
         if isinstance(cause, StoreAheadOfLog):
