@@ -12,6 +12,9 @@ checked the proof of its peer. So a peer without the secret learns nothing. A no
 require the secret yet sends its identity at once: it can talk to nodes without a secret, and sends
 a proof to those that ask for one.
 
+During a rotation a node has two secrets. The accepting node proves both, and the connecting node
+answers with one that they share.
+
 This refuses peers without the secret. It does not protect against changes of the traffic between
 nodes: that needs TLS.
 
@@ -20,6 +23,7 @@ Driven by `fabric/incoming.py` and `fabric/outgoing.py`.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hmac import compare_digest
 from random import Random
 from typing import Final
@@ -41,6 +45,10 @@ NONE_HERE: Final = "one node requires the cluster-secret, and the other one has 
 def _nonce(secret: ClusterSecret | None, rng: Random) -> bytes:
     """Derived with the secret, because `rng` alone can be predicted from its earlier output."""
     return b"" if secret is None else secret.code("nonce", rng.randbytes(NONCE_BYTES))
+
+
+def _is_among(code: bytes, codes: Iterable[bytes]) -> bool:
+    return any(compare_digest(code, one) for one in codes)
 
 
 class AuthInitiator:
@@ -70,11 +78,12 @@ class AuthInitiator:
 
     def answer(self, theirs: ChallengeResponse) -> tuple[ChallengeResponse, Hello] | None:
         """The answer to the peer's proof. None if the peer does not know the secret."""
-        secret, nonces = self._secret, self._nonce + theirs.nonce
-        if secret is None or not compare_digest(theirs.code, secret.code("accepting", nonces)):
-            return None
-        self._has_seen_proof = True
-        return ChallengeResponse(b"", secret.code("connecting", nonces)), self._greeting
+        nonces = self._nonce + theirs.nonce
+        for secret in self._secret.accepted if self._secret else ():
+            if _is_among(secret.code("accepting", nonces), (theirs.code, theirs.newer_code)):
+                self._has_seen_proof = True
+                return ChallengeResponse(b"", secret.code("connecting", nonces)), self._greeting
+        return None
 
     def objection(self) -> str | None:
         """Why this node must reject a Welcome. None if it may accept one."""
@@ -88,7 +97,7 @@ class AuthResponder:
     def __init__(self, secret: ClusterSecret | None, rng: Random) -> None:
         self._secret = secret
         self._nonce = _nonce(secret, rng)
-        self._expected: bytes | None = None
+        self._expected: list[bytes] = []
         self._has_seen_proof = False
 
     def ask(self, greeting: Hello) -> ChallengeResponse | HandshakeRejected | None:
@@ -100,15 +109,16 @@ class AuthResponder:
             return None
         if secret is None:
             return HandshakeRejected(NONE_HERE)
-        if len(greeting.nonce) != NONCE_BYTES or self._expected is not None:
+        if len(greeting.nonce) != NONCE_BYTES or self._expected:
             return HandshakeRejected(MISSING)
         nonces = greeting.nonce + self._nonce
-        self._expected = secret.code("connecting", nonces)
-        return ChallengeResponse(self._nonce, secret.code("accepting", nonces))
+        self._expected = [one.code("connecting", nonces) for one in secret.accepted]
+        proofs = (one.code("accepting", nonces) for one in secret.accepted)
+        return ChallengeResponse(self._nonce, *proofs)
 
     def check(self, theirs: ChallengeResponse) -> HandshakeRejected | None:
         """Check the peer's proof. A Hello follows a valid one."""
-        if self._expected is None or not compare_digest(theirs.code, self._expected):
+        if not _is_among(theirs.code, self._expected):
             return HandshakeRejected(WRONG)
         self._has_seen_proof = True
         return None

@@ -61,6 +61,10 @@ def variables(listed: Sequence[Any], pod: str, cores: str = CORES) -> dict[str, 
                 found[one["name"]] = pod
             case {"valueFrom": {"resourceFieldRef": {"resource": "requests.cpu"}}}:
                 found[one["name"]] = cores
+            case {
+                "valueFrom": {"secretKeyRef": {"key": "previous-cluster-secret", "optional": True}}
+            }:
+                found[one["name"]] = f"former {SECRET}"
             case _:
                 assert one["valueFrom"]["secretKeyRef"] == {
                     "name": "restate",

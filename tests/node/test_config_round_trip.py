@@ -93,6 +93,7 @@ def some_options(rng: Random) -> NodeOptions:
         advertised_address="https://node-7:5122/",
         auth=replace(options.auth, jwt=jwt, networks=NetworkOptions(read=("10.0.0.0/8", "::1"))),
         cluster_secret='"a secret" of some length',
+        previous_cluster_secret="the secret before that one",
     )
 
 

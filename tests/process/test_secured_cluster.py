@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.counting_load import CountingLoad
-from tests.process.node_processes import NodeProcess, end, eventually, http
+from tests.process.node_processes import NodeProcess, ctl, end, eventually, http
 from tests.process.released import unpack_release
 from tests.process.test_three_nodes import PARTITIONS, leaders, trio
 from tests.runtime.authority import Authority
@@ -69,5 +69,39 @@ def test_a_cluster_is_secured_under_load(tmp_path: Path, monkeypatch: pytest.Mon
         assert http(f"http://{nodes[0].address.partition('://')[2]}health")[0] == 0
         monkeypatch.delenv("RESTATE_CLUSTER_SECRET")
         assert "requires the cluster secret" in nodes[0].ctl("nodes", "list").err
+    finally:
+        end(nodes)
+
+
+@pytest.mark.slow
+def test_the_secret_is_rotated_under_load(tmp_path: Path) -> None:
+    """Goal: no call is lost, also beside nodes of 0.6.0, and the old secret ends. How: the two
+    rounds of restarts in the manual.
+    """
+    name, new = "RESTATE_CLUSTER_SECRET", "the secret after the rotation"
+    nodes, release = trio(tmp_path), unpack_release(tmp_path / "release", "0.6.0")
+    load = CountingLoad(nodes, clients=4)
+
+    def admits(secret: str) -> bool:
+        return ctl(["--address", nodes[0].address, "nodes", "list"], {name: secret}).code == 0
+
+    try:
+        for node in nodes:
+            node.release, node.variables = release, {name: SECRET}
+            node.start()
+        for node in nodes:
+            node.wait_ready(WITHIN_S)
+        load.start()
+        for previous in ({"RESTATE_PREVIOUS_CLUSTER_SECRET": SECRET}, {}):
+            for node in nodes:
+                load.wait_for_calls(50)
+                assert node.terminate().code == 0
+                node.release, node.variables = None, {name: new, **previous}
+                node.start().wait_ready(WITHIN_S)
+            assert (admits(new), admits(SECRET)) == (True, bool(previous))
+        load.stop()
+        assert load.counted() == load.called
+        logs = "".join(node.log.read_text("utf-8") for node in nodes)
+        assert SECRET not in logs and "different values" not in logs
     finally:
         end(nodes)

@@ -124,3 +124,34 @@ def test_headers_of_operators() -> None:
     for wrong in ("", "RestateSecret ", "RestateSecret x:y", header.replace("1000", "1001"), "é"):
         assert not REQUIRE.is_operator(wrong, "/a/B", 1000)
     assert VALUE not in header
+
+
+ROTATING = ClusterSecret(OTHER.value, previous=VALUE)
+THIRD = ClusterSecret("a third secret, as long")
+
+
+@pytest.mark.parametrize(
+    ("other", "is_accepted"),
+    [
+        (REQUIRE, True),
+        (ROTATING, True),
+        (OTHER, True),
+        (ClusterSecret(THIRD.value, previous=OTHER.value), True),
+        (THIRD, False),
+        (ClusterSecret(""), False),
+    ],
+)
+def test_a_rotation_accepts_both_secrets(other: ClusterSecret, is_accepted: bool) -> None:
+    """Goal: nodes connect if they share a secret. How: in both directions."""
+    reason = None if is_accepted else WRONG
+    assert meeting(ROTATING, other)[0] == meeting(other, ROTATING)[0] == reason
+
+
+@pytest.mark.parametrize("previous", [VALUE, "", None])
+@pytest.mark.parametrize("value", [VALUE, OTHER.value, THIRD.value, ""])
+def test_a_rotation_admits_operators_with_both(previous: str | None, value: str) -> None:
+    """Goal: also Prometheus, but nobody by an empty variable. How: the headers of each secret."""
+    node, caller = ClusterSecret(OTHER.value, previous=previous), ClusterSecret(value)
+    is_known = value == OTHER.value or value == previous == VALUE
+    assert node.is_operator(caller.call_header("/path", 5), "/path", 5) is is_known
+    assert node.is_monitoring(f"Bearer {caller.code('monitoring').hex()}") is is_known

@@ -22,6 +22,9 @@ env:
   - name: RESTATE_CLUSTER_SECRET
     valueFrom:
       secretKeyRef: {name: restate, key: cluster-secret}
+  - name: RESTATE_PREVIOUS_CLUSTER_SECRET
+    valueFrom:
+      secretKeyRef: {name: restate, key: previous-cluster-secret, optional: true}
 extraVolumes:
   - name: tokens
     secret:

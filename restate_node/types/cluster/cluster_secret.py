@@ -6,6 +6,7 @@ The secret itself never leaves a process. Every process that has it can create a
 from __future__ import annotations
 
 import hmac
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +25,13 @@ class ClusterSecret:
     value: str = field(repr=False)
     is_required: bool = True
     """False while some nodes do not have it yet."""
+    previous: str | None = field(default=None, repr=False)
+    """The value that some nodes and operators still have, during a rotation."""
+
+    @property
+    def accepted(self) -> tuple[ClusterSecret, ...]:
+        """The secrets of which others must know one, the older one first."""
+        return (ClusterSecret(self.previous), self) if self.previous else (self,)
 
     def code(self, purpose: str, content: bytes = b"") -> bytes:
         """A code of the content that is valid only for this purpose."""
@@ -39,19 +47,23 @@ class ClusterSecret:
         if not (sent_at.isascii() and sent_at.isdigit() and len(sent_at) < 20):
             return False
         is_recent = abs(int(sent_at) - now_s) <= CLOCKS_DIFFER_S_MAX
-        return is_recent and _are_equal(header, self.call_header(path, int(sent_at)))
+        valid = (secret.call_header(path, int(sent_at)) for secret in self.accepted)
+        return is_recent and _is_among(header, valid)
 
     def is_monitoring(self, header: str) -> bool:
         """Whether this is the token for `/metrics` and `/health`, which cannot do anything else."""
-        return _are_equal(header, f"Bearer {self.code('monitoring').hex()}")
+        valid = (f"Bearer {secret.code('monitoring').hex()}" for secret in self.accepted)
+        return _is_among(header, valid)
 
 
 def secret_of(options: NodeOptions) -> ClusterSecret | None:
     """The secret in a node's options. None if there is none."""
     if options.cluster_secret is None:
         return None
-    return ClusterSecret(options.cluster_secret, options.require_cluster_secret)
+    return ClusterSecret(
+        options.cluster_secret, options.require_cluster_secret, options.previous_cluster_secret
+    )
 
 
-def _are_equal(one: str, other: str) -> bool:
-    return hmac.compare_digest(one.encode(), other.encode())
+def _is_among(header: str, valid: Iterable[str]) -> bool:
+    return any(hmac.compare_digest(header.encode(), one.encode()) for one in valid)

@@ -72,6 +72,8 @@ class ChallengeResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
 
     nonce: bytes
     code: bytes
+    newer_code: bytes = b""
+    """During a rotation, `code` proves the previous secret. Releases before 0.7.0 ignore this."""
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True):

@@ -37,7 +37,7 @@ from restate_node.types.options.settings import (
     table,
     text,
 )
-from restate_node.types.options.tls import SECRET, SECRET_REQUIRED, TlsOptions
+from restate_node.types.options.tls import PREVIOUS_SECRET, SECRET, SECRET_REQUIRED, TlsOptions
 from restate_node.types.options.tracing import TracingOptions
 from restate_node.types.options.worker import WorkerOptions
 from restate_node.types.options.workers import WorkersOptions
@@ -70,6 +70,9 @@ class NodeOptions:
         str, text("Name of the cluster; nodes of another cluster are refused.")
     ] = "localcluster"
     cluster_secret: Annotated[str | None, text(SECRET)] = field(default=None, repr=False)
+    previous_cluster_secret: Annotated[str | None, text(PREVIOUS_SECRET)] = field(
+        default=None, repr=False, kw_only=True
+    )
     require_cluster_secret: Annotated[bool, flag(SECRET_REQUIRED)] = True
     node_name: Annotated[
         str,

@@ -19,6 +19,7 @@ from restate_node.types.options.settings import (
 
 PORT_MODE = "TLS on this port. Unset: the mode in [tls]."
 SECRET = "At least 16 characters that all nodes and operators know, to keep others off bind-port."
+PREVIOUS_SECRET = "Also accepted, while you rotate the cluster-secret."
 SECRET_REQUIRED = "Reject nodes without the cluster-secret. false: while you distribute it."
 
 

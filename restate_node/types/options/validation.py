@@ -37,11 +37,20 @@ def _relations(options: NodeOptions) -> list[str]:
 
 def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
     raft, bifrost = options.metadata_server, options.bifrost
+    previous = options.previous_cluster_secret
     return [
         (bool(options.roles), "roles = []: name at least one role"),
         (
             options.cluster_secret is None or len(options.cluster_secret) >= SECRET_CHARACTERS_MIN,
             f"cluster-secret: use at least {SECRET_CHARACTERS_MIN} characters",
+        ),
+        (
+            not previous or len(previous) >= SECRET_CHARACTERS_MIN,
+            f"previous-cluster-secret: use at least {SECRET_CHARACTERS_MIN} characters",
+        ),
+        (
+            not previous or options.cluster_secret is not None,
+            "previous-cluster-secret: also set the new one as cluster-secret",
         ),
         (
             len(set(options.roles)) == len(options.roles),
