@@ -32,6 +32,7 @@ from restate_node.runtime.tasks import TaskCenter
 from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
 from restate_node.types.cluster.cluster_secret import secret_of
+from restate_node.types.data_format import Feature
 from restate_node.types.messages.metadata import MetadataServerPhase
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -95,7 +96,7 @@ class BaseNode:
             options.metadata_fetch_from_peer_timeout_ms / 1000,
             self.client.get_version,
         )
-        self.workers = WorkerPool(ports.services, self.cache.schema, self.tasks, self._may_overflow)
+        self.workers = self._build_workers()
         """How this node reaches all services: those of connected workers, and those of the port."""
         self.metadata_server = self._build_metadata_server()
         self.forming = self._build_forming()
@@ -107,6 +108,15 @@ class BaseNode:
         self.closing = AsyncExitStack()
         """Closes stores and ports. Runs after the tasks have stopped, the newest part first."""
         self._plan_stop()
+
+    def _build_workers(self) -> WorkerPool:
+        return WorkerPool(
+            self.ports.services,
+            self.cache.schema,
+            self.tasks,
+            self._may_overflow,
+            lambda: self.cluster_format.has(Feature.TRIAL_ATTEMPTS),
+        )
 
     def _may_overflow(self) -> bool:
         return self.live.options.workers.overflow

@@ -27,6 +27,7 @@ from restate_node.types.workers.link import (
     LEASE_HEADER,
     LEFT,
     RELEASED,
+    TRIALS,
     ServeRequest,
 )
 
@@ -59,6 +60,8 @@ class LinkedProcess:
         self.id: ProcessId | None = None
         self.limits: dict[str, int] = {}
         """See `LIMITS`."""
+        self.abandoned: dict[str, int] = {}
+        """See `ABANDONED`."""
         self._first_limit: float = inf
         self._attempts: dict[LinkStream, RequestHead] = {}
         self._lost_suspects = 0
@@ -73,7 +76,7 @@ class LinkedProcess:
 
     def limit(self, path: str) -> float:
         """How many attempts of this handler the process takes."""
-        return self.limits.get(path, self._first_limit)
+        return self.limits.get(path, 0 if path.endswith(TRIALS) else self._first_limit)
 
     def open(self, address: EndpointAddress, head: RequestHead) -> Exchange:
         headers = head.headers + self._signer.headers(head.path, head.key)

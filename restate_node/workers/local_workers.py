@@ -26,6 +26,7 @@ from restate_node.workers.link_exchange import ProcessId, invocation_of
 from restate_node.workers.worker import PreemptionReason, SlottedExchange, Worker
 
 DEPARTURES_MAX: Final = 32
+REPORTED_HANDLERS_MAX: Final = 16
 
 
 class LocalClaim:
@@ -78,6 +79,13 @@ class LocalWorkers:
     def departures(self) -> tuple[WorkerDisconnect, ...]:
         """See `WorkerReport`."""
         return (*self._departed, *dict.fromkeys(self._draining.values()))
+
+    def abandoned_threads(self) -> dict[str, int]:
+        """The handlers with the most threads that no invocation needs."""
+        counts = Counter[str]()
+        for worker in self:
+            counts.update(worker.process.abandoned if worker.process else {})
+        return dict(counts.most_common(REPORTED_HANDLERS_MAX))
 
     def add(self, worker: Worker) -> None:
         """Give the worker attempts. Idempotent."""

@@ -65,7 +65,9 @@ class WorkerPool:
         schema: Watch[Schema],
         tasks: TaskCenter,
         may_overflow: Callable[[], bool] = bool,
+        has_trials: Callable[[], bool] = bool,
     ) -> None:
+        self._has_trials = has_trials
         self._others = others
         self._schema = schema
         self._tasks = tasks
@@ -200,7 +202,8 @@ class WorkerPool:
         wanted = _wanted_by(address, head)
         queue = self._queues.get(wanted)
         if queue is None:
-            queue = WaitQueue(wanted, self.local, self._loads.setdefault(wanted.uri, Counter()))
+            loads = self._loads.setdefault(wanted.uri, Counter())
+            queue = WaitQueue(wanted, self.local, loads, self._has_trials)
             queue.use(self._holders(wanted))
         if not queue.has_workers and (cause := _cause_without_workers(wanted)):
             raise ServiceUnreachable(address, cause, NO_WORKER)

@@ -7,14 +7,17 @@ import subprocess
 import sys
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from functools import partial
 
 import anyio.to_thread
 import pytest
 import restate
+import uvloop
 
 import restate_node
+from restate_node.application.steps import abandoned_threads, attempt_runner
 from restate_node.application.steps.threads import THREADS_MIN
 from tests.process.node_processes import ctl
 from tests.waiting import until
@@ -197,6 +200,114 @@ async def test_a_loop_within_a_step_keeps_no_slot(directory):
     ) as node:
         for _ in range(2):
             assert await asyncio.wait_for(node.client.service_call(run, None), WAIT_S) == "done"
+
+
+async def test_a_call_without_a_step_passes_the_backlog(directory):
+    """Goal: and the backlog keeps its order and stays on the node, tied to no version. How: hits
+    of a cache, beside misses that wait for one thread.
+    """
+    cache, rendered, turns = restate.VirtualObject("Cache"), [], threading.Semaphore(0)
+
+    def render(key: str) -> None:
+        rendered.append(key)
+        turns.acquire(timeout=WAIT_S)
+
+    @cache.handler()
+    async def get(ctx):
+        if await ctx.get("image") is None and ctx.key() != "hit":
+            await ctx.run_typed("render", render, key=ctx.key())
+
+    async def are_waiting(count: int) -> bool:
+        return len(await node.invocations(status="ready")) == count
+
+    keys = [str(number) for number in range(20)]
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    async with restate_node.embedded(restate.app([cache]), directory, version="1") as node:
+        for count, key in enumerate(keys):
+            sent = await node.client.object_send(get, key, None)
+            await asyncio.wait_for(node.client.object_call(get, "hit", None), WAIT_S / 2)
+            await until(partial(are_waiting, count))
+        query = f"select journal_size from sys_invocation where id = '{sent.invocation_id}'"
+        rows = (await node.admin("POST", "/query", {"query": query}))["rows"]
+        turns.release(len(keys))
+        await node.idle()
+    assert rendered == keys and rows == [{"journal_size": 1}]
+
+
+@pytest.mark.parametrize(
+    "new_loop",
+    [asyncio.new_event_loop, pytest.param(uvloop.new_event_loop, marks=pytest.mark.slow)],
+)
+def test_steps_use_the_executor_of_the_program(directory, new_loop):
+    """Goal: but not one that the loop has made, and not with `concurrency=`. How: thread names."""
+    jobs = restate.Service("Jobs")
+
+    @jobs.handler()
+    async def where(ctx):
+        return await ctx.run_typed("where", lambda: threading.current_thread().name)
+
+    async def names(**options) -> set[str]:
+        async with restate_node.embedded(
+            restate.app([jobs]), directory, version="1", **options
+        ) as node:
+            calls = (node.client.service_call(where, None) for _ in range(12))
+            return {name.rpartition("_")[0] for name in await asyncio.gather(*calls)}
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(asyncio.to_thread(str))
+        assert runner.run(names()) == {"restate_node step"}
+        runner.get_loop().set_default_executor(ThreadPoolExecutor(1, "own"))
+        assert runner.run(names()) == {"own"}
+        assert runner.run(names(concurrency=2)) == {"restate_node step"}
+
+
+@pytest.mark.parametrize("concurrency", [None, pytest.param(THREADS_MIN, marks=pytest.mark.slow)])
+async def test_hung_threads_take_no_slot(directory, gate, monkeypatch, caplog, concurrency):
+    """Goal: within a bound, and `doctor` names their handler. How: kill two rounds of hung jobs."""
+    monkeypatch.setattr(attempt_runner, "GRACE_S", 0)
+    monkeypatch.setattr(abandoned_threads, "ABANDONED_MAX", THREADS_MIN)
+    hooks, begun = restate.Service("Hooks"), []
+
+    @hooks.handler()
+    async def post(ctx):
+        await ctx.run_typed("post", lambda: begun.append(1) or gate.wait(WAIT_S))
+
+    async def doctor() -> str:
+        return (await asyncio.to_thread(ctl, ["--data-dir", str(directory), "doctor"])).out
+
+    app = restate.app([hooks])
+    async with restate_node.embedded(app, directory, version="1", concurrency=concurrency) as node:
+        for count in (THREADS_MIN, 2 * THREADS_MIN):
+            sent = [await node.client.service_send(post, None) for _ in range(THREADS_MIN)]
+            await until(lambda count=count: len(begun) == count)
+            for one in sent:
+                await node.admin("PATCH", f"/invocations/{one.invocation_id}/kill")
+        await until(lambda: caplog.text.count("keeps its slot") == THREADS_MIN)
+        for _ in range(2):  # The worker may keep one in its own queue.
+            await node.client.service_send(post, None)
+        await until(partial(node.invocations, status="ready"))
+        assert "Steps of Hooks/post still run" in await doctor() and len(begun) == count
+        gate.set()
+        await node.idle()
+
+
+async def test_a_cancellation_may_overtake_its_step(directory, gate):
+    """Goal: after `cancel_timeout_s`. How: only the clean-up ends steps that hold all threads."""
+    video, begun = restate.Service("Video"), []
+
+    @video.handler()
+    async def convert(ctx):
+        try:
+            await ctx.run_typed("encode", lambda: begun.append(1) or gate.wait(WAIT_S))
+        except restate.TerminalError:
+            await ctx.run_typed("abort", gate.set)
+
+    app = restate.app([video])
+    async with restate_node.embedded(app, directory, version="1", cancel_timeout_s=0.1) as node:
+        sent = [await node.client.service_send(convert, None) for _ in range(THREADS_MIN)]
+        await until(lambda: len(begun) == THREADS_MIN)
+        await node.cancel(sent[0].invocation_id)
+        await until(gate.is_set, WAIT_S / 2)
 
 
 def output_of(program: str, directory, *arguments: str) -> list[str]:

@@ -59,6 +59,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/application/connection/cluster_dialer.py": "it shuffles addresses",
     "restate_node/application/api/bootstrap.py": "it draws the id of its process",
     "restate_node/application/host/temporary_worker.py": "it watches processes, without a loop",
+    "restate_node/application/host/recycling.py": "it times a web server, without a loop",
     "restate_node/application/api/node.py": "it draws the number of a batch",
     "restate_node/application/streams/destination.py": "it names a block",
 }
@@ -80,6 +81,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/application/connection/local_dialer.py": "it starts the node",
     "restate_node/application/steps/loop_hooks.py": "the SDK runs plain steps in threads",
     "restate_node/application/steps/threads.py": "the SDK runs plain steps in threads",
+    "restate_node/application/host/child_processes.py": "it marks the processes of steps",
     "restate_node/application/connection/liveness.py": "it starts the watchdog",
     "restate_node/application/steps/attempt.py": "a handler may bring its own executor",
     "restate_node/application/host/loop_thread.py": "an application without a loop gets one",

@@ -3,7 +3,8 @@
     any thread ─▶ BlockingNode ─▶ loop in the thread ─▶ EmbeddedNode ─▶ link
 
 A fork copies neither the thread nor the link. So a child opens its own at its first call. Children
-that make no call run no handlers, except the workers in `host.web_servers`.
+that make no call run no handlers, except the workers in `host.web_servers`. Those of steps
+never do: see `host.child_processes`.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from restate_node.application.connection.reconnecting_client import CLOSED
 from restate_node.application.errors import (
     ConfigurationError,
 )
+from restate_node.application.host.graceful_shutdown import interruptible
 from restate_node.application.host.loop_thread import LoopThread
 from restate_node.application.steps.attempt import CURRENT
 from restate_node.application.streams.relay import StreamRelay
@@ -231,7 +233,8 @@ class StartedNode(BlockingNode):
             self._note_end(getattr(sys, "last_value", None))
         thread = self._threads.get(os.getpid())
         if thread is not None and thread.is_alive and not thread.calls:
-            thread.run(lambda _: thread.link.leave())
+            with interruptible():
+                thread.run(lambda _: thread.link.leave())
             self._has_wound_down = True
 
     def retire(self) -> None:

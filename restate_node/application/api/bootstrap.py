@@ -12,12 +12,18 @@ from restate_node.application.api.client import IngressClient, sdk_client
 from restate_node.application.api.node import EmbeddedNode
 from restate_node.application.connection.dialer import Dialer
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
-from restate_node.application.host.graceful_shutdown import known_to_signals
+from restate_node.application.host.child_processes import is_child_of_step, mark_children
+from restate_node.application.host.graceful_shutdown import GracefulShutdown, known_to_signals
+from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.attempt_runner import HandlerConfig
 from restate_node.application.steps.loop_hooks import LoopHooks
 from restate_node.application.versions.code_version import CodeVersion
+from restate_node.runtime.waiters import wait_at_most
 
 PROCESS_ID_BYTES: Final = 16
+BLOCK_WAITS: Final = (
+    "the end of the block waits up to %g s for a step of %s: stop_timeout_s= sets that"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +48,8 @@ class ClientConfig:
 
     def new_link(self) -> ReconnectingClient:
         """To the cluster, each opening is a process of its own, also after a fork."""
+        if is_child_of_step(self.destination):
+            return ReconnectingClient(self.new_dialer(), None, self.request_timeout_s)
         handlers = self.handlers
         if handlers is not None and not handlers.offer.process:
             process = os.urandom(PROCESS_ID_BYTES).hex()
@@ -60,7 +68,7 @@ class ClientConfig:
         try:
             ingress = IngressClient(link)
             node = EmbeddedNode(link, ingress, await sdk_client(ingress, self.application))
-            with known_to_signals(link), self._serving(link) if self.handlers else nullcontext():
+            with known_to_signals(link), self._serving(link) if link.process else nullcontext():
                 if self.is_lazy:
                     link.open_lazily()
                 else:
@@ -68,12 +76,31 @@ class ClientConfig:
                 try:
                     yield node
                 finally:
-                    await link.leave()
-                    await (keep_threads(link) if link.in_threads else link.outlast_threads())
+                    await self._leave(link, keep_threads)
         finally:
             await link.close()
 
+    async def _leave(
+        self,
+        link: ReconnectingClient,
+        keep_threads: Callable[[ReconnectingClient], Awaitable[None]],
+    ) -> None:
+        """The code after a block may close what its steps use, so it waits longer than a signal
+        allows. A program that handles SIGTERM does not say whether that has ended the block.
+        """
+        is_signalled = link.is_interrupted or GracefulShutdown.is_left_to_program()
+        wait_s = 0.0 if is_signalled or not self.handlers else self.handlers.block_timeout_s
+        end_s = link.loop.time() + wait_s
+        await link.leave()
+        try:
+            if wait_s and link.in_threads:
+                logger.warning(BLOCK_WAITS, wait_s, link.in_threads[0].invocation)
+                await wait_at_most(end_s - link.loop.time(), link.outlast_threads())
+        finally:
+            await (keep_threads(link) if link.in_threads else link.outlast_threads())
+
     @contextmanager
     def _serving(self, link: ReconnectingClient) -> Generator[None]:
+        mark_children(self.destination)
         with LoopHooks.installed(), self.liveness(link.process):
             yield

@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack, ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
@@ -22,9 +23,16 @@ from restate_node.application.connection.liveness import with_lock, with_watchdo
 from restate_node.application.connection.local_dialer import LocalDialer
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import ConfigurationError
-from restate_node.application.host.graceful_shutdown import GracefulShutdown, before_pools_close
+from restate_node.application.host.child_processes import is_child_of_step, is_fork_server
+from restate_node.application.host.graceful_shutdown import (
+    GracefulShutdown,
+    before_pools_close,
+    has_running_steps,
+    interruptible,
+)
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.loop_thread import hand_over_threads
+from restate_node.application.host.recycling import delay_recycling
 from restate_node.application.host.web_servers import (
     check_server,
     master_node,
@@ -40,6 +48,7 @@ from restate_node.types.workers.link import ServeRequest, why_no_name, why_no_ve
 PORTS: Final = range(1, 65536)
 STOP_TIMEOUT_S: Final = 5.0
 """It fits into the 10 s that Docker gives."""
+BLOCK_TIMEOUT_S: Final = 30.0
 OUTDATED_WORKER: Final = "this process runs no handlers: restart the program, or give version="
 """Nodes of 0.5.0 would take its old code for the newest version."""
 
@@ -53,7 +62,8 @@ def embedded(
     config: str | os.PathLike[str] | Mapping[str, Any] | None = None,
     version: str | None = None,
     concurrency: int | None = None,
-    stop_timeout_s: float = STOP_TIMEOUT_S,
+    stop_timeout_s: float | None = None,
+    cancel_timeout_s: float | None = None,
 ) -> Embedding:
     """Run handlers on a node that is a child process of this program.
 
@@ -70,7 +80,10 @@ def embedded(
         config: Further options of the node: the path of a TOML file, or its content as a mapping.
         version: The name of this code, such as its commit. By default, a digest of the source tree.
         concurrency: The most attempts that this process runs at once.
-        stop_timeout_s: The grace period of running steps when the process ends.
+        stop_timeout_s: The grace period of running steps when the process ends. By default 5 s,
+            and 30 s for a `def` step if the block ends without a signal.
+        cancel_timeout_s: How long a cancelled handler waits for its running steps, before it gets
+            its `TerminalError`. By default, until they have ended.
 
     Returns:
         A context manager that yields the node. Without asyncio, use `with`, or its `start()`.
@@ -80,7 +93,7 @@ def embedded(
     """
     if (reason := Extra.NODE.why_missing("an embedded node")) is not None:
         raise ConfigurationError(reason)
-    offer = _offer(app, version, concurrency, stop_timeout_s)
+    handlers = _handlers(app, version, concurrency, stop_timeout_s, cancel_timeout_s)
     for name, port in (("page", page), ("ingress", ingress)):
         if port is not None and (type(port) is not int or port not in PORTS):
             raise ConfigurationError(
@@ -93,7 +106,6 @@ def embedded(
                 "a process that only calls has no options: leave out page=, ingress= and config="
             )
         return Embedding(ClientConfig(partial(LocalDialer, path, None), None, None, path))
-    handlers = HandlerConfig(app, offer)
     return Embedding(
         ClientConfig(
             partial(LocalDialer, path, options),
@@ -101,7 +113,7 @@ def embedded(
             handlers,
             path,
             liveness=partial(with_lock, path),
-            version=_code_version(offer, app, lists_sources=True),
+            version=_code_version(handlers.offer, app, lists_sources=True),
         )
     )
 
@@ -116,7 +128,8 @@ def connect(
     token_file: FileName | None = None,
     ca_file: FileName | None = None,
     concurrency: int | None = None,
-    stop_timeout_s: float = STOP_TIMEOUT_S,
+    stop_timeout_s: float | None = None,
+    cancel_timeout_s: float | None = None,
     lazy: bool = False,
     request_timeout_s: float | None = None,
 ) -> Embedding:
@@ -135,6 +148,7 @@ def connect(
         ca_file: The CA of the nodes' certificates, if the system does not trust it.
         concurrency: As for `embedded`.
         stop_timeout_s: As for `embedded`.
+        cancel_timeout_s: As for `embedded`.
         lazy: Begin the block at once, and connect in the background.
         request_timeout_s: How long a request waits for an unreachable cluster.
 
@@ -150,17 +164,17 @@ def connect(
         raise ConfigurationError(
             f"request_timeout_s={request_timeout_s!r} is not a time: give seconds above 0"
         )
-    offer = _offer(app, version, concurrency, stop_timeout_s)
+    given = _handlers(app, version, concurrency, stop_timeout_s, cancel_timeout_s)
     if app is not None and name is None:
         raise ConfigurationError("a worker needs the name of its application: add name='shop'")
     if name is not None and (reason := why_no_name(name)) is not None:
         raise ConfigurationError(reason)
     access = ConnectOptions.of(address, token, token_file, ca_file)
-    handlers = None
+    handlers, offer = None, given.offer
     if app is not None and (offer := _code_version(offer, app).added_to(offer)).is_outdated:
         logger.error(OUTDATED_WORKER)
     elif app is not None:
-        handlers = HandlerConfig(app, offer)
+        handlers = replace(given, offer=offer)
     new_dialer = partial(ClusterDialer, access, name or "")
     destination = access.addresses, name
     liveness = partial(with_watchdog, new_dialer)
@@ -171,9 +185,11 @@ def connect(
     )
 
 
-def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) -> ServeRequest:
+def _handlers(
+    app: Any, version: object, concurrency: Any, stop_timeout_s: Any, cancel_timeout_s: Any
+) -> HandlerConfig:
     """Check the arguments that both functions have."""
-    if app is not None and (reason := why_no_application(app)) is not None:
+    if cast(object, app) is not None and (reason := why_no_application(app)) is not None:
         raise ConfigurationError(reason)
     if version is not None and (reason := why_no_version(version)) is not None:
         raise ConfigurationError(reason)
@@ -182,9 +198,13 @@ def _offer(app: object, version: object, concurrency: Any, stop_timeout_s: Any) 
             f"concurrency={concurrency!r} is not a number of attempts: give 1 or more, "
             "or None as the application of a process that only calls"
         )
-    if type(stop_timeout_s) not in (int, float) or not 0 <= stop_timeout_s < math.inf:
-        raise ConfigurationError(f"stop_timeout_s={stop_timeout_s!r} is not a time: give seconds")
-    return ServeRequest(None if version is None else str(version), concurrency, stop_timeout_s)
+    for name, time in (("stop_timeout_s", stop_timeout_s), ("cancel_timeout_s", cancel_timeout_s)):
+        if time is not None and (type(time) not in (int, float) or not 0 <= time < math.inf):
+            raise ConfigurationError(f"{name}={time!r} is not a time: give seconds")
+    offer = ServeRequest(None if version is None else str(version), concurrency, STOP_TIMEOUT_S)
+    if stop_timeout_s is None:
+        return HandlerConfig(app, offer, cancel_timeout_s, BLOCK_TIMEOUT_S)
+    return HandlerConfig(app, replace(offer, stop_timeout_s=stop_timeout_s), cancel_timeout_s)
 
 
 def _code_version(offer: ServeRequest, app: object, *, lists_sources: bool = False) -> CodeVersion:
@@ -234,6 +254,7 @@ class Embedding:
         return self._config.handlers is not None
 
     async def __aenter__(self) -> EmbeddedNode:
+        delay_recycling(has_running_steps)
         async with AsyncExitStack() as block:
             end = GracefulShutdown()
             block.enter_context(end.handling())
@@ -250,7 +271,8 @@ class Embedding:
     async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
         link, block = self._blocks.pop()
         link.note_end(error)
-        await block.aclose()
+        with interruptible():
+            await block.aclose()
 
     def __enter__(self) -> BlockingNode:
         node = BlockingNode(self._config)
@@ -272,6 +294,9 @@ class Embedding:
         Raises:
             EmbeddingError: As on entering the block.
         """
+        if is_child_of_step(self._config.destination) or is_fork_server():
+            atexit.register((caller := BlockingNode(self._config)).close)
+            return caller  # It links at its first call.
         check_server()
         outlast_uvicorn()
         master = master_node(self._config)
@@ -293,6 +318,7 @@ class Embedding:
 
 def _opened(node: BlockingNode) -> ExitStack:
     """Open the node. The result closes it."""
+    delay_recycling(has_running_steps)
     with ExitStack() as block:
         end = GracefulShutdown()
         block.enter_context(end.handling())

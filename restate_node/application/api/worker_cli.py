@@ -32,7 +32,7 @@ from restate_node.application.errors import (
     ConfigurationError,
     EmbeddingError,
 )
-from restate_node.application.host.graceful_shutdown import reset_in_forks
+from restate_node.application.host import child_processes
 from restate_node.application.host.log_forwarding import logger
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.real.host.applications import (
@@ -46,6 +46,7 @@ from restate_node.types.texts.durations import parse_duration_ms
 
 PROGRAM: Final = "restate-node worker"
 TOKEN_VARIABLE: Final = "RESTATE_AUTH_TOKEN"
+LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 _ARGUMENTS: Final = {
@@ -75,18 +76,27 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
+class _EscapingFormatter(logging.Formatter):
+    """An error may quote a caller's text. That must not act on a terminal, or forge a line."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return "\n  ".join(map(visible, super().format(record).split("\n")))
+
+
 def _configure_log() -> None:
     """An application that has set up its logging keeps that."""
     if not logging.root.handlers:
         writer = LogWriter(sys.stderr, lambda lines, _: logger.error("%d log lines dropped", lines))
         atexit.register(writer.drain)
-        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=writer)
+        logging.basicConfig(stream=writer)
+        logging.root.handlers[0].setFormatter(_EscapingFormatter(LOG_FORMAT))
     if logger.level == logging.NOTSET:
         logger.setLevel(logging.INFO)
 
 
 def _block(given: argparse.Namespace) -> Embedding:
     target: ImportTarget = given.application
+    os.environ.pop(child_processes.VARIABLE, None)  # A step that starts this program means it.
     application = load_application(target)
     ClusterDialer.connect_timeout_s = math.inf  # This program has nothing else to do.
     return connect(
@@ -99,6 +109,7 @@ def _block(given: argparse.Namespace) -> Embedding:
         ca_file=given.ca_file,
         concurrency=given.concurrency,
         stop_timeout_s=given.stop_timeout,
+        cancel_timeout_s=given.cancel_timeout,
     )
 
 
@@ -124,12 +135,11 @@ def _stop_at_signals(time_s: float) -> None:
         if not task.done():
             task.get_loop().call_soon_threadsafe(task.cancel)
 
-    usual = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: signal.SIG_DFL}
-    taken = {one: usual[one] for one in usual if signal.getsignal(one) is not signal.SIG_IGN}
-    for number in taken:
-        signal.signal(number, stop)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, stop)
     own_pid = os.getpid()
-    reset_in_forks(taken, lambda: os.getpid() == own_pid)
+    child_processes.reset_in_forks(lambda: os.getpid() == own_pid)
 
 
 def _with_flags(message: str) -> str:
@@ -177,6 +187,12 @@ def _parser() -> argparse.ArgumentParser:
         default=STOP_TIMEOUT_S,
         metavar="TIME",
         help="How long running steps may take after SIGTERM. [%(default)gs]",
+    )
+    add(
+        "--cancel-timeout",
+        type=_seconds,
+        metavar="TIME",
+        help="How long a cancelled handler waits for its running steps. [until they end]",
     )
     return parser
 

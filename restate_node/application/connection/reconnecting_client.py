@@ -42,6 +42,7 @@ from restate_node.runtime.link.stream import LinkStream, StreamBroken
 from restate_node.runtime.waiters import wait_at_most
 from restate_node.runtime.watch import Watch
 from restate_node.types.workers.link import (
+    ABANDONED,
     FAILED_HEADER,
     INVOCATION_HEADER,
     LEASE,
@@ -117,12 +118,15 @@ class ReconnectingClient:
         self._assigned = handlers and handlers.offer.assigned
         self._offer_count = handlers.offer.connection if handlers else 0
         self._reported_limits: dict[str, int] = {}
+        self._reported_abandoned: dict[str, int] = {}
         self._reported_slots: int | None = None
         self._is_serving = handlers is not None and not handlers.offer.is_leaving
         self._leaves: list[LinkStream] = []
         """A node answers each when it has stored the last result."""
         self.process = handlers.offer.process if handlers else ""
         self._has_failed = handlers is not None and handlers.offer.has_failed
+        self.is_interrupted = False
+        """Ctrl-C or a cancellation ends its block."""
         self.node_pid = 0
 
     async def open(self) -> None:
@@ -227,6 +231,7 @@ class ReconnectingClient:
 
     def note_end(self, error: object) -> None:
         """Before `leave`, from any thread: the program ends with this exception, or with None."""
+        self.is_interrupted = isinstance(error, KeyboardInterrupt | asyncio.CancelledError)
         if isinstance(error, SystemExit):
             self._has_failed = error.code not in _GRACEFUL_EXITS
         else:
@@ -259,6 +264,12 @@ class ReconnectingClient:
     @property
     def has_invocations(self) -> bool:
         return self._attempts is not None and bool(self._attempts.runner.executions)
+
+    @property
+    def has_running_steps(self) -> bool:
+        """For any thread."""
+        executions = list(self._attempts.runner.executions.values()) if self._attempts else []
+        return any(one.is_working for one in executions)
 
     @property
     def in_threads(self) -> list[Execution]:
@@ -432,6 +443,7 @@ class ReconnectingClient:
         if answer.get("notice") and self._offer_count == 1:
             logger.info("%s", answer["notice"])
         self._reported_limits = {}
+        self._reported_abandoned = {}
         self._report_slots(link)
 
     def _report_slots(self, link: LinkConnection | _Disconnected | None = None) -> None:
@@ -444,6 +456,9 @@ class ReconnectingClient:
             if slots is None and (limits := self._attempts.limits) != self._reported_limits:
                 self._reported_limits = limits
                 link.open("POST", LIMITS).send(json.dumps(limits).encode(), is_last=True)
+            if (counts := self._attempts.abandoned.counts) != self._reported_abandoned:
+                self._reported_abandoned = counts
+                link.open("POST", ABANDONED).send(json.dumps(counts).encode(), is_last=True)
 
     def _on_request(self, link: LinkConnection, stream: LinkStream) -> None:
         path: str = stream.head[1]

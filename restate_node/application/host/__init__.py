@@ -2,6 +2,9 @@
 
 web_servers        keeps handlers out of the master process of gunicorn or uWSGI
 temporary_worker   runs them while such a master waits for a result
+recycling          delays gunicorn's `--max-requests` while steps run
+child_processes    keeps handlers out of the processes that steps start
+django_connections replaces the broken database connections of their threads
 loop_thread        an event loop for a program that has none
 graceful_shutdown  stops them at SIGTERM, and before Python closes its thread pools
 log_forwarding     the log of an embedded node, in Python's logging

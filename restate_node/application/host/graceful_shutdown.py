@@ -2,7 +2,7 @@
 
     SIGTERM, if the program has no handler    running steps get their time, then the signal acts
     the main thread ends                      attempts end before Python closes its thread pools
-    a handler forks                           SIGTERM ends the child at once, as its parent expects
+    Ctrl-C, while an end waits for threads    the process exits at once
 
 At its first request, the SDK adds itself to the handler of SIGTERM. If there is none, it takes the
 signal for itself, and the program would no longer end. A program with a handler keeps it.
@@ -15,14 +15,17 @@ import atexit
 import concurrent.futures.thread
 import os
 import signal
+import sys
 import threading
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from types import FrameType
-from typing import Any, ClassVar
+from typing import ClassVar, NoReturn
 
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
-from restate_node.application.steps.attempt import CURRENT
+from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.recycling import RequestLimit
+from restate_node.application.steps import threads
 
 _links: dict[ReconnectingClient, int] = {}
 """The open links, each with its process: a fork must not use those of its parent."""
@@ -36,6 +39,15 @@ def known_to_signals(link: ReconnectingClient) -> Generator[None]:
         yield
     finally:
         del _links[link]
+
+
+def has_running_steps() -> bool:
+    """Whether this process has any. For any thread."""
+    return any(link.has_running_steps for link in _own_links())
+
+
+def _own_links() -> list[ReconnectingClient]:
+    return [link for link, pid in list(_links.items()) if pid == os.getpid()]
 
 
 class GracefulShutdown:
@@ -73,11 +85,10 @@ class GracefulShutdown:
             self.opened()
 
     @classmethod
-    def is_inherited_from_attempt(cls) -> bool:
-        """Whether the caller is an attempt, and its fork would inherit this handler."""
-        if cls._latest is None or CURRENT.get() is None:
-            return False
-        return cls._latest._is_installed()
+    def is_left_to_program(cls) -> bool:
+        """Whether the program handles SIGTERM itself, as a web server does."""
+        is_ours = cls._latest is not None and cls._latest._is_installed()
+        return callable(signal.getsignal(signal.SIGTERM)) and not is_ours
 
     def _is_installed(self) -> bool:
         return signal.getsignal(signal.SIGTERM) is self._installed
@@ -86,10 +97,9 @@ class GracefulShutdown:
         if self._is_open and not self._is_installed():
             return  # A later handler of the program has passed the signal on, and decides.
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        own = [link for link, pid in list(_links.items()) if pid == os.getpid()]
         leaves = [
             asyncio.run_coroutine_threadsafe(link.leave(), link.loop)
-            for link in own
+            for link in _own_links()
             if link.loop.is_running()
         ]
 
@@ -103,32 +113,47 @@ class GracefulShutdown:
             leave.add_done_callback(end_after_last)
 
 
-def reset_in_forks(handlers: Mapping[signal.Signals, Any], applies: Callable[[], bool]) -> None:
-    """From now on, a child gets these handlers of signals, if `applies` holds at its fork.
-
-    The signals are blocked meanwhile: Python drops one that reaches a child before its first line.
-    """
-    forking = threading.local()
-
-    def block() -> None:
-        forking.blocked = None
-        if applies():
-            forking.blocked = handlers.keys() - signal.pthread_sigmask(signal.SIG_BLOCK, handlers)
-
-    def unblock() -> None:
-        if forking.blocked:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, forking.blocked)
-
-    def reset() -> None:
-        if forking.blocked is not None:
-            for number, handler in handlers.items():
-                signal.signal(number, handler)
-        unblock()
-
-    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
+@contextmanager
+def interruptible() -> Generator[None]:
+    """Within the block, Ctrl-C ends a process that has threads of steps."""
+    former = _exit_at_interrupt() if threads.unfinished or has_running_steps() else None
+    try:
+        yield
+    finally:
+        if former is not None:
+            signal.signal(signal.SIGINT, former)
 
 
-reset_in_forks({signal.SIGTERM: signal.SIG_DFL}, GracefulShutdown.is_inherited_from_attempt)
+def before_last_wait() -> None:
+    """The program's loop or main thread has ended, and it will now wait for those threads."""
+    if not threads.unfinished:
+        return
+    if RequestLimit.is_reached:
+        logger.warning("gunicorn replaces this worker, so its unfinished steps will run again")
+        _exit(0)
+    _exit_at_interrupt()
+
+
+def _exit_at_interrupt() -> Callable[[int, FrameType | None], object] | None:
+    """KeyboardInterrupt would end only one of several waits. Returns the replaced handler."""
+    former = signal.getsignal(signal.SIGINT)
+    if not (callable(former) and _is_main_thread()) or hasattr(sys, "ps1"):
+        return None
+
+    def handle(number: int, frame: FrameType | None) -> None:
+        if threads.unfinished:
+            _exit(128 + number)
+        former(number, frame)
+
+    signal.signal(signal.SIGINT, handle)
+    return former
+
+
+def _exit(code: int) -> NoReturn:
+    for output in (sys.stdout, sys.stderr):
+        with suppress(Exception):
+            output.flush()
+    os._exit(code)
 
 
 def before_pools_close(action: Callable[[], None]) -> None:
@@ -149,3 +174,6 @@ def before_pools_close(action: Callable[[], None]) -> None:
 
 def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
+
+
+before_pools_close(before_last_wait)

@@ -25,6 +25,7 @@ from restate_node.application.errors import (
     ConfigurationError,
     EmbeddingError,
 )
+from restate_node.application.host.graceful_shutdown import before_last_wait, interruptible
 from restate_node.application.host.log_forwarding import logger
 from restate_node.runtime.waiters import wait_at_most
 
@@ -32,7 +33,9 @@ Result = TypeVar("Result")
 
 
 HAND_OVER_S_MAX: Final = 3.0
+WATCH_S: Final = 0.1
 
+_watchers: Final = set[asyncio.Task[None]]()
 _outlasting: Final = WeakSet[threading.Thread]()
 """Their blocks have ended, and they still store the results of steps."""
 
@@ -82,9 +85,10 @@ class LoopThread:
     def close(self) -> None:
         """Leave the node, and wait for that. The thread stays while a `def` step runs."""
         self._closing.cancel()
-        self._left.wait()
-        if self._thread not in _outlasting:
-            self._thread.join()
+        with interruptible():
+            self._left.wait()
+            if self._thread not in _outlasting:
+                self._thread.join()
 
     def _run_loop(self, config: ClientConfig) -> None:
         """Only `close` ends the loop: no callback of a handler can take it from the others."""
@@ -138,13 +142,26 @@ async def hand_over_threads(config: ClientConfig, former: ReconnectingClient) ->
     thread.start()
     adopted.wait(HAND_OVER_S_MAX)
     await wait_at_most(HAND_OVER_S_MAX, asyncio.wrap_future(opened))
+    _watchers.add(watcher := asyncio.create_task(_notice_end_of_loop(thread)))
+    watcher.add_done_callback(_watchers.discard)
+    await asyncio.sleep(0)  # A task that has not begun would not see its cancellation.
+
+
+async def _notice_end_of_loop(thread: threading.Thread) -> None:
+    """`asyncio.run` cancels all tasks, and then waits for the handlers of those steps."""
+    try:
+        while thread.is_alive():  # noqa: ASYNC110
+            await asyncio.sleep(WATCH_S)
+    except asyncio.CancelledError:
+        before_last_wait()
+        raise
 
 
 def _outlast(thread: threading.Thread, link: ReconnectingClient) -> None:
     _outlasting.add(thread)
     for execution in link.in_threads:
         logger.warning(
-            "a step of %s outlasts stop_timeout_s: the program exits when its thread has ended",
+            "a step of %s outlasts stop_timeout_s: it runs again if this process ends before it",
             execution.invocation,
         )
 

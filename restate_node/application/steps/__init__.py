@@ -10,6 +10,7 @@
     late_results    stores the results for which no attempt comes
     output          what a step has written to the stream, for the attempt that joins it
     threads         the threads of `def` steps, shared fairly between handlers
+    abandoned_threads   those that outlive their invocations
     backpressure    keeps the work for which there is no thread on the node
 
 ARCHITECTURE.md has the design, under "Steps and leases".

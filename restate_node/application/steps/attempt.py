@@ -22,7 +22,10 @@ from restate_node.types.execution.step_codes import STEP_ERROR_MESSAGE, StepErro
 
 STOP_POLL_S: Final = 0.05
 STOP_WARNING_S: Final = 10.0
-SLOW_STOP: Final = "the cancellation of %s waits for a step: let it ask restate_node.should_stop()"
+SLOW_STOP: Final = (
+    "the cancellation of %s waits for a step: let it ask restate_node.should_stop(), or bound the "
+    "wait with cancel_timeout_s= or --cancel-timeout"
+)
 ORDERED_MAX: Final = 64
 
 
@@ -30,6 +33,11 @@ class AttemptOwner(Protocol):
     """What an attempt needs of its process."""
 
     is_ending: bool
+    cancel_timeout_s: float | None
+
+    def abandon_threads(self, execution: Execution) -> None:
+        """Nothing waits for its threads any more."""
+        ...
 
     def note_step(self, handler: str, took_s: float) -> None: ...
 
@@ -86,13 +94,8 @@ class Attempt:
     # ------------------------------------------------------------ `StepHost`
 
     def begin(self, seed: int, codec: object = None, *, is_cancellable: bool = True) -> None:
-        execution = self.execution
-        if execution.seed != seed and not self.stream.is_over:
-            execution.seed = seed
-            execution.codec = codec
-            execution.is_cancellable = is_cancellable
-            if execution.steps:
-                execution.drop_steps()
+        if not self.stream.is_over:
+            self.execution.begin(seed, codec, is_cancellable=is_cancellable)
 
     async def run_step(self, call: StepCall) -> bytes:
         execution, stream = self.execution, self.stream
@@ -102,6 +105,11 @@ class Attempt:
             elif self._owner.is_ending and not self._owner.has_time_for(execution.handler):
                 await self._hand_back_soon()
                 continue
+            elif execution.is_trial and not (
+                call.is_async or execution.steps or execution.jobs or execution.has_other_waits
+            ):
+                execution.hand_back()
+                break
             else:
                 began_s = self._now_s()
                 self._started[step := execution.start(call, self._cancellations)] = None
@@ -144,7 +152,10 @@ class Attempt:
             STOP_WARNING_S, logger.warning, SLOW_STOP, self.execution.invocation
         )
         try:
-            await self._outlast(steps)
+            async with asyncio.timeout(self._owner.cancel_timeout_s):
+                await self._outlast(steps)
+        except TimeoutError:  # The clean-up may need a thread, too.
+            self._owner.abandon_threads(self.execution)
         finally:
             warning.cancel()
 
@@ -152,7 +163,7 @@ class Attempt:
         await self._outlast(list(self._started))
 
     def note_other_wait(self) -> None:
-        self.execution.has_other_waits = True
+        self.execution.note_other_wait()
 
     async def outlast_threads(self) -> None:
         for step in list(self._started):

@@ -21,6 +21,7 @@ from restate_node.application.errors import (
 )
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.tracing import continue_trace, own_error_scope
+from restate_node.application.steps.abandoned_threads import GRACE_S, AbandonedThreads
 from restate_node.application.steps.attempt import CURRENT, Attempt
 from restate_node.application.steps.backpressure import Backpressure
 from restate_node.application.steps.execution import Execution
@@ -28,7 +29,7 @@ from restate_node.application.steps.late_results import ResultClient
 from restate_node.application.steps.loop_hooks import fail_unless_signalled
 from restate_node.application.steps.runner import StepRunner
 from restate_node.application.steps.stale_attempts import StaleAttemptFilter
-from restate_node.application.steps.threads import CALLS_MAX, THREADS_MIN, Job, StepThreadPool
+from restate_node.application.steps.threads import CALLS_MAX, Job, StepThreadPool
 from restate_node.application.versions.replay_log_filter import quiet_if_check
 from restate_node.runtime.asgi import AsgiApplication
 from restate_node.runtime.asgi_calls import request_scope
@@ -37,7 +38,6 @@ from restate_node.runtime.link.requests import answer_with
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.runtime.waiters import Waiters, wait_at_most
 from restate_node.sdk.step_host import STEP_HOST
-from restate_node.types.execution.streams import STREAM_HEADER
 from restate_node.types.workers.link import (
     BUSY,
     CHECK_HEADER,
@@ -65,6 +65,9 @@ class HandlerConfig:
 
     application: AsgiApplication
     offer: ServeRequest
+    cancel_timeout_s: float | None = None
+    block_timeout_s: float = 0.0
+    """How long a block that ends by itself waits for threads, if that exceeds the stop timeout."""
 
 
 class TaskOwner(ResultClient, Protocol):
@@ -83,13 +86,15 @@ class AttemptRunner:
     def __init__(
         self, handlers: HandlerConfig, tasks: TaskOwner, on_slots: Callable[[], None]
     ) -> None:
-        """`on_slots` runs when `slots_for` or `limits` may have changed."""
+        """`on_slots` runs when `slots_for`, `limits` or `abandoned` may have changed."""
         self._handlers = handlers
         self._tasks = tasks
         self._on_slots = on_slots
         self._now_s = asyncio.get_running_loop().time
         self._limit = handlers.offer.slots
-        self._threads = StepThreadPool(max(THREADS_MIN, self._limit or _default_pool_size()))
+        self._threads = StepThreadPool(self._limit)
+        self.abandoned = AbandonedThreads(self._threads, on_slots)
+        self.cancel_timeout_s = handlers.cancel_timeout_s
         self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
         self.runner = StepRunner(tasks, self._follow)
         self._in_slots: dict[Execution, None] = {}
@@ -131,10 +136,7 @@ class AttemptRunner:
             stream.abort(BUSY if LEASE_HEADER in headers else LEFT)
             return
         else:
-            execution = self.runner.attach(invocation, link, stream)
-            execution.is_leased = LEASE_HEADER in headers
-            execution.stream_address = headers.get(STREAM_HEADER, "")
-            stream.ends_by_itself = not execution.is_leased
+            execution = self.runner.attach(invocation, link, stream, headers)
             self._report(execution)
         attempt = Attempt(stream, execution, self)
         context = self._tasks.new_context()
@@ -150,6 +152,13 @@ class AttemptRunner:
         self._threads.submit(handler, job)
         if job.thread is None and self._backpressure is not None:
             self._backpressure.check_soon(handler)
+
+    def abandon_threads(self, execution: Execution) -> None:
+        """See `AttemptOwner`."""
+        if self.abandoned.add(execution) and execution.is_released:
+            self._in_slots.pop(execution, None)
+            self._changes.wake()
+            self._on_slots()
 
     def note_step(self, handler: str, took_s: float) -> None:
         """See `AttemptOwner`."""
@@ -322,6 +331,8 @@ class AttemptRunner:
     def _follow(self, execution: Execution) -> None:
         self._free_slot(execution)
         self._report(execution)
+        if execution.jobs and execution.is_released:
+            asyncio.get_running_loop().call_later(GRACE_S, self.abandon_threads, execution)
 
     def _free_slot(self, execution: Execution) -> None:
         if not (execution.handlers or execution.is_working):
@@ -333,9 +344,3 @@ class AttemptRunner:
             self._on_slots()
         else:
             self._backpressure.follow(execution)
-
-
-def _default_pool_size() -> int:
-    """Steps get as many threads as the program has given to its loop."""
-    pool = getattr(asyncio.get_running_loop(), "_default_executor", None)
-    return getattr(pool, "_max_workers", 0)

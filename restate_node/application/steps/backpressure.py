@@ -3,6 +3,9 @@
 There it is visible, other workers can take it, and no timeout runs. The process tells the node a
 limit for each handler, and hands back the attempts that have come before it could.
 
+A call in that backlog may need no thread at all. So the process also takes a few *trials* of such a
+handler, and hands each back at its first `def` step.
+
 Drives `protocol.workers.backpressure`.
 """
 
@@ -10,12 +13,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.threads import StepThreadPool
-from restate_node.protocol.workers.backpressure import FIRST_LIMIT, HandlerLoad, next_limit
+from restate_node.protocol.workers.backpressure import (
+    FIRST_LIMIT,
+    HandlerLoad,
+    next_limit,
+    trial_limit,
+)
+from restate_node.types.workers.link import TRIALS
 
 INTERVAL_S: Final = 0.05
 DELAYED_S: Final = 0.1
@@ -42,6 +51,8 @@ class Backpressure:
         self._open = defaultdict[str, dict[Execution, float]](dict)
         """The attempts of each handler, with their beginnings."""
         self._due: dict[str, None] = {}
+        self._without_trials: set[str] = set()
+        """A trial of these handlers has waited for a thread, and could not be handed back."""
 
     def follow(self, execution: Execution) -> None:
         """Its attempt has begun, or has ended."""
@@ -50,13 +61,16 @@ class Backpressure:
             attempts.pop(execution, None)
         else:
             attempts.setdefault(execution, self._loop.time())
-        if len(attempts) > FIRST_LIMIT // 2 or execution.handler in self.limits:
+        if len(attempts) > FIRST_LIMIT // 2 or self._is_limited(execution.handler):
             self.check_soon(execution.handler)
 
     def check_soon(self, handler: str) -> None:
         if not self._due:
             self._loop.call_later(INTERVAL_S, self._check)
         self._due[handler] = None
+
+    def _is_limited(self, handler: str) -> bool:
+        return handler in self.limits or handler + TRIALS in self.limits
 
     def _check(self) -> None:
         due, self._due = self._due, {}
@@ -72,12 +86,14 @@ class Backpressure:
         threads, attempts = self._threads, self._open[handler]
         delayed = self._waiting(handler, DELAYED_S)
         now_s = self._loop.time()
-        waiting = sum(_waits_for_world(one, now_s - since_s) for one, since_s in attempts.items())
+        waiting = [one for one, at_s in attempts.items() if _waits_for_world(one, now_s - at_s)]
         busy, free = threads.busy[handler], threads.free(handler)
-        load = HandlerLoad(len(attempts), len(delayed), busy, free, waiting)
+        load = HandlerLoad(_regular(attempts), _regular(delayed), busy, free, _regular(waiting))
         former = self.limits.pop(handler, FIRST_LIMIT)
         if (limit := next_limit(former, load)) != FIRST_LIMIT:
             self.limits[handler] = limit
+        trials = trial_limit(limit, load, len(waiting) - load.waiting)
+        self._set_trials(handler, trials, is_delayed=len(delayed) > load.delayed)
         if limit != former or threads.has_queue(handler) or len(attempts) >= limit:
             self.check_soon(handler)
         is_moving = threads.ended.pop(handler, 0) > 0
@@ -88,12 +104,25 @@ class Backpressure:
             if one in overdue or not (is_moving or _has_run_steps(one))
         ]
 
+    def _set_trials(self, handler: str, limit: int, *, is_delayed: bool) -> None:
+        self.limits.pop(handler + TRIALS, None)
+        if not limit:
+            self._without_trials.discard(handler)
+        elif is_delayed:
+            self._without_trials.add(handler)
+        elif handler not in self._without_trials:
+            self.limits[handler + TRIALS] = limit
+
     def _waiting(self, handler: str, seconds: float) -> list[Execution]:
         if not self._threads.has_queue(handler):
             return []
         since_s = self._loop.time() - seconds
         with_jobs = (one for one in self._open[handler] if one.jobs)
         return [one for one in with_jobs if one.queued_s is not None and one.queued_s <= since_s]
+
+
+def _regular(executions: Iterable[Execution]) -> int:
+    return sum(not one.is_trial for one in executions)
 
 
 def _waits_for_world(execution: Execution, age_s: float) -> bool:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from enum import IntEnum, auto
+from typing import Any, Final
 
 from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
@@ -15,12 +16,56 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.sdk.python_sdk import terminal_failure
 from restate_node.sdk.step_host import StepCall
-from restate_node.types.workers.link import BUSY, LEFT
+from restate_node.types.execution.streams import STREAM_HEADER
+from restate_node.types.workers.link import BUSY, LEASE_HEADER, LEFT, TRIAL_HEADER
+
+
+class ExecutionState(IntEnum):
+    DETACHED = auto()
+    """No attempt is open. Its steps go on, and their results wait for the next one."""
+    ATTACHED = auto()
+    MOVED = auto()
+    """Its next attempt runs other code, and waits until these steps have ended."""
+    RELEASED = auto()
+    """The node needs nothing of it any more."""
+
+
+class ExecutionEvent(IntEnum):
+    ATTACH = auto()
+    DETACH = auto()
+    MOVE = auto()
+    RELEASE = auto()
+
+
+TRANSITIONS: Final = {
+    ExecutionState.DETACHED: {
+        ExecutionEvent.ATTACH: ExecutionState.ATTACHED,
+        ExecutionEvent.MOVE: ExecutionState.MOVED,
+        ExecutionEvent.RELEASE: ExecutionState.RELEASED,
+    },
+    ExecutionState.ATTACHED: {
+        ExecutionEvent.ATTACH: ExecutionState.ATTACHED,
+        ExecutionEvent.DETACH: ExecutionState.DETACHED,
+        ExecutionEvent.MOVE: ExecutionState.ATTACHED,  # The note is older than the attempt.
+        ExecutionEvent.RELEASE: ExecutionState.RELEASED,
+    },
+    ExecutionState.MOVED: {
+        ExecutionEvent.ATTACH: ExecutionState.ATTACHED,
+        ExecutionEvent.MOVE: ExecutionState.MOVED,
+        ExecutionEvent.RELEASE: ExecutionState.RELEASED,
+    },
+    ExecutionState.RELEASED: {
+        ExecutionEvent.DETACH: ExecutionState.RELEASED,
+        ExecutionEvent.MOVE: ExecutionState.RELEASED,
+        ExecutionEvent.RELEASE: ExecutionState.RELEASED,
+    },
+}
 
 
 class Execution:
-    """It lasts until the node releases it, or nothing is left."""
+    """It lasts until the node releases it, or nothing is left. Only its methods set its fields."""
 
+    state = ExecutionState.DETACHED
     link: LinkConnection | None = None
     stream: LinkStream | None = None
     """Both of the attempt that is open."""
@@ -34,9 +79,8 @@ class Execution:
     """The node sends the next attempt here."""
     has_other_waits = False
     """Its handler waits for a timer or a call beside steps."""
-    is_moved = False
-    """Its next attempt runs other code, and waits until these steps have ended."""
-    is_released = False
+    is_trial = False
+    """See `TRIAL_HEADER`."""
 
     def __init__(
         self, invocation: str, handler: str, on_change: Callable[[Execution], None]
@@ -55,6 +99,64 @@ class Execution:
         self.handlers: dict[asyncio.Task[Any], None] = {}
         """The tasks of its attempts. Those of ended ones wait for the steps they have begun."""
         self.at_release: list[Callable[[], object]] = []
+
+    # ------------------------------------------------------------ events
+
+    def attach(self, link: LinkConnection, stream: LinkStream, headers: dict[str, str]) -> None:
+        """A new attempt replaces the open one, whose leader or link the cluster has given up."""
+        self.state = TRANSITIONS[self.state][ExecutionEvent.ATTACH]
+        if self.stream is not None:
+            self.stream.on_end = None
+            self.stream.abort(LEFT)
+        self.link = link
+        self.stream = stream
+        self.stream_address = headers.get(STREAM_HEADER, "")
+        self.is_leased = LEASE_HEADER in headers
+        self.is_trial = TRIAL_HEADER in headers
+        stream.ends_by_itself = not self.is_leased
+
+    def detach(self) -> None:
+        self.state = TRANSITIONS[self.state][ExecutionEvent.DETACH]
+        self.link = self.stream = None
+
+    def move(self) -> None:
+        self.state = TRANSITIONS[self.state][ExecutionEvent.MOVE]
+
+    def release(self) -> None:
+        """Stop its steps, and end its attempt."""
+        self.state = TRANSITIONS[self.state][ExecutionEvent.RELEASE]
+        if self.steps:
+            self.drop_steps()
+        while self.at_release:
+            self.at_release.pop()()
+        if self.stream is not None:
+            self.stream.abort(LEFT)
+
+    def begin(self, seed: int, codec: object, *, is_cancellable: bool) -> None:
+        """See `StepHost`. With another seed, the steps are those of a former invocation."""
+        if self.seed != seed:
+            self.seed = seed
+            self.codec = codec
+            self.is_cancellable = is_cancellable
+            if self.steps:
+                self.drop_steps()
+
+    def note_other_wait(self) -> None:
+        self.has_other_waits = True
+
+    def successor(self, on_change: Callable[[Execution], None]) -> Execution:
+        """The same invocation for another loop, without an attempt or steps."""
+        twin = Execution(self.invocation, self.handler, on_change)
+        twin.seed = self.seed
+        twin.codec = self.codec
+        twin.is_leased = self.is_leased
+        return twin
+
+    # ------------------------------------------------------------ steps
+
+    @property
+    def is_released(self) -> bool:
+        return self.state is ExecutionState.RELEASED
 
     @property
     def is_working(self) -> bool:

@@ -14,7 +14,7 @@ from dataclasses import asdict
 from typing import Any, Final, Protocol
 
 from restate_node.application.errors import EmbeddingError
-from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.execution import Execution, ExecutionState
 from restate_node.application.steps.step import StepTask
 from restate_node.runtime.link.requests import LinkResponse
 from restate_node.sdk.python_sdk import terminal_failure
@@ -63,7 +63,9 @@ class LateResultSender:
         for step in list(execution.steps.values()):
             with suppress(Exception):  # The next attempt reports the codec's error.
                 await self._store(execution, step)
-        if execution.is_moved and not (execution.is_working or execution in self._due):
+        if execution.state is ExecutionState.MOVED and not (
+            execution.is_working or execution in self._due
+        ):
             execution.drop_steps()
             self._on_stored(execution)
 

@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from functools import cache, partial
 from typing import Any, Final
 
+from restate_node.application.host.django_connections import check_connections
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.attempt import CURRENT, Attempt
 from restate_node.import_hook import after_import
@@ -165,6 +166,7 @@ def _is_alive(attempt: Attempt) -> bool:
 
 
 def _call_guarded(function: Callable[..., Any], *arguments: Any) -> Any:
+    check_connections()
     try:
         return function(*arguments)
     except SystemExit as error:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from restate_node.application.host.log_forwarding import logger
-from restate_node.application.steps.execution import Execution
+from restate_node.application.steps.execution import Execution, ExecutionState
 from restate_node.application.steps.late_results import LateResultSender, ResultClient
 from restate_node.application.steps.step import StepTask
 from restate_node.application.steps.threads import Job
@@ -23,7 +23,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import respond
 from restate_node.runtime.link.stream import LinkStream
 from restate_node.sdk.step_host import StepCall
-from restate_node.types.workers.link import CANCELLED, LEFT, MOVED, RELEASED, TIMED_OUT
+from restate_node.types.workers.link import CANCELLED, MOVED, RELEASED, TIMED_OUT
 
 RESULTS_BYTES_MAX: Final = 256 * 1024 * 1024
 """For the results that wait for an attempt. Beyond it, the oldest are dropped."""
@@ -44,20 +44,17 @@ class StepRunner:
         """Those with nothing but results, and their sizes. Oldest first."""
         self._idle_bytes = 0
 
-    def attach(self, invocation: str, link: LinkConnection, stream: LinkStream) -> Execution:
-        """A new attempt replaces the open one, whose leader or link the cluster has given up."""
+    def attach(
+        self, invocation: str, link: LinkConnection, stream: LinkStream, headers: dict[str, str]
+    ) -> Execution:
+        """See `Execution`."""
         execution = self.executions.get(invocation)
         if execution is None:
             execution = Execution(invocation, stream.head[1], self._settle)
             self.executions[invocation] = execution
         else:
             self._idle_bytes -= self._idle.pop(execution, 0)
-            execution.is_moved = False
-            if execution.stream is not None:
-                execution.stream.on_end = None
-                execution.stream.abort(LEFT)
-        execution.link = link
-        execution.stream = stream
+        execution.attach(link, stream, headers)
         stream.on_end = partial(self._detach, execution, stream)
         return execution
 
@@ -72,23 +69,13 @@ class StepRunner:
 
     def release(self, execution: Execution) -> None:
         """Stop its steps, and end its lease at once. Idempotent."""
-        execution.is_released = True
-        if execution.steps:
-            execution.drop_steps()
-        while execution.at_release:
-            execution.at_release.pop()()
-        if execution.stream is not None:
-            execution.stream.abort(LEFT)
+        execution.release()
         self._forget(execution)
         self._on_change(execution)
 
     def adopt(self, former: Execution) -> None:
         """Take over the threads of an execution whose loop ends. That loop MUST wait meanwhile."""
-        execution = Execution(former.invocation, former.handler, self._settle)
-        execution.seed = former.seed
-        execution.codec = former.codec
-        execution.is_leased = former.is_leased
-        self.executions[former.invocation] = execution
+        execution = self.executions[former.invocation] = former.successor(self._settle)
         for job, step in former.jobs.items():
             if job.thread is not None:
                 twin = Job(job.thread.result, execution.job_ended)
@@ -98,7 +85,7 @@ class StepRunner:
                 twin.follow(job.thread)
 
     def _detach(self, execution: Execution, stream: LinkStream) -> None:
-        execution.link = execution.stream = None
+        execution.detach()
         if stream.reason == RELEASED or (stream.is_finished and not execution.is_leased):
             self.release(execution)
             return
@@ -110,9 +97,10 @@ class StepRunner:
     def _noted(self, execution: Execution, note: str) -> None:
         if note == CANCELLED:
             execution.note_cancellation()
-        elif note == MOVED and execution.stream is None:
-            execution.is_moved = True
-            self._late_results.store_soon(execution)
+        elif note == MOVED:
+            execution.move()
+            if execution.state is ExecutionState.MOVED:
+                self._late_results.store_soon(execution)
 
     def _lease_ended(self, execution: Execution, lease: LinkStream) -> None:
         self._leases.get(execution, {}).pop(lease, None)

@@ -1,6 +1,7 @@
 """The threads of `def` steps, and of all else that handlers give to the default executor.
 
 Each handler has its own queue, and a fair share of the threads. Only the loop uses this state.
+If the program has given its loop a default executor, the threads are those of that executor.
 
 Invariant: a step that waits for a call does not count as running. The steps of its callee may be in
 the queue, and would otherwise wait for it forever.
@@ -11,6 +12,7 @@ Drives `protocol.workers.backpressure`.
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import sys
 import threading
@@ -18,7 +20,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Generator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from restate_node.protocol.workers.backpressure import free_threads
@@ -28,6 +30,10 @@ THREADS_MIN: Final = min(32, (os.cpu_count() or 1) + 4)
 CALLS_MAX: Final = 256
 """The most calls for which the attempts of a process wait in threads."""
 NAME: Final = "restate_node step"
+
+unfinished: Final = set[Future[Any]]()
+"""The jobs of this process that have a thread. Python waits for them at its exit."""
+os.register_at_fork(after_in_child=unfinished.clear)
 
 
 class Job:
@@ -51,6 +57,7 @@ class Job:
 
     def follow(self, thread: Future[Any]) -> None:
         self.thread = thread
+        unfinished.add(thread)
         thread.add_done_callback(self._thread_ended)
 
     def withdraw(self, _: object = None) -> None:
@@ -60,6 +67,7 @@ class Job:
             self.thread.cancel()
 
     def _thread_ended(self, thread: Future[Any]) -> None:
+        unfinished.discard(thread)
         with suppress(RuntimeError):  # The loop is closed.
             self._loop.call_soon_threadsafe(self._take_outcome, thread)
 
@@ -80,17 +88,27 @@ class Job:
 class StepThreadPool:
     """The pool of one process."""
 
-    def __init__(self, size: int) -> None:
-        self._size = size
+    def __init__(self, concurrency: int | None) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._has_concurrency = concurrency is not None
+        self._size = max(THREADS_MIN, concurrency or 0)
+        self._extra = 0
+        """One for each step that waits for a call."""
+        self._executor: Executor | None = None
+        """The program's. It cannot grow."""
+        self._in_executor: set[Job] = set()
         self._pool = _ShutdownSafePool(sys.maxsize, NAME)
         self.busy = Counter[str]()
         self.ended = Counter[str]()
-        self._busy_count = 0
+        self._running: dict[Job, str] = {}
         self._queues: dict[str, OrderedDict[Job, None]] = {}
         """All by handler. No queue is empty."""
 
     def submit(self, handler: str, job: Job) -> None:
-        if handler not in self._queues and (self._busy_count < self._size or self.free(handler)):
+        if not self._has_concurrency and (executor := _executor_of_program(self._loop)):
+            self._executor = executor
+            self._size = executor._max_workers
+        if handler not in self._queues and (len(self._running) < self._size or self.free(handler)):
             self._start(handler, job)
             return
         job.queued_s = asyncio.get_running_loop().time()
@@ -103,36 +121,51 @@ class StepThreadPool:
 
     def free(self, handler: str) -> int:
         """How many more threads the handler may use now."""
+        size, busy = self._size + self._extra, len(self._running)
+        if self._executor is not None:
+            return max(size - busy, 0)
         handlers = len({handler, *+self.busy, *self._queues})
-        return free_threads(self._size, self._busy_count, self.busy[handler], handlers)
+        return free_threads(size, busy, self.busy[handler], handlers)
+
+    def replace_thread(self, job: Job) -> None:
+        """Let another job run in place of this one, unless the program's executor has it."""
+        if job not in self._in_executor:
+            self._ended(job)
 
     @contextmanager
     def with_one_more(self) -> Generator[None]:
         """Let one further step run within the block."""
-        self._size += 1
+        self._extra += 1
         try:
             self._start_queued()
             yield
         finally:
-            self._size -= 1
+            self._extra -= 1
 
     def close(self) -> None:
         self._pool.shutdown(wait=False)
 
     def _start(self, handler: str, job: Job) -> None:
         self.busy[handler] += 1
-        self._busy_count += 1
-        job.at_end.append(partial(self._ended, handler))
+        self._running[job] = handler
+        job.at_end.append(self._ended)
+        if self._executor is not None and len(self._in_executor) < self._size:
+            with suppress(RuntimeError):  # The program has closed it.
+                job.run_in(self._executor)
+                self._in_executor.add(job)
+                return
         job.run_in(self._pool)
 
-    def _ended(self, handler: str, _: Job) -> None:
-        self.busy[handler] -= 1
-        self._busy_count -= 1
-        self.ended[handler] += 1
-        self._start_queued()
+    def _ended(self, job: Job) -> None:
+        if (handler := self._running.pop(job, None)) is not None:
+            self._in_executor.discard(job)
+            self.busy[handler] -= 1
+            self.ended[handler] += 1
+            self._start_queued()
 
     def _start_queued(self) -> None:
         while self._queues and self.free(handler := min(self._queues, key=self.busy.__getitem__)):
+            self._queues[handler] = self._queues.pop(handler)  # Equally busy ones take turns.
             job = next(iter(self._queues[handler]))
             self._dequeue(handler, job)
             if not job.result.cancelled():
@@ -144,6 +177,26 @@ class StepThreadPool:
             queue.pop(job, None)
             if not queue:
                 del self._queues[handler]
+
+
+def _executor_of_program(loop: Any) -> Any:
+    """The loop's default executor, unless the loop has made that itself. No loop offers it, and
+    uvloop neither has an attribute for it nor names its own.
+    """
+    if hasattr(loop, "_default_executor"):
+        pool = loop._default_executor
+        return None if pool is None or pool._thread_name_prefix == "asyncio" else pool
+    pools = (one for one in gc.get_referents(loop) if isinstance(one, ThreadPoolExecutor))
+    return next(filter(_has_options, pools), None)
+
+
+@lru_cache(maxsize=1)
+def _has_options(pool: Any) -> bool:
+    plain: Any = ThreadPoolExecutor()
+    # Python 3.14 keeps the initializer in a closure.
+    has_context = hasattr(pool, "_create_worker_context")
+    initializer = pool._create_worker_context().initializer if has_context else pool._initializer
+    return pool._max_workers != plain._max_workers or initializer is not None
 
 
 class _ShutdownSafePool(ThreadPoolExecutor):

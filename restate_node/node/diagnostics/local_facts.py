@@ -80,6 +80,7 @@ class LocalFactCollector:
             trace_problem=self._trace_problem(),
             stalled_workers=self._stalled_workers(),
             crash_loops=self._node.workers.versions.crash_loops(),
+            abandoned_threads=self._node.workers.local.abandoned_threads(),
         )
         if running is None or me is None:
             return facts

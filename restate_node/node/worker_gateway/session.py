@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Any, Final, Protocol
+from typing import Annotated, Any, Final, Protocol
 
 import msgspec
 
@@ -48,7 +48,9 @@ OFFER_BYTES_MAX: Final = 4 * 1024 * 1024
 NUMBER_BYTES_MAX: Final = 16
 RESULT_BYTES_MAX: Final = 1024 * 1024
 PROCESS_BYTES_MAX: Final = 64
-_NEVER_REFUSED: Final = (paths.LEAVE, paths.SLOTS, paths.LIMITS, paths.HEARTBEAT)
+COUNTS_BYTES_MAX: Final = 16 * 1024
+_Count = Annotated[int, msgspec.Meta(gt=0, lt=1 << 31)]
+_NEVER_REFUSED: Final = (paths.LEAVE, paths.SLOTS, paths.LIMITS, paths.ABANDONED, paths.HEARTBEAT)
 
 
 class AdmissionError(Exception):
@@ -162,6 +164,7 @@ class LinkSession:
             paths.SERVE: self._serve,
             paths.SLOTS: self._set_slots,
             paths.LIMITS: self._set_limits,
+            paths.ABANDONED: self._set_abandoned,
             paths.HEARTBEAT: self._hear_watchdog,
             paths.EXITED: self._hear_watchdog,
             paths.LEAVE: self._leave,
@@ -253,6 +256,11 @@ class LinkSession:
         self._process.limits = msgspec.json.decode(body, type=dict[str, int])
         if self.worker is not None:
             self._apis.node.workers.local.offer(self.worker)
+        respond(stream, 200)
+
+    async def _set_abandoned(self, stream: LinkStream) -> None:
+        body = await stream.receive_all(COUNTS_BYTES_MAX)
+        self._process.abandoned = msgspec.json.decode(body, type=dict[str, _Count])
         respond(stream, 200)
 
     async def _store_result(self, stream: LinkStream) -> int:

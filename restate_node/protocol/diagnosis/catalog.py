@@ -201,6 +201,11 @@ class FindingCode(Enum):
         "minute of its connection.",
         "Read the log of its workers. Fix or undo the release, or pin a version that works.",
     )
+    THREADS_ABANDONED = (
+        "Threads of `def` steps still run, although their invocations have ended. A worker "
+        "replaces up to 256 of them. Further ones keep their slots.",
+        "Give the step's blocking calls a timeout. A restart of the worker ends the threads.",
+    )
     WORKER_STALLED = (
         "A worker is connected, but takes no attempts. A handler blocks its loop, or the threads "
         "of ended attempts hold all its slots.",

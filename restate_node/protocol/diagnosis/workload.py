@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
@@ -132,6 +132,22 @@ def crash_loops(cluster: ClusterAnalysis) -> Iterator[Finding]:
             f"{address} is in a crash loop: its calls go to another version, or wait.",
             [f"its last worker has crashed {crashes} times in a row"],
             Remediation("Fix or undo the release. To see the versions, run", "restatectl workers"),
+        )
+
+
+def abandoned_threads(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    counts = Counter[str]()
+    for facts in cluster.present.values():
+        counts.update(facts.abandoned_threads)
+    for handler, count in counts.most_common(FINDINGS_MAX):
+        yield FindingCode.THREADS_ABANDONED.finding(
+            Severity.WARNING,
+            [handler],
+            f"Steps of {handler} still run, although their invocations have ended.",
+            [f"they hold {counted(count, 'thread')}"],
+            Remediation(
+                "Give their blocking calls a timeout. To see the workers, run", "restatectl workers"
+            ),
         )
 
 
@@ -368,6 +384,7 @@ RULES: Final = (
     hold,
     deployments,
     crash_loops,
+    abandoned_threads,
     stalled_workers,
     workers,
     stranded,

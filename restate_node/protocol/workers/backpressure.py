@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 FIRST_LIMIT: Final = 128
+TRIALS_MIN: Final = 8
 
 
 class HandlerLoad(NamedTuple):
@@ -44,3 +45,10 @@ def next_limit(limit: int, load: HandlerLoad) -> int:
     # A power of two seldom changes, and so seldom needs a message.
     ceiling = 2 << load.waiting.bit_length()
     return min(grown, max(FIRST_LIMIT, ceiling))
+
+
+def trial_limit(limit: int, load: HandlerLoad, waiting_trials: int) -> int:
+    """How many trials the worker takes beside that limit: none, unless it lacks threads."""
+    if load.free_threads and limit >= FIRST_LIMIT:
+        return 0
+    return min(TRIALS_MIN + waiting_trials, FIRST_LIMIT)

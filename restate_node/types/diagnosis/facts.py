@@ -375,6 +375,8 @@ class NodeFacts(_Facts, frozen=True):
     """The first few of those that are connected to this node."""
     crash_loops: dict[str, int] = {}
     """The addresses of versions whose workers keep crashing, and how often they have."""
+    abandoned_threads: dict[str, int] = {}
+    """By handler, in the workers of this node: the threads that no invocation needs."""
 
 
 class UnresponsiveNode(_Facts, frozen=True):

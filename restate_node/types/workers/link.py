@@ -43,6 +43,10 @@ LIMITS: Final = "link:limits"
 """JSON with a number for the path of each handler whose limit is not
 `ServeRequest.handler_slots`.
 """
+TRIALS: Final = "?trials"
+"""After a path in `LIMITS`: how many attempts with `TRIAL_HEADER` it also takes. By default 0."""
+ABANDONED: Final = "link:abandoned"
+"""JSON with the number of threads that no invocation needs, for each handler as `Order/run`."""
 LEASE: Final = "link:lease"
 """From the node, with `INVOCATION_HEADER`. The process answers when it has no step and no result of
 that invocation any more. A reset with `RELEASED` tells it that none is needed.
@@ -95,6 +99,8 @@ CHECK_HEADER: Final = "x-restate-replay-check"
 INVOCATION_HEADER: Final = "x-restate-invocation-id"
 LEASE_HEADER: Final = "x-restate-lease"
 """The steps of this attempt may outlive it. Only a reset ends its stream."""
+TRIAL_HEADER: Final = "x-restate-trial"
+"""This attempt has passed the backlog of its handler. If it needs a thread, it ends with `BUSY`."""
 JOINS_THREAD_HEADER: Final = "x-restate-joins-thread"
 """In the response to an attempt: a thread of an earlier attempt still runs."""
 STEP_HEADER: Final = "x-restate-step"

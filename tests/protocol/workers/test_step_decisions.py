@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from restate_node.protocol.invocation.crashes import crash_of, isolation_wait_s
-from restate_node.protocol.workers.backpressure import HandlerLoad, free_threads, next_limit
+from restate_node.protocol.workers.backpressure import (
+    HandlerLoad,
+    free_threads,
+    next_limit,
+    trial_limit,
+)
 from restate_node.protocol.workers.leases import LeaseTable
 from restate_node.types.messages.workers import HolderState, LeaseHolder
 
@@ -80,3 +85,12 @@ def test_what_a_crash_costs(suspicion, is_shared, uses_retry, wait_s):
     """Goal: nothing the first time; then isolation, and a retry when alone. How: a table."""
     crash = crash_of("ended", suspicion, is_shared=is_shared)
     assert (crash.uses_retry, isolation_wait_s(crash.failure.suspicion)) == (uses_retry, wait_s)
+
+
+@pytest.mark.parametrize(
+    ("limit", "free", "waiting", "expected"),
+    [(128, 1, 0, 0), (128, 0, 0, 8), (7, 1, 0, 8), (6, 0, 8, 16), (6, 0, 128, 128)],
+)
+def test_the_limit_of_trials(limit, free, waiting, expected):
+    """Goal: some while threads are short, and more if those wait for the world. How: a table."""
+    assert trial_limit(limit, HandlerLoad(6, 0, 6, free, 6), waiting) == expected

@@ -90,6 +90,9 @@ _PLAIN: Final = frozenset(
     (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION, MessageType.OUTPUT_COMMAND)
 )
 """The most frequent entries. Every handler may have them, and they name no target."""
+_HELD: Final = (MessageType.RUN_COMMAND,)
+_HELD_IN_TRIAL: Final = (*_HELD, MessageType.GET_EAGER_STATE_COMMAND)
+"""A stored entry would tie the whole backlog to this version."""
 _PAYLOAD: Final = attrgetter("payload")
 
 
@@ -142,6 +145,7 @@ class Attempt:
     worker: ProcessId | None = None
     """Its worker, if that keeps steps beyond the attempt."""
     _is_dispatched = False
+    _is_trial = False
     _is_completed = False
     _is_notified = False
     """The SDK has got a notification since it has reported `awaiting`."""
@@ -208,6 +212,7 @@ class Attempt:
             destination = self._destination
             if head.dispatch is not None and isinstance(exchange, SlottedExchange):
                 self.worker = exchange.process
+                self._is_trial = exchange.is_trial
             self._sender = sender = FrameSender(self._context, exchange)
             session = await self._open(sender)
             if not destination.is_bidirectional:
@@ -230,6 +235,8 @@ class Attempt:
         except ServiceError as error:
             if error.cause is not FailureCause.DECLINED:
                 self.report_held()
+            elif self._is_trial:
+                return ServiceError(error.address, FailureCause.NEEDS_THREAD, error.detail)
             return self._why(error)
         except (CommandRefused, RecordTooLarge, ValueDeleted) as error:
             self.report_held()
@@ -432,8 +439,9 @@ class Attempt:
         """Hold them back if they only begin steps."""
         if self._acknowledge or len(self._held) + len(entries) >= REPORT_ENTRIES_MAX:
             return False
+        kinds = _HELD_IN_TRIAL if self._is_trial else _HELD
         for entry in entries:
-            if entry.kind != MessageType.RUN_COMMAND or len(entry.payload) > PARSED_BYTES_MAX:
+            if entry.kind not in kinds or len(entry.payload) > PARSED_BYTES_MAX:
                 return False
         if entries and not self._held:
             self._context.timeouts.set(HELD_S, self.report_held)

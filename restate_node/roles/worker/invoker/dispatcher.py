@@ -66,7 +66,8 @@ class Dispatcher:
         self._context = context
         self._is_inherited = is_inherited
         self._has_timed_out = False
-        self._has_waited = False
+        self._declined: FailureCause | None = None
+        """How a worker has handed the last attempt back."""
         self.follows_unseen_crash = False
         """If so, the log must show that an attempt has begun, before that can end this node."""
         self.dispatch: DispatchInfo = leases.dispatch
@@ -84,14 +85,16 @@ class Dispatcher:
         except TimeoutError:
             self._has_timed_out = True
             return _blocked(usual)
+        declined, self._declined = self._declined, None
+        has_waited = declined is FailureCause.DECLINED
         self.dispatch = replace(
             self._leases.dispatch,
             holder=holder,
             is_suspect=suspicion > 0,
-            has_waited=self._has_waited,
-            is_cancelled=not self._has_waited and self._leases.is_cancelled(self._invocation),
+            has_waited=has_waited,
+            is_cancelled=not has_waited and self._leases.is_cancelled(self._invocation),
+            skips_trial=declined is not None or self.follows_unseen_crash,
         )
-        self._has_waited = False
         return destination
 
     async def open(
@@ -122,10 +125,10 @@ class Dispatcher:
         """See `TermLeases`. The attempt MUST read its journal next."""
         await self._leases.results_stored(self._invocation)
 
-    async def declined(self) -> None:
+    async def declined(self, cause: FailureCause) -> None:
         """The worker has handed the attempt back."""
         self._leases.unreleased.pop(self._invocation, None)
-        self._has_waited = True
+        self._declined = cause
         await asyncio.sleep(DECLINED_PAUSE_S)
 
     async def disconnected(

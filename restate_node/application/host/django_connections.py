@@ -1,0 +1,27 @@
+"""Lets Django replace the broken database connections of a step's thread.
+
+Django does that around each request, and a step is none. After a restart of the database, each
+thread would keep its dead connection for good.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+
+
+def check_connections() -> None:
+    """Before a thread's next job: test each connection at its next use, as `CONN_HEALTH_CHECKS`
+    does. A sound one stays open, and so does a transaction.
+    """
+    if "django.db.backends.base.base" not in sys.modules:
+        return
+    with suppress(Exception):  # The job's own query reports it.
+        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+            if connection.connection is None or connection.in_atomic_block:
+                continue
+            if connection.autocommit:
+                connection.health_check_enabled = True
+                connection.health_check_done = False
+            if connection.errors_occurred and not connection.is_usable():
+                connection.close()  # Django skips the health check for a pooled one.

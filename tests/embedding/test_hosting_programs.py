@@ -1,0 +1,205 @@
+"""Steps beside the rest of their program: child processes, Ctrl-C, and gunicorn's recycling."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.embedding.embedded_nodes import END_S_MAX, fetch, output_of, running
+from tests.ports import HOST, free_ports
+from tests.waiting import until
+
+pytestmark = pytest.mark.process
+slow = pytest.mark.slow
+
+CHILDREN = """
+import multiprocessing, os, signal, subprocess, sys, restate, restate_node
+jobs = restate.Service("Jobs")
+
+@jobs.handler()
+async def pid(ctx):
+    return os.getpid()
+
+def check(parent):
+    assert {node.client.service_call(pid, None) for _ in range(6)} == {parent}
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+
+def start_children():
+    if sys.argv[1] == "subprocess":
+        return subprocess.call([sys.executable, __file__, "child"])
+    context = multiprocessing.get_context(sys.argv[1])
+    with context.Pool(1, maxtasksperchild=1) as pool:
+        pool.map(check, [os.getpid()] * 2, chunksize=1)
+    (child := context.Process(target=check, args=[os.getpid()])).start()
+    child.join()
+    return child.exitcode
+
+@jobs.handler()
+async def run(ctx):
+    return await ctx.run_typed("start", start_children, restate.RunOptions(max_attempts=1))
+
+node = restate_node.embedded(restate.app([jobs]), "data").start()
+if sys.argv[1:] == ["child"]:
+    check(os.getppid())
+elif __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: None)  # As a web server does.
+    print("exit code", node.client.service_call(run, None))
+"""
+JOB = """
+import asyncio, contextlib, json, os, signal, sys, threading, restate, restate_node
+jobs = restate.Service("Jobs")
+
+def until(name):
+    while not os.path.exists(name):
+        threading.Event().wait(0.02)
+
+def work():
+    with open("begun", "a") as file:
+        file.write(".")
+    until("go")
+
+@jobs.handler()
+async def run(ctx):
+    await ctx.run_typed("work", work)
+
+block = restate_node.embedded(restate.app([jobs]), "data", OPTIONS)
+"""
+ASGI = """
+from fastapi import FastAPI
+
+@contextlib.asynccontextmanager
+async def lifespan(_):
+    async with block as node:
+        await node.client.service_send(run, None, idempotency_key="k")
+        yield
+
+application = FastAPI(lifespan=lifespan)
+application.get("/")(lambda: os.getpid())
+"""
+WSGI = """
+node = block.start()
+
+def application(environment, respond):
+    if environment["PATH_INFO"] == "/send":
+        node.client.service_send(run, None, idempotency_key="k")
+        until("begun")
+    respond("200 OK", [])
+    return [json.dumps(os.getpid()).encode()]
+"""
+FORMS = {
+    "blocking": """
+with block as node:
+    node.client.service_call(run, None)
+""",
+    "caught": """
+with block as node, contextlib.suppress(KeyboardInterrupt):
+    node.client.service_call(run, None)
+""",
+    "async": """
+async def main():
+    async with block as node:
+        await node.client.service_call(run, None)
+
+asyncio.run(main())
+""",
+    "start": "block.start().client.service_call(run, None)",
+    "uvicorn": f"{ASGI}import uvicorn; uvicorn.run(application, port=0)",
+}
+ENDS = """
+with contextlib.suppress(KeyboardInterrupt), block as node:
+    node.client.service_send(run, None)
+    until("begun")
+    ENDING
+print("after the block:", os.path.exists("go"), flush=True)
+"""
+
+
+def program(directory: Path, text: str, options: str = "") -> Path:
+    """Returns its working directory."""
+    directory.with_name("main.py").write_text(text.replace("OPTIONS", options))
+    return directory.parent
+
+
+@pytest.mark.parametrize(
+    "method",
+    ["fork", *(pytest.param(one, marks=slow) for one in ("spawn", "forkserver", "subprocess"))],
+)
+async def test_a_child_of_a_step_only_calls(directory: Path, method: str) -> None:
+    """Goal: it takes no job, and SIGTERM ends it. How: it imports or inherits a started node."""
+    code, printed = await output_of("main.py", method, cwd=program(directory, CHILDREN))
+    assert code == 0 and "exit code 0" in printed, printed
+
+
+@slow
+@pytest.mark.parametrize("stop_timeout_s", [0, 600])
+@pytest.mark.parametrize("form", FORMS)
+async def test_two_interrupts_end_a_program(
+    directory: Path, form: str, stop_timeout_s: int
+) -> None:
+    """Goal: during a step without end. How: the second comes after the stop timeout, or in it."""
+    usual = "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+    home = program(directory, JOB + usual + FORMS[form], f"stop_timeout_s={stop_timeout_s}")
+    async with running("main.py", cwd=home) as process, asyncio.timeout(END_S_MAX):
+        await until((home / "begun").exists, END_S_MAX)
+        for pause_s in (0.5, 3):
+            await asyncio.sleep(pause_s)
+            process.send_signal(signal.SIGINT)
+        assert await process.wait() == 128 + signal.SIGINT
+
+
+@slow
+@pytest.mark.parametrize(
+    ("ending", "waits"),
+    [("pass", True), ("raise KeyboardInterrupt", False), ("signal.signal(15, print)", False)],
+)
+async def test_a_block_waits_longer_without_a_signal(
+    directory: Path, ending: str, waits: bool
+) -> None:
+    """Goal: the code after it follows the step. How: end the step when the block logs its wait."""
+    home = program(directory, JOB + ENDS.replace("ENDING", ending))
+    async with running("main.py", cwd=home) as process, asyncio.timeout(END_S_MAX):
+        while b"after the block" not in (line := await process.stdout.readuntil()):
+            if b"waits up to 30 s" in line:
+                (home / "go").touch()
+        assert line.split()[-1].decode() == str(waits)
+
+
+async def pid_at(port: int, path: str = "/") -> int:
+    async with asyncio.timeout(20):  # gunicorn would end a waiting worker after 30 s.
+        return await fetch(port, "GET", path)
+
+
+@slow
+@pytest.mark.parametrize(
+    "flag", ["--preload", "--threads=2", "--worker-class=uvicorn_worker.UvicornWorker"]
+)
+async def test_recycling_waits_for_a_step(directory: Path, flag: str) -> None:
+    """Goal: the worker serves meanwhile, and the step runs once. How: twice the requests."""
+    (port,), home = free_ports(1), program(directory, JOB + (ASGI if "uvi" in flag else WSGI))
+    command = "-m", "gunicorn", f"--bind={HOST}:{port}", "--max-requests=4", flag, "main"
+
+    async def is_replaced() -> bool:
+        return await pid_at(port) not in (None, *pids)
+
+    async with running(*command, cwd=home):
+        await until(lambda: fetch(port, "GET", "/"), END_S_MAX)
+        await pid_at(port, "/send")
+        await until((home / "begun").exists)
+        pids = {await asyncio.sleep(0.1, await pid_at(port)) for _ in range(8)}
+        (home / "go").touch()
+        await until(is_replaced, END_S_MAX)
+    assert len(pids) == 1 and (home / "begun").read_text() == "."
+
+
+@slow
+async def test_the_site_comes_first(directory: Path) -> None:
+    """Goal: the next page waits only for the stop timeout. How: the last request begins a step."""
+    (port,), home = free_ports(1), program(directory, JOB + WSGI, "stop_timeout_s=0")
+    command = "-m", "gunicorn", f"--bind={HOST}:{port}", "--max-requests=2", "main"
+    async with running(*command, cwd=home):
+        await until(lambda: fetch(port, "GET", "/"), END_S_MAX)
+        first = await pid_at(port, "/send")
+        assert await pid_at(port) not in (None, first)
