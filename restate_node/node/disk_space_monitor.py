@@ -14,7 +14,7 @@ from typing import Final
 
 import structlog
 
-from restate_node.protocol.disk_space import reserve_bytes, room_needed
+from restate_node.protocol.disk_space import is_low, reserve_bytes, room_needed
 from restate_node.runtime.ports import Clock, Disk, StoreError
 
 logger = structlog.get_logger(__name__)
@@ -37,6 +37,7 @@ class DiskSpaceMonitor:
         self._reserved_bytes = 0
         self._needed_bytes = 0
         self.has_room = True
+        self.is_low = False
         disk.remove_tree(RESERVED_FILE)
         self._poll()
 
@@ -69,6 +70,7 @@ class DiskSpaceMonitor:
         self._polled_s = self._clock.monotonic()
         space = self._disk.space()
         room_bytes = space.free_bytes + self._reserved_bytes
+        self.is_low = is_low(room_bytes, space.size_bytes)
         reserve = reserve_bytes(space.size_bytes)
         self._needed_bytes = room_needed(reserve, had_room=self.has_room)
         has_room = room_bytes >= self._needed_bytes

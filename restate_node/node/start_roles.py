@@ -180,6 +180,7 @@ def start_worker(
         record_limit=node.record_limit,
         state_cache_bytes=node.shares.state_cache,
         disk_is_full=lambda: not node.disk_watch.has_room,
+        lacks_space=lambda: node.disk_watch.is_low or bool(membership.full_disks()),
         awaited=calls.awaited,
         before_opening=disk.before_opening,
         log_damage=partial(_log_damage, opened),
@@ -341,6 +342,7 @@ def start_admin(
         membership.clock,
         enabled=not node.options.admin.disable_cluster_controller,
         nodes_expected=hosts * (node.options.members or 1),
+        options=node.live.part(lambda options: options.worker),
     )
     cluster_ctrl = ClusterCtrl(
         node.cache,

@@ -28,6 +28,14 @@ RESERVE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Databases write about as much to empty their memory tables."""
 RESERVE_PART: Final = 20
 """On a small disk, only a twentieth is reserved."""
+LOW_SHARE: Final = 0.1
+LOW_BYTES: Final = 10 * 1024**3
+"""A tenth of a large disk is much."""
+
+
+def is_low(free_bytes: int, disk_bytes: int) -> bool:
+    """Whether a disk is nearly full."""
+    return free_bytes < min(LOW_BYTES, LOW_SHARE * disk_bytes)
 
 
 def reserve_bytes(disk_bytes: int) -> int:

@@ -80,6 +80,7 @@ from restate_node.sim.scenario import (
     DataLossKind,
     Scenario,
     choose,
+    with_replacement_delay,
 )
 from restate_node.sim.workloads import (
     batch_operations,
@@ -89,6 +90,7 @@ from restate_node.sim.workloads import (
     ingestion,
     invocations,
     migrations,
+    reboot,
     schedules,
     streaming,
 )
@@ -271,6 +273,7 @@ class SimulatedRun:
         await self._be_strained()
         await self._cut_a_link()
         await self._fail_a_disk()
+        await self._reboot()
         polling.cancel()
         self._judge()
 
@@ -415,6 +418,11 @@ class SimulatedRun:
             fault = draw_failing_disk(rng, hosts, 0.0, failing_disk.FAULT_SECONDS)
             await failing_disk.run(fault, self.world)
 
+    async def _reboot(self) -> None:
+        """With the default replacement delay, reboot one host while nothing else is wrong."""
+        if self.scenario.replacement_delay_ms is None and failing_disk.is_tolerated(self.world):
+            await reboot.run(self.world, self.loop.streams.stream("reboot"), self._is_well)
+
     async def _be_strained(self) -> None:
         """After the quiet: all nodes live and are connected, but they are slow, and a clock is
         wrong."""
@@ -481,6 +489,7 @@ def _suspects(membership: Membership) -> bool:
 
 def _scenario(streams: RandomStreams) -> Scenario:
     scenario = choose(streams.stream("scenario"))
+    scenario = with_replacement_delay(scenario, streams.stream("replacement"))
     if streams.stream("size").random() < MANY_PARTITIONS_PROBABILITY:
         scenario = replace(scenario, partitions=MANY_PARTITIONS)
     if streams.stream("schedules").random() < schedules.PROBABILITY:

@@ -104,6 +104,8 @@ class Scenario:
     """At the end nothing happens for so long, and nothing may change."""
     grows: bool = False
     """The first host is alone until it has trimmed its logs. Faults begin as the others join."""
+    replacement_delay_ms: int | None = 5_000
+    """Short, so that faults move replicas. None: the default, and the run ends with a reboot."""
 
 
 PLAIN: Final = Scenario()
@@ -120,6 +122,7 @@ BEYOND_PROBABILITY: Final = 0.05
 GROWTH_PROBABILITY: Final = 0.12
 DAMAGE_PROBABILITY: Final = 0.25
 HOST_LOSS_PROBABILITY: Final = 0.35
+REBOOT_PROBABILITY: Final = 0.35
 QUIET_SECONDS: Final = 42.0
 MANY_PARTITIONS: Final = 24
 """The default of a real cluster. This many partitions double the time of a run."""
@@ -142,6 +145,14 @@ def choose(rng: Random) -> Scenario:
     if scenario.losses is DataLossKind.STORE and rng.random() < HOST_LOSS_PROBABILITY:
         scenario = replace(scenario, losses=DataLossKind.HOST, has_operator=True)
     return scenario
+
+
+def with_replacement_delay(scenario: Scenario, rng: Random) -> Scenario:
+    """A run that loses a host would end before the default delay does."""
+    may_reboot = scenario.losses is DataLossKind.NONE and not scenario.quiet_seconds
+    if may_reboot and rng.random() < REBOOT_PROBABILITY:
+        return replace(scenario, replacement_delay_ms=None)
+    return replace(scenario, replacement_delay_ms=rng.choice((1_000, 5_000)))
 
 
 def _tolerable(rng: Random) -> Scenario:

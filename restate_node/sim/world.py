@@ -401,6 +401,8 @@ def _worker_options(plain: WorkerOptions, scenario: Scenario) -> WorkerOptions:
         invoker=invoker,
         durability_mode=scenario.durability,
         trim_delay_interval_ms=scenario.trim_delay_ms,
+        replica_replacement_delay_ms=scenario.replacement_delay_ms
+        or plain.replica_replacement_delay_ms,
         snapshots=snapshots,
         scrub_interval_ms=CHECK_INTERVAL_MS,
         # Replicas that have applied lost records do differ. Otherwise that is an ERROR.

@@ -208,7 +208,8 @@ def test_a_log_server_that_missed_a_trim_deletes_the_segment() -> None:
     """Goal: no record stays forever. How: it is down while its segment is trimmed away."""
 
     async def scenario(world: NodeWorld) -> None:
-        await start(world, 1, 2, 3, copies=2, worker=replace(SOON, trim_delay_interval_ms=8000))
+        worker = WorkerOptions(trim_delay_interval_ms=8000, replica_replacement_delay_ms=5000)
+        await start(world, 1, 2, 3, copies=2, worker=worker)
         await write_keys(world)
         chain = world.nodes["node-1"].cache.logs.value.chain(LogId(0))
         rows = world.volume("node-3").stores["log-store"].families["data"]

@@ -126,7 +126,14 @@ BATCHED = (
     FaultBudget(seconds=5),
     (),
 )
+REBOOTED = (
+    WorldOptions(partitions=3, scenario=replace(EAGER_SNAPSHOTS, replacement_delay_ms=None)),
+    FaultBudget(seconds=5),
+    (),
+)
 OCCASIONS = {
+    "replaced-after-seconds": REBOOTED,
+    "trim-forgets-replica": REBOOTED,
     "restart-takes-callees": BATCHED,
     "cancel-forgets-callers": BATCHED,
     "move-ignores-growth": MOVING,
@@ -221,6 +228,8 @@ OCCASIONS = {
 }
 """Clusters and faults for the bugs that few random schedules reveal."""
 CHECKERS = {
+    "replaced-after-seconds": "C9",
+    "trim-forgets-replica": "C9",
     "restart-takes-callees": "B1",
     "cancel-forgets-callers": "B2",
     "read-only-in-nodesets": "C1",

@@ -146,3 +146,15 @@ async def test_a_slow_service(restate: Cluster) -> None:
     before = restate.time.now()
     assert await restate.call("Greeter/greet", "Ada") == "Hello Ada"
     assert (restate.time.now() - before).total_seconds() >= 600
+
+
+@pytest.mark.restate(nodes=3, partitions=3, seeds=(1,))
+@pytest.mark.parametrize("away_s", [0, 12])
+async def test_nodes_are_killed_in_turn(restate: Cluster, away_s: int) -> None:
+    """Goal: the next node may go when `start` has returned. How: count through three kills."""
+    await restate.register(app(counter(Seen())))
+    for count, victim in enumerate(("n1", "n2", "n3"), 1):
+        restate.kill(victim)
+        await asyncio.sleep(away_s)
+        assert [await restate.call(f"Counter/{key}/add", 1) for key in "abcd"] == [count] * 4
+        await restate.start(victim)

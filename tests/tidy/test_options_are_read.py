@@ -40,7 +40,12 @@ LIVE_READERS = {
     "roles/http_ingress/ingestion.py": ("ingress.ingestion-api.",),
     "roles/worker/backup/": ("backup.",),
     "protocol/backup/scheduling.py": ("backup.",),
-    "roles/worker/leader/log_trimmer.py": ("worker.snapshots.", "worker.trim-delay-interval"),
+    "roles/worker/leader/log_trimmer.py": (
+        "worker.snapshots.",
+        "worker.trim-delay-interval",
+        "worker.replica-replacement-delay",
+    ),
+    "roles/admin/controller/driver.py": ("worker.replica-replacement-delay",),
     "roles/worker/snapshots/snapshotter.py": ("worker.snapshots.",),
     # Each reload runs them, or builds them again.
     "node/reloading/": ("",),

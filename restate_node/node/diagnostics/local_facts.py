@@ -89,6 +89,9 @@ class LocalFactCollector:
         disk = replace(facts.disk, delay_ms=report.delay_ms, is_failing=report.is_failing)
         peers = _peers(me.id, running.membership)
         facts = replace(facts, disk=disk, peers=peers, log_store=log_store)
+        if running.admin is not None:
+            awaited = running.admin.controller.awaited().items()
+            facts = replace(facts, replacements_in_ms={n: round(s * 1000) for n, s in awaited})
         if running.worker is None:
             return facts
         worker, backup = running.worker.partitions.facts, running.worker.backup

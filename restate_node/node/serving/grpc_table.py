@@ -8,7 +8,7 @@ methods in the table that `protos/generate.py` writes: `find_tail` serves `FindT
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
@@ -44,7 +44,7 @@ from restate_node.runtime.real.control_plane.handlers import (
     UnaryHandler,
 )
 from restate_node.types.cluster.decision_events import DecisionEvent
-from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId
+from restate_node.types.ids import GenerationalNodeId, LogId, PartitionId, PlainNodeId
 from restate_node.types.messages.backups import RestoreSpec
 from restate_node.types.messages.grpc_methods import StreamMethod
 from restate_node.types.messages.grpc_status import GrpcError, StatusCode
@@ -146,8 +146,12 @@ def _operator(node: Node) -> OperatorHandlers:
         admin = node.running and node.running.admin
         return () if admin is None else admin.controller.events_of(partition)
 
+    def expected_back() -> Collection[PlainNodeId]:
+        admin = _running(node).admin
+        return () if admin is None else admin.controller.expected_back()
+
     sources = OperatorContext(
-        alive, log_events, partition_events, lambda: _running(node).membership.states
+        alive, log_events, partition_events, lambda: _running(node).membership.states, expected_back
     )
     return OperatorHandlers(node.cache, node.client, sources)
 

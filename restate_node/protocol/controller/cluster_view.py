@@ -48,8 +48,8 @@ class ClusterView:
     """
     Everything a plan depends on.
 
-    `targets` are the leaders appointed so far, if remembered. `expected_back` are nodes that died a
-    moment ago: they cannot lead, but keep their replicas, or every restart would copy partitions.
+    `targets` are the leaders appointed so far, if remembered. `expected_back` are nodes that are
+    down, but keep their replicas; `in_grace` are those of them that died a moment ago (`absences`).
     `steady`: the same nodes have been alive for a while, so moves that spread the load will last.
     Nodes with `full` or `failing` disks keep their replicas, but others should lead.
     """
@@ -67,6 +67,11 @@ class ClusterView:
     full: frozenset[PlainNodeId] = frozenset()
     steady: bool = True
     failing: frozenset[PlainNodeId] = frozenset()
+    in_grace: frozenset[PlainNodeId] = frozenset()
+    unused_stores: frozenset[tuple[PlainNodeId, PartitionId]] = frozenset()
+    """The stores that nodes still have of partitions that they do not run."""
+    unreported: frozenset[PlainNodeId] = frozenset()
+    """Living nodes whose stores are not known yet."""
 
     def partitions(self) -> list[PartitionId]:
         """Every partition, in order."""
@@ -100,6 +105,12 @@ class ClusterView:
     def status(self, node: PlainNodeId, partition: PartitionId) -> ProcessorReport | None:
         """What a living node reports of a partition."""
         return self.processors.get((node, partition))
+
+    def has_store(self, node: PlainNodeId, partition: PartitionId) -> bool:
+        """Whether the node could run the partition from a store of its own."""
+        epoch = self.epochs.get(partition)
+        placed = () if epoch is None or epoch.placed is None else epoch.placed.replica_set
+        return node in placed or (node, partition) in self.unused_stores
 
     def has_caught_up(self, node: PlainNodeId, partition: PartitionId) -> bool:
         """Whether the node's processor has caught up with the log."""

@@ -5,12 +5,16 @@ another host, spread over the named zones and regions. To balance the load, all 
 assigned together, in two passes:
 
     keep   eligible nodes stay, and so do nodes that are expected back: no needless moves
-    fill   missing nodes come from the least loaded worker nodes, ties by a hash of partition and
-           node
+    fill   missing nodes are those that have the store, then the least loaded ones, ties by a hash
+           of partition and node
+
+A partition waits for no node beyond the grace period (`absences`) if it has no living replica, or
+if another of its replicas has to move: a move ends only when all its nodes have caught up.
 
 After that, while one worker node runs at least two partitions more than another, a partition moves
 from the first to the second. Each such move lowers the sum of the squared loads. So the moves end,
-and a balanced cluster stays as it is.
+and a balanced cluster stays as it is. Moves to a node that has the store come first, and a
+partition that waits for a node does not move.
 
 A partition that cannot be placed (too few worker nodes or zones) keeps its replicas: some copies
 are better than no copy. A frozen partition counts as load and never moves.
@@ -22,8 +26,9 @@ changes nothing.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from typing import TypeAlias
 
 import msgspec
@@ -115,20 +120,23 @@ class _Assignment:
     def keep(self, partition: PartitionId) -> None:
         """Keep nodes in their order, as long as the partition can still be spread as required."""
         kept: list[PlainNodeId] = []
+        awaited = self._awaited(partition).intersection(self.retainable)
         for node in latest_set(self.view.epochs.get(partition)):
-            if node in self.retainable and self._may_join(kept, node):
+            if (node in self.eligible or node in awaited) and self._may_join(kept, node):
                 kept.append(node)
         self.sets[partition] = kept
         self.load.update(kept)
 
     def fill(self, partition: PartitionId) -> None:
-        """Add the least loaded worker nodes. If there are too few, leave the partition out."""
+        """Add the missing worker nodes. If there are too few, leave the partition out."""
+
+        def cost(node: PlainNodeId) -> tuple[bool, int, int]:
+            return not self.view.has_store(node, partition), self.load[node], _hash(partition, node)
+
         nodes = self.sets[partition]
         for _ in range(self.replication.copies - len(nodes)):
-            emptiest_first = sorted(
-                self.eligible, key=lambda n: (self.load[n], _hash(partition, n))
-            )
-            chosen = next((n for n in emptiest_first if self._may_join(nodes, n)), None)
+            best_first = sorted(self.eligible, key=cost)
+            chosen = next((n for n in best_first if self._may_join(nodes, n)), None)
             if chosen is None:
                 break
             nodes.append(chosen)
@@ -142,9 +150,14 @@ class _Assignment:
         """Move partitions from the fullest to the emptiest worker nodes while their loads differ by
         two or more.
         """
+
+        @cache
+        def stored_on(node: PlainNodeId) -> list[PartitionId]:
+            return [partition for partition in self.sets if self.view.has_store(node, partition)]
+
         moves_max = len(self.free) * self.replication.copies
         for _ in range(moves_max):
-            if not self._move_one():
+            if not (self._move_one(stored_on) or self._move_one(lambda _: self.sets)):
                 return
 
     def result(self) -> dict[PartitionId, DesiredReplicas]:
@@ -152,25 +165,34 @@ class _Assignment:
             p: DesiredReplicas(self.replication, tuple(nodes)) for p, nodes in self.sets.items()
         }
 
-    def _move_one(self) -> bool:
-        fullest_first = sorted(self.eligible, key=lambda n: (-self.load[n], n))
-        emptiest_first = sorted(self.eligible, key=lambda n: (self.load[n], n))
-        for source in fullest_first:
-            targets = [n for n in emptiest_first if self.load[source] - self.load[n] >= 2]
-            if not targets:
-                break
-            held = [partition for partition, nodes in self.sets.items() if source in nodes]
-            if any(self._move(held, source, target) for target in targets):
-                return True
-        return False
+    def _awaited(self, partition: PartitionId) -> frozenset[PlainNodeId]:
+        """The nodes that are down, and keep their replica of this partition."""
+        epoch = self.view.epochs.get(partition)
+        placed = () if epoch is None or epoch.placed is None else epoch.placed.replica_set
+        works = any(node in self.eligible for node in placed)
+        must_move = any(node not in self.retainable for node in placed)
+        return self.view.expected_back if works and not must_move else self.view.in_grace
 
-    def _move(self, held: list[PartitionId], source: PlainNodeId, target: PlainNodeId) -> bool:
-        for partition in held:
-            nodes = self.sets[partition]
-            if target in nodes:
-                continue
-            moved = [target if node == source else node for node in nodes]
-            if self._is_satisfied(moved):
+    def _move_one(self, partitions_for: Callable[[PlainNodeId], Iterable[PartitionId]]) -> bool:
+        """`partitions_for` returns those that may move to a node."""
+        fullest_first = sorted(self.eligible, key=lambda n: (-self.load[n], n))
+        known = self.eligible.keys() - self.view.unreported
+        emptiest_first = sorted(known, key=lambda n: (self.load[n], n))
+        return any(
+            self._move(partitions_for(target), source, target)
+            for source in fullest_first
+            for target in emptiest_first
+            if self.load[source] - self.load[target] >= 2
+        )
+
+    def _move(
+        self, partitions: Iterable[PartitionId], source: PlainNodeId, target: PlainNodeId
+    ) -> bool:
+        """Move one of the partitions: if possible one whose store the source has yet to get."""
+        movable = [p for p in partitions if source in self.sets[p] and target not in self.sets[p]]
+        for partition in sorted(movable, key=lambda p: self.view.has_store(source, p)):
+            moved = [target if node == source else node for node in self.sets[partition]]
+            if self._is_satisfied(moved) and all(node in self.eligible for node in moved):
                 self.sets[partition] = moved
                 self.load[source] -= 1
                 self.load[target] += 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from datetime import UTC, datetime
 from typing import Final
 
 from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
@@ -16,6 +17,7 @@ from restate_node.protocol.diagnosis.formatting import (
 )
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.options.settings import DAY_MS
 
 PAUSED_MAX: Final = 0.5
 RETIREMENT_RISK: Final = "A retired node cannot return. `--dry-run` shows the steps first."
@@ -60,9 +62,27 @@ def _silent(
     return code.finding(
         cluster.severity,
         node_ids(nodes),
-        f"{what}: {cluster.effect}.",
+        f"{what}: {cluster.effect}.{_replacement(cluster, nodes)}",
         (*(_silence(cluster, node) for node in sorted(nodes)), *cluster.symptoms()),
         _without(cluster, gone, action, then),
+    )
+
+
+def _replacement(cluster: ClusterAnalysis, nodes: Collection[PlainNodeId]) -> str:
+    """A sentence on the replicas that wait for these nodes, if there are any."""
+    waits = {
+        node: left_ms
+        for answer in cluster.present.values()
+        for node, left_ms in answer.replacements_in_ms.items()
+        if node in nodes
+    }
+    if not waits or cluster.outage.metadata:
+        return ""
+    left_ms = min(waits.values())
+    until = datetime.fromtimestamp((cluster.now_ms + left_ms) % DAY_MS // 1000, UTC)
+    return (
+        f" The replicas of {nodes_listed(waits)} wait for {by_number(waits, 'its', 'their')} "
+        f"return until {until:%H:%M:%S} UTC, in {span(left_ms)}."
     )
 
 

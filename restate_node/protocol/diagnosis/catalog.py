@@ -60,7 +60,9 @@ class FindingCode(Enum):
         "No process listens at the address of a node.",
         "Start the node. If it stops again, its last line says why; see "
         "[Start errors](errors.md#start-errors). "
-        "[Retire](cluster.md#replacing-a-node-that-is-gone) a node that will not return.",
+        "[Retire](cluster.md#replacing-a-node-that-is-gone) a node that will not return: its "
+        "replicas then move at once, and otherwise "
+        "[after five minutes](reliability.md#a-node-that-is-down).",
     )
     NODE_UNRESPONSIVE = (
         "A node does not answer in time. It is paused or overloaded, or its machine or its "

@@ -30,6 +30,7 @@ SHARED_OPTIONS: Final = (
     SharedOption("worker.snapshots.snapshot-interval", Role.WORKER),
     SharedOption("worker.snapshots.num-retained", Role.WORKER),
     SharedOption("worker.trim-delay-interval", Role.WORKER),
+    SharedOption("worker.replica-replacement-delay"),
     SharedOption("worker.disable-scheduler", Role.WORKER),
     SharedOption("worker.invoker.inactivity-timeout", Role.WORKER),
     SharedOption("worker.invoker.abort-timeout", Role.WORKER),

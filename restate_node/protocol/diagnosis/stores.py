@@ -9,14 +9,11 @@ from restate_node.protocol.diagnosis.catalog import WAIT, FindingCode
 from restate_node.protocol.diagnosis.cluster_analysis import ClusterAnalysis
 from restate_node.protocol.diagnosis.formatting import node_ids, numbered, size, some, span
 from restate_node.protocol.disk_health import SLOW_MS
+from restate_node.protocol.disk_space import is_low
 from restate_node.types.diagnosis.facts import DiskFacts, LogStoreFacts
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
-
-LOW_SHARE: Final = 0.1
-LOW_BYTES: Final = 10 * 1024**3
-"""A tenth of a large disk is much."""
 
 
 def data_lost(cluster: ClusterAnalysis) -> Iterator[Finding]:
@@ -96,8 +93,8 @@ def disk_filling(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 
 def _is_filling(disk: DiskFacts) -> bool:
-    is_low = disk.free_bytes < min(LOW_BYTES, LOW_SHARE * disk.size_bytes)
-    return not disk.is_full and (is_low or disk.full_in_ms is not None)
+    is_short = is_low(disk.free_bytes, disk.size_bytes)
+    return not disk.is_full and (is_short or disk.full_in_ms is not None)
 
 
 def _space(node: PlainNodeId, disk: DiskFacts) -> str:

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Final, assert_never
+from typing import Final, NamedTuple, assert_never
 
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.options.choices import DurabilityMode
@@ -91,6 +91,13 @@ def is_worth_proposing(point: Lsn | None, recorded: Lsn | None) -> bool:
     return point is not None and point >= (recorded or 0) + ADVANCE_MIN
 
 
+class SlowReader(NamedTuple):
+    """A reader for which trims above its position wait, but only for so long."""
+
+    position: Lsn
+    wait_ms_max: int
+
+
 class TrimQueue:
     """The durable points of one partition that are not yet old enough."""
 
@@ -107,13 +114,21 @@ class TrimQueue:
             self._points.pop()
         self._points.append((point, unix_ms))
 
-    def due(self, now_ms: int, delay_ms: int, at_most: Lsn | None = None) -> Lsn | None:
+    def due(
+        self,
+        now_ms: int,
+        delay_ms: int,
+        at_most: Lsn | None = None,
+        readers: Sequence[SlowReader] = (),
+    ) -> Lsn | None:
         """Return the highest point that is older than the delay, and drop it and all lower ones.
         Points above `at_most` wait.
         """
         found: Lsn | None = None
-        while self._points and self._points[0][1] + delay_ms <= now_ms:
-            if at_most is not None and self._points[0][0] > at_most:
+        while self._points:
+            point, at_ms = self._points[0]
+            wait_ms = max((one.wait_ms_max for one in readers if one.position < point), default=0)
+            if now_ms < at_ms + delay_ms + wait_ms or (at_most is not None and point > at_most):
                 break
             found = self._points.popleft()[0]
         return found

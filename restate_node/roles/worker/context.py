@@ -106,6 +106,8 @@ class WorkerContext:
     """For the small state and the inboxes of all partitions."""
     disk_is_full: Callable[[], bool] = lambda: False
     """Whether the node takes no new work, because its disk has no room for it."""
+    lacks_space: Callable[[], bool] = lambda: False
+    """Whether this node's disk is nearly full, or that of any node is full."""
     before_opening: Callable[[PartitionId], Awaitable[None]] | None = None
     """Waits until the disk is fit for opening the store of a partition."""
     log_damage: Callable[[], str | None] = lambda: None

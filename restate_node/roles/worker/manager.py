@@ -226,7 +226,8 @@ class PartitionManager:
     def _on_get_node_state(self, _: Peer, request: GetNodeState, reply: Reply) -> None:
         uptime_s = int(self._context.clock.monotonic() - self._started_at)
         is_full, damage = self._context.disk_is_full(), self._context.log_damage()
-        reply(NodeState(self._context.me, uptime_s, self.statuses(), is_full, damage))
+        unused = self._cleanup.unused()
+        reply(NodeState(self._context.me, uptime_s, self.statuses(), is_full, damage, unused))
 
     def _on_request_to_leader(self, _: Peer, request: Any, reply: Reply) -> None:
         requests = self.processor(request.partition).work.requests

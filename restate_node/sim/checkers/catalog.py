@@ -51,6 +51,7 @@ from restate_node.sim.checkers import (
     restart_continuity,
     schedules_exactly_once,
     sealed_final,
+    short_absence,
     snapshot_and_replay,
     snapshot_monotonicity,
     store_deletion_safety,
@@ -128,5 +129,6 @@ CHECKERS: Final[tuple[Checker, ...]] = (
     link_failover.CHECKER,
     disk_failover.CHECKER,
     disks_bounded.CHECKER,
+    short_absence.CHECKER,
 )
 """All invariants of a cluster that has lost no more than it tolerates."""

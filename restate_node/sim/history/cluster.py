@@ -139,6 +139,28 @@ class StoreDeleted(Event, frozen=True):
         return self.node, "store", f"of partition {self.partition} deleted"
 
 
+class StoreRequested(Event, frozen=True):
+    """A process lacks a usable store, and so needs a snapshot, a peer's store or the whole log."""
+
+    node: str
+    partition: int
+
+
+class RebootStarted(Event, frozen=True):
+    """A host of a sound cluster goes down. It returns with its disk, and no other fault follows."""
+
+    host: str
+
+    def line(self) -> Line:
+        return self.host, "fault", "reboot"
+
+
+class RebootEnded(Event, frozen=True):
+    """All replicas have caught up again, or the time for that is over."""
+
+    has_recovered: bool
+
+
 class QuiescenceStarted(Event, frozen=True):
     """From now on nothing happens from outside: no faults, no operators, no writers."""
 

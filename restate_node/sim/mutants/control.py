@@ -10,7 +10,9 @@ import msgspec
 
 from restate_node.bifrost.replicated.loglet_nodes import LogletNodes
 from restate_node.protocol.controller import leaders
+from restate_node.protocol.controller.absences import Absences
 from restate_node.protocol.controller.cluster_view import ClusterView
+from restate_node.protocol.log.durability import TrimQueue
 from restate_node.roles.admin.controller import driver as controller
 from restate_node.roles.admin.controller.cluster_state import (
     AliveNode,
@@ -108,3 +110,18 @@ def hasty_controller(*_: object) -> bool:
     got a wrong order (C5).
     """
     return False
+
+
+@mutant(Absences, "shorter_than")
+def replaced_after_seconds(
+    inner: Original, absences: Absences, limit_s: float, now: float
+) -> dict[PlainNodeId, float]:
+    """A node that is down loses its replicas after five seconds, whatever the delay is (C9)."""
+    return inner(absences, min(limit_s, 5), now)
+
+
+@mutant(TrimQueue, "due")
+def trim_forgets_replica(inner: Original, *arguments: Any) -> Lsn | None:
+    """A log is trimmed behind a snapshot, although a replica that is down needs it (C9)."""
+    *others, _readers = arguments
+    return inner(*others)

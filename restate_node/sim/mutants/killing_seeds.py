@@ -94,9 +94,11 @@ RARE: Final = (
     "raft-commits-alone",
     "read-only-in-nodesets",
     "read-without-round",
+    "replaced-after-seconds",
     "restart-is-only-said",
     "restart-takes-callees",
     "silence-is-health",
+    "trim-forgets-replica",
     "update-forgets-waiting-run",
 )
 """Few seeds reveal these. `tests/sim/test_mutants.py` has a cluster and faults for each."""

@@ -34,7 +34,7 @@ from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.roles.worker.replica.store_cleanup import StoreCleanup
 from restate_node.runtime.simulated.hosts import current_incarnation
 from restate_node.runtime.simulated.patching import Original, Patch, around
-from restate_node.sim.history.cluster import StoreDeleted
+from restate_node.sim.history.cluster import StoreDeleted, StoreRequested
 from restate_node.sim.history.events import (
     CommandApplied,
     EpochStarted,
@@ -96,6 +96,8 @@ class Probes:
             around(PartitionStore, "commit", self._commit),
             around(PartitionStore, "flush", self._flush),
             around(Bootstrap, "opened", self._opened),
+            around(Bootstrap, "_begin", self._request_store),
+            around(Bootstrap, "_bridge", self._request_store),
             around(StoreCleanup, "delete", self._delete),
             around(Bifrost, "trim", self._trim),
         ]
@@ -168,6 +170,10 @@ class Probes:
         self._recorder.add(StoreFlushed(now, process, store.partition, store.applied))
         dump_state(self._recorder, process, store)
         inner(bootstrap, store)
+
+    async def _request_store(self, inner: Original, bootstrap: Any, *arguments: Any) -> None:
+        self._recorder.add(StoreRequested(*self._here(), bootstrap._partition.id))
+        await inner(bootstrap, *arguments)
 
     async def _delete(self, inner: Original, cleanup: StoreCleanup, partition: PartitionId) -> None:
         self._recorder.add(StoreDeleted(*self._here(), partition))

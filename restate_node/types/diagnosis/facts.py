@@ -377,6 +377,8 @@ class NodeFacts(_Facts, frozen=True):
     """The addresses of versions whose workers keep crashing, and how often they have."""
     abandoned_threads: dict[str, int] = {}
     """By handler, in the workers of this node: the threads that no invocation needs."""
+    replacements_in_ms: dict[PlainNodeId, int] = {}
+    """Of the controller: the nodes that are down, and how much longer they keep their replicas."""
 
 
 class UnresponsiveNode(_Facts, frozen=True):

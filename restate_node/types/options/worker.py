@@ -49,6 +49,16 @@ class WorkerOptions:
     trim_delay_interval_ms: Annotated[
         int, reloaded(duration("How long a log is kept after it became durable.", minimum=0))
     ] = 10 * MINUTE_MS
+    replica_replacement_delay_ms: Annotated[
+        int,
+        reloaded(
+            duration(
+                "How long a node that is down keeps its replicas, and the log records that they "
+                "need. Admin nodes read it, too.",
+                minimum=0,
+            )
+        ),
+    ] = 5 * MINUTE_MS
     scrub_interval_ms: Annotated[
         int,
         duration(

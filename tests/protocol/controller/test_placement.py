@@ -212,6 +212,47 @@ def test_a_restart_moves_leaders_but_no_replicas() -> None:
     assert [set(s) for s in sets] == [{2, 3}] * 3
 
 
+def moves(view: ClusterView) -> dict[PartitionId, set[int]]:
+    found = (one for one in plan(view) if isinstance(one, ReconfigurePartition))
+    return {one.partition: set(one.wanted.replica_set) for one in found}
+
+
+def test_a_partition_without_a_living_replica_waits_only_for_the_grace_period() -> None:
+    """Goal: the delay prolongs no outage. How: both replicas of a partition die."""
+    cluster = settled(size=5, partitions=10)
+    down = cluster.sets()[P0]
+    cluster.dead = set(down)
+    view = replace(cluster.view(), expected_back=down)
+    assert moves(replace(view, in_grace=down)) == {}
+    assert moves(view)[P0].isdisjoint(down)
+    assert not [p for p in moves(view) if len(cluster.sets()[p] & down) == 1]
+
+
+@pytest.mark.parametrize("retiring", [1, 2])
+def test_a_retirement_waits_for_no_node(retiring: int) -> None:
+    """Goal: neither for the retiring node nor for another. How: drain one while N1 is down."""
+    cluster = settled(size=5, partitions=10, replication="3")
+    cluster.dead, cluster.states = {1}, {retiring: WorkerState.DRAINING}
+    planned = moves(replace(cluster.view(), expected_back=frozenset({1})))
+    held = [p for p, nodes in cluster.sets().items() if retiring in nodes]
+    assert held and all(planned[p].isdisjoint({1, retiring}) for p in held)
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_a_late_node_gets_the_partitions_whose_stores_it_has(has_moved: bool) -> None:
+    """Goal: balancing copies nothing needlessly. How: it returns during or after the moves."""
+    cluster = settled(partitions=24)
+    before = cluster.sets()
+    cluster.dead = {3}
+    cluster.settle() if has_moved else cluster.obey(plan(cluster.view()))
+    cluster.dead = set()
+    stores = frozenset((3, p) for p, nodes in before.items() if 3 in nodes)
+    view = replace(cluster.view(), processors={}, unused_stores=stores if has_moved else ())
+    assert moves(replace(view, unreported=frozenset({3}))) == {}
+    assert {(3, p) for p, nodes in moves(view).items() if 3 in nodes} == stores
+    assert has_moved or all(nodes == before[p] for p, nodes in moves(view).items())
+
+
 def test_a_dead_node_without_a_substitute_keeps_its_place() -> None:
     """Goal: no change that cannot help. How: kill one of two with two copies."""
     cluster = settled(size=2)

@@ -6,6 +6,7 @@ import pytest
 
 from restate_node.protocol.log.durability import (
     POINTS_MAX,
+    SlowReader,
     TrimQueue,
     durable_point,
     is_worth_proposing,
@@ -110,3 +111,22 @@ def test_a_point_waits_while_a_new_replica_is_behind_it() -> None:
     queue.note(Lsn(9), 110)
     assert queue.due(500, 50, at_most=Lsn(7)) == 5
     assert queue.due(500, 50, at_most=Lsn(9)) == 9
+
+
+@pytest.mark.parametrize(
+    ("now_ms", "readers", "expected"),
+    [
+        (100, [], 20),
+        (100, [(20, 300)], 20),
+        (399, [(19, 300)], 10),
+        (399, [(0, 300)], None),
+        (400, [(0, 300)], 20),
+        (400, [(0, 300), (10, 900)], 10),
+    ],
+)
+def test_a_trim_waits_for_slow_readers(now_ms, readers, expected) -> None:
+    """Goal: each keeps the records that it needs, for its time. How: two points, a delay of 100."""
+    queue = TrimQueue()
+    queue.note(Lsn(10), 0)
+    queue.note(Lsn(20), 0)
+    assert queue.due(now_ms, 100, None, [SlowReader(*one) for one in readers]) == expected

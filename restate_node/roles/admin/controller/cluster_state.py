@@ -65,6 +65,7 @@ class AliveNode:
     broken_links: tuple[BrokenLink, ...] = ()
     """Those that begin at this node."""
     log_damage: str | None = None
+    unused_stores: tuple[PartitionId, ...] = ()
 
 
 class DeadNode(msgspec.Struct, frozen=True):
@@ -190,6 +191,7 @@ class ClusterStateCollector:
             processors,
             disk_is_full=answer.disk_is_full,
             log_damage=answer.log_damage,
+            unused_stores=answer.unused_stores,
             clock_ahead_ms=self._liveness.wrong_clocks().get(node.id, 0),
             broken_links=tuple(link for link in links if link.source == node.id),
         )

@@ -9,9 +9,17 @@ event also lists the alternatives, and why they were not chosen.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from typing import assert_never
 
 from restate_node.protocol.controller.cluster_view import ClusterView
+from restate_node.protocol.controller.leaders import AppointLeader
+from restate_node.protocol.controller.placement import (
+    CompleteReconfiguration,
+    Decision,
+    ReconfigurePartition,
+    SetInitialReplicas,
+)
 from restate_node.types.cluster.decision_events import DecisionEvent
 from restate_node.types.ids import PartitionId, PlainNodeId, nodes_text, plain_text
 from restate_node.types.nodes import Node, Role, WorkerState
@@ -87,3 +95,32 @@ def _state(view: ClusterView, partition: PartitionId, node: Node) -> str:
     if view.status(node.id, partition) is None:
         return "alive, does not run it"
     return "alive, caught up" if view.has_caught_up(node.id, partition) else "alive, behind"
+
+
+def describe(decision: Decision) -> str:
+    """A decision in words."""
+    match decision:
+        case SetInitialReplicas(wanted=wanted):
+            return f"place on {nodes_text(wanted.replica_set)}"
+        case ReconfigurePartition(wanted=wanted):
+            return f"move to {nodes_text(wanted.replica_set)}"
+        case CompleteReconfiguration():
+            return "the next replica set becomes the current one"
+        case AppointLeader(node=node):
+            return f"{plain_text(node)} should lead"
+        case _:
+            assert_never(decision)
+
+
+def chosen_nodes(decision: Decision, view: ClusterView) -> Collection[PlainNodeId]:
+    """The nodes that a decision has chosen."""
+    match decision:
+        case SetInitialReplicas(wanted=wanted) | ReconfigurePartition(wanted=wanted):
+            return wanted.replica_set
+        case CompleteReconfiguration(partition=partition):
+            epoch = view.epochs.get(partition)
+            return () if epoch is None else epoch.replicas
+        case AppointLeader(node=node):
+            return (node,)
+        case _:
+            assert_never(decision)

@@ -13,9 +13,8 @@ remembers the leaders that it appointed; a new controller learns them from the p
 
 Appointing a leader needs no metadata store, so leaders move even while writes must wait. The
 controller waits a moment for an appointed node before it appoints another one, because processors
-of a new partition report one after the other. A dead node keeps its replicas for a while, because
-most nodes come back. If a living node misses a poll, its last report counts: only the failure
-detector declares nodes dead.
+of a new partition report one after the other. If a living node misses a poll, its last report
+counts: only the failure detector declares nodes dead.
 
 Invariants: when nothing changes, the controller writes nothing and sends nothing; every decision
 that took effect is logged and kept in `events` with its reason.
@@ -30,7 +29,7 @@ import asyncio
 from collections import deque
 from collections.abc import Collection, Iterator
 from math import inf
-from typing import Final, assert_never
+from typing import Final
 
 import msgspec
 import structlog
@@ -40,21 +39,22 @@ from restate_node.cluster.metadata_client import MetadataClient
 from restate_node.cluster.metadata_errors import MetadataError
 from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.controller import cluster_view
+from restate_node.protocol.controller.absences import GRACE_S, Absences
 from restate_node.protocol.controller.cluster_view import ClusterView, ProcessorMode
 from restate_node.protocol.controller.election import controller_of, rest_s
 from restate_node.protocol.controller.initial_placement import why_wait
 from restate_node.protocol.controller.leaders import AppointLeader
 from restate_node.protocol.controller.placement import (
-    CompleteReconfiguration,
     Decision,
-    ReconfigurePartition,
-    SetInitialReplicas,
     plan,
     unplaceable,
 )
+from restate_node.protocol.controller.replica_sets import latest_set
 from restate_node.roles.admin.controller.assignments import AssignmentSender
 from restate_node.roles.admin.controller.cluster_state import AliveNode, ClusterStateCollector
 from restate_node.roles.admin.controller.decision_log import (
+    chosen_nodes,
+    describe,
     partition_alternatives,
     partition_inputs,
 )
@@ -69,8 +69,6 @@ from restate_node.types.ids import (
     GenerationalNodeId,
     PartitionId,
     PlainNodeId,
-    nodes_text,
-    plain_text,
 )
 from restate_node.types.messages.processors import (
     Assignment,
@@ -80,6 +78,7 @@ from restate_node.types.messages.processors import (
     RunMode,
 )
 from restate_node.types.nodes import Role
+from restate_node.types.options.worker import WorkerOptions
 
 logger = structlog.get_logger(__name__)
 
@@ -96,9 +95,6 @@ TAKEOVER_GRACE_S: Final = 10.0
 """How long an appointed node may take while the former leader still works: a busy one is slow."""
 STEADY_AFTER_S: Final = 10.0
 """How long the same nodes must have been alive before leaders move only to spread the load."""
-EXPECTED_BACK_S: Final = 5.0
-EXPECTED_BACK_AT_START_S: Final = 10.0
-"""When a whole cluster starts, its nodes come one after the other."""
 OUTDATED_READ_S: Final = 0.5
 HEAR_ALL_S: Final = 3.0
 """How long a new controller waits for the first report of every living worker node."""
@@ -155,6 +151,7 @@ class Controller:
         *,
         enabled: bool = True,
         nodes_expected: int = 1,
+        options: Watch[WorkerOptions] | None = None,
     ) -> None:
         """`nodes_expected`: the number of configured nodes; the first placement waits for them."""
         self._me = me
@@ -168,7 +165,8 @@ class Controller:
         self._epochs = EpochCache(store, clock)
         self._instructions = AssignmentSender(fabric, clock, self._again.touch)
         self._targets: dict[PartitionId, _Target] = {}
-        self._back_until: dict[PlainNodeId, float] = {}
+        self._options: Watch[WorkerOptions] = options or Watch(WorkerOptions())
+        self._absences = Absences()
         self._living: frozenset[PlainNodeId] = frozenset()
         self._living_since = 0.0
         self._reports: dict[GenerationalNodeId, _Report] = {}
@@ -205,6 +203,16 @@ class Controller:
         """This node's decisions about a partition, oldest first."""
         return [kept.event for kept in self.events if kept.partition == partition]
 
+    def expected_back(self) -> dict[PlainNodeId, float]:
+        """The worker nodes that are down, and for how many more seconds they keep replicas."""
+        delay_s = self._options.value.replica_replacement_delay_ms / 1000
+        return self._absences.shorter_than(delay_s, self._clock.monotonic())
+
+    def awaited(self) -> dict[PlainNodeId, float]:
+        """Those of `expected_back` that have replicas. Only the controller knows any."""
+        placed = {node for epoch in self._epochs.metadata().values() for node in latest_set(epoch)}
+        return {node: left_s for node, left_s in self.expected_back().items() if node in placed}
+
     @property
     def instructions_sent(self) -> int:
         """The number of messages sent to worker nodes so far."""
@@ -224,6 +232,7 @@ class Controller:
         )
         while True:
             seen = revisions(*watches)
+            self._notice_lives()
             await self._take_turn()
             if self.is_controller:
                 await self._step_safely()
@@ -257,11 +266,7 @@ class Controller:
         self._hurry_until = now + HURRY_S
         self._hear_until = now + HEAR_ALL_S
         self._found_until = now + FOUND_WITHIN_S
-        self._living = frozenset(node.id for node in self._liveness.alive.value)
         self._living_since = now
-        until = now + EXPECTED_BACK_AT_START_S
-        workers = self._metadata.nodes.value.with_role(Role.WORKER)
-        self._back_until = {w.id: until for w in workers if w.id not in self._living}
 
     def _is_my_turn(self) -> bool:
         alive, disks = self._liveness.alive.value, self._liveness.disks.value
@@ -355,7 +360,7 @@ class Controller:
     # ------------------------------------------------------------ what is known
 
     def _view(self) -> ClusterView:
-        now = self._clock.monotonic()
+        now, expected_back = self._clock.monotonic(), frozenset(self.expected_back())
         return ClusterView(
             nodes=self._metadata.nodes.value,
             table=self._metadata.partition_table.value,
@@ -365,7 +370,12 @@ class Controller:
                 (node.id, status.partition): _judged(status) for node, status in self._statuses()
             },
             targets={partition: target.node.id for partition, target in self._targets.items()},
-            expected_back=frozenset(n for n, until in self._back_until.items() if now < until),
+            expected_back=expected_back,
+            in_grace=expected_back.intersection(self._absences.shorter_than(GRACE_S, now)),
+            unused_stores=frozenset(
+                (n.id, p) for n, report in self._reports.items() for p in report.entry.unused_stores
+            ),
+            unreported=self._living.difference(node.id for node in self._reports),
             full=frozenset(
                 n.id for n, report in self._reports.items() if report.entry.disk_is_full
             ),
@@ -416,13 +426,11 @@ class Controller:
 
     def _notice_lives(self) -> None:
         living = frozenset(node.id for node in self._liveness.alive.value)
+        now, workers = self._clock.monotonic(), self._metadata.nodes.value.with_role(Role.WORKER)
+        self._absences.note((worker.id for worker in workers if worker.id not in living), now)
         if living == self._living:
             return
-        now = self._clock.monotonic()
         self._hurry_until = now + HURRY_S
-        for node in self._living - living:
-            self._back_until[node] = now + EXPECTED_BACK_S
-        self._back_until = {n: t for n, t in self._back_until.items() if n not in living}
         self._living = living
         self._living_since = now
         self._instructions.keep_only(self._liveness.alive.value)
@@ -505,13 +513,13 @@ class Controller:
     def _record(self, decision: Decision) -> None:
         assert self._decided_on is not None, "a decision comes from a view"
         self._hurry_until = self._clock.monotonic() + HURRY_S
-        view, partition, text = self._decided_on, decision.partition, _describe(decision)
+        view, partition, text = self._decided_on, decision.partition, describe(decision)
         event = DecisionEvent(
             at_ms=self._clock.unix_ms(),
             decision=text,
             reason=decision.reason,
             inputs=partition_inputs(view, partition),
-            alternatives=partition_alternatives(view, partition, _chosen(decision, view)),
+            alternatives=partition_alternatives(view, partition, chosen_nodes(decision, view)),
         )
         self.events.append(ControllerEvent(partition, event))
         self._unlogged.setdefault(decision.reason, []).append((partition, text))
@@ -565,30 +573,3 @@ def _is_doubtful(view: ClusterView, life: GenerationalNodeId, assignment: Assign
 
 def _is_moving(view: ClusterView) -> bool:
     return any(epoch.next is not None for epoch in view.epochs.values())
-
-
-def _describe(decision: Decision) -> str:
-    match decision:
-        case SetInitialReplicas(wanted=wanted):
-            return f"place on {nodes_text(wanted.replica_set)}"
-        case ReconfigurePartition(wanted=wanted):
-            return f"move to {nodes_text(wanted.replica_set)}"
-        case CompleteReconfiguration():
-            return "the next replica set becomes the current one"
-        case AppointLeader(node=node):
-            return f"{plain_text(node)} should lead"
-        case _:
-            assert_never(decision)
-
-
-def _chosen(decision: Decision, view: ClusterView) -> Collection[PlainNodeId]:
-    match decision:
-        case SetInitialReplicas(wanted=wanted) | ReconfigurePartition(wanted=wanted):
-            return wanted.replica_set
-        case CompleteReconfiguration(partition=partition):
-            epoch = view.epochs.get(partition)
-            return () if epoch is None else epoch.replicas
-        case AppointLeader(node=node):
-            return (node,)
-        case _:
-            assert_never(decision)

@@ -44,9 +44,12 @@ def plan_partitions(
     nodes: NodesConfiguration,
     epochs: Mapping[PartitionId, EpochMetadata],
     alive: Collection[GenerationalNodeId],
+    expected_back: Collection[PlainNodeId] = (),
 ) -> dict[PartitionId, PlannedPlacement]:
     """The plan for every partition, under the replication in `table`."""
-    view = ClusterView(nodes=nodes, table=table, epochs=epochs, alive=frozenset(alive))
+    view = ClusterView(
+        nodes, table, epochs, frozenset(alive), expected_back=frozenset(expected_back)
+    )
     wanted = wanted_replica_sets(view)
     return {p: _plan_partition(view, p, wanted.get(p)) for p in view.partitions()}
 

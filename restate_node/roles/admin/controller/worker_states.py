@@ -36,10 +36,12 @@ def plan_worker_states(
     alive: Collection[GenerationalNodeId],
     changed: Collection[PlainNodeId],
     state: WorkerState,
+    expected_back: Collection[PlainNodeId] = (),
 ) -> WorkerPlan:
     """The verdict on setting all of `changed` to `state`."""
     after = nodes.edited(changed, lambda node: replace(node, worker_state=state))
-    return WorkerPlan(_refusal(nodes, after, table), plan_partitions(table, after, epochs, alive))
+    partitions = plan_partitions(table, after, epochs, alive, expected_back)
+    return WorkerPlan(_refusal(nodes, after, table), partitions)
 
 
 def _refusal(

@@ -7,7 +7,7 @@ interface has no `--force`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 
 from restate_node.cluster.metadata_cache import MetadataCache
@@ -43,6 +43,7 @@ class OperatorContext:
     log_events: Callable[[LogId], Iterable[DecisionEvent]]
     partition_events: Callable[[PartitionId], Iterable[DecisionEvent]]
     states: Callable[[], NodeStates | None] = lambda: None
+    expected_back: Callable[[], Collection[PlainNodeId]] = tuple
 
 
 class OperatorHandlers:
@@ -68,12 +69,14 @@ class OperatorHandlers:
         )
         nodes = self._metadata.nodes.value
         epochs = await self._epochs()
-        alive = self._sources.alive()
+        alive, expected_back = self._sources.alive(), self._sources.expected_back()
         return messages.PlanConfigurationResponse(
             refusal=None if refusal is None else refusal.reason,
             forcible=refusal is not None and refusal.forcible,
             logs=_log_plans(plan_logs(logs, nodes)),
-            partitions=_partition_plans(plan_partitions(table, nodes, epochs, alive)),
+            partitions=_partition_plans(
+                plan_partitions(table, nodes, epochs, alive, expected_back)
+            ),
         )
 
     async def set_configuration(
@@ -109,6 +112,7 @@ class OperatorHandlers:
             self._sources.alive(),
             self._known(request.nodes),
             state,
+            self._sources.expected_back(),
         )
         return messages.PlanWorkerStatesResponse(
             refusal=plan.refusal, partitions=_partition_plans(plan.partitions)

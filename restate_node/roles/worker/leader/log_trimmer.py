@@ -11,7 +11,8 @@ another one, the log is not trimmed, so that it can catch up afterwards.
 Nor is it while its replicas differ: it may be needed to find out which one is right. If the mode
 needs snapshots and there is no repository, nothing is trimmed; a warning says why.
 
-With a backup, a point also waits for the upload of its records, for a limited time.
+For a limited time, and unless disks lack space, a point also waits for the upload of its records to
+the backup, and for replicas that are down or behind: they would need a whole snapshot otherwise.
 
 Drives `protocol.log.durability`; `run` is one task per worker node. It writes nothing while nothing
 is new.
@@ -29,6 +30,7 @@ import structlog
 from restate_node.bifrost.errors import LogError
 from restate_node.protocol.log.durability import (
     NEEDS_ARCHIVE,
+    SlowReader,
     TrimQueue,
     durable_point,
     is_worth_proposing,
@@ -62,6 +64,13 @@ class LeaderPartition(msgspec.Struct, frozen=True):
     propose: Callable[[UpdateDurability], object]
 
 
+class _Bounds(msgspec.Struct, frozen=True):
+    """Up to where the effects of a log are safe, and up to where no replica needs it."""
+
+    durable: Lsn
+    on_all_replicas: Lsn
+
+
 Led = list[tuple[LeaderPartition, EpochMetadata]]
 Statuses = Mapping[PartitionId, ProcessorStatus]
 
@@ -86,7 +95,7 @@ class LogTrimmer:
     async def run(self) -> None:
         """Trim logs until cancelled."""
         while True:
-            points: dict[PartitionId, Lsn] = {}
+            points: dict[PartitionId, _Bounds] = {}
             for _ in range(ROUNDS_PER_TRIM):
                 await asyncio.sleep(PROPOSE_INTERVAL_S)
                 points = await self._propose()
@@ -158,12 +167,12 @@ class LogTrimmer:
                 "logs are not trimmed: no snapshot repository is configured", reason=reason
             )
 
-    async def _propose(self) -> dict[PartitionId, Lsn]:
+    async def _propose(self) -> dict[PartitionId, _Bounds]:
         """Returns how far each log may be trimmed now."""
         led = [(led, epoch) for led, epoch in self._led() if self._may_have_point(led, epoch)]
         statuses = await self._ask({node for _, epoch in led for node in epoch.replicas})
         now_ms, me = self._context.clock.unix_ms(), self._context.me.id
-        points: dict[PartitionId, Lsn] = {}
+        points: dict[PartitionId, _Bounds] = {}
         for one, epoch in led:
             others = [statuses[node].get(one.partition.id) for node in epoch.replicas - {me}]
             known = [
@@ -174,7 +183,7 @@ class LogTrimmer:
             if point is not None and is_worth_proposing(point, one.recorded):
                 one.propose(UpdateDurability(point, now_ms))
             if point is not None and not any(status and status.transfer for status in others):
-                points[one.partition.id] = point
+                points[one.partition.id] = _Bounds(point, min(lsn or Lsn(0) for lsn in known))
         return points
 
     async def _ask(self, nodes: set[PlainNodeId]) -> Mapping[PlainNodeId, Statuses]:
@@ -189,20 +198,18 @@ class LogTrimmer:
             return {}
         return {status.partition: status for status in state.processors}
 
-    def _due_point(self, led: LeaderPartition, at_most: Lsn) -> Lsn | None:
-        now_ms, delay_ms = (
-            self._context.clock.unix_ms(),
-            self._context.options.trim_delay_interval_ms,
-        )
-        if self._backup is None:
-            return led.trims.due(now_ms, delay_ms, at_most)
-        uploaded = led.trims.due(
-            now_ms, delay_ms, min(at_most, self._backup.uploaded(led.partition.id))
-        )
-        return led.trims.due(now_ms, delay_ms + self._backup.trim_wait_ms(), at_most) or uploaded
+    def _due_point(self, led: LeaderPartition, bounds: _Bounds) -> Lsn | None:
+        context, readers = self._context, list[SlowReader]()
+        if not context.lacks_space():
+            wait_ms = context.options.replica_replacement_delay_ms
+            readers.append(SlowReader(bounds.on_all_replicas, wait_ms))
+        if (backup := self._backup) is not None:
+            readers.append(SlowReader(backup.uploaded(led.partition.id), backup.trim_wait_ms()))
+        delay_ms = context.options.trim_delay_interval_ms
+        return led.trims.due(context.clock.unix_ms(), delay_ms, bounds.durable, readers)
 
-    async def _trim(self, led: LeaderPartition, at_most: Lsn) -> None:
-        if (point := self._due_point(led, at_most)) is None:
+    async def _trim(self, led: LeaderPartition, bounds: _Bounds) -> None:
+        if (point := self._due_point(led, bounds)) is None:
             return
         log = led.partition.log_id
         try:

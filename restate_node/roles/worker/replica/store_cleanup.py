@@ -49,6 +49,13 @@ class StoreCleanup:
         self._running = running
         self._applied: dict[PartitionId, Lsn | None] = {}
         """Of the stores that no processor has used since they were read. None: unreadable."""
+        partitions = context.services.partition_table.value.partitions
+        self._found = {one for one in partitions if context.disk.exists(store_path(one))}
+        """The stores that were there at the start, or in a round."""
+
+    def unused(self) -> tuple[PartitionId, ...]:
+        """The partitions that have a store here, and no processor. It does not touch the disk."""
+        return tuple(sorted(one for one in self._found if one not in self._running))
 
     def keep(self, partition: PartitionId) -> None:
         """Call it when a processor starts: it revokes a deletion that is being decided."""
@@ -69,6 +76,7 @@ class StoreCleanup:
         context = self._context
         if partition in self._running or not context.disk.exists(store_path(partition)):
             return
+        self._found.add(partition)
         if context.before_opening is not None:  # Renaming a store blocks, too.
             await context.before_opening(partition)
         stored = await context.metadata.get(epoch_metadata_key(partition))
@@ -111,6 +119,7 @@ class StoreCleanup:
         disk.remove_tree(aside)
         disk.rename(store_path(partition), aside)
         del self._applied[partition]
+        self._found.discard(partition)
         await disk.discard(aside)
         await disk.discard(f"{DAMAGED}/{partition}")
         logger.info("store of a moved partition deleted", partition=partition)

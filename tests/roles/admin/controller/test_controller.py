@@ -6,6 +6,8 @@ import asyncio
 from dataclasses import dataclass, field
 from functools import partial
 
+import pytest
+
 from restate_node.fabric.router import Reply
 from restate_node.roles.admin.controller.cluster_state import ClusterStateCollector
 from restate_node.roles.admin.controller.driver import REREAD_S, Controller, NotController
@@ -247,9 +249,24 @@ async def test_leaders_of_a_dead_node_move_at_once_and_its_replicas_later(loop: 
     before = {p: cluster.replicas(p) for p in range(6)}
     await cluster.kill(3)
     await until(lambda: cluster.is_led(6, {1, 2}), 0.5)
+    await asyncio.sleep(295)
     assert {p: cluster.replicas(p) for p in range(6)} == before
+    assert cluster.controllers[1].awaited() == {3: pytest.approx(5, abs=1)}
     moved = {PlainNodeId(1), PlainNodeId(2)}
     await until(lambda: all(cluster.replicas(p) == moved for p in range(6)), 9)
+    assert cluster.controllers[1].awaited() == {}
+
+
+@simulated(1)
+async def test_a_new_controller_knows_since_when_a_node_is_down(loop: SimLoop) -> None:
+    """Goal: the delay does not begin again. How: the controller dies a minute after a node."""
+    cluster = started(loop, 4, 4, 3)
+    await until(lambda: cluster.is_led(4, {1, 2, 3, 4}), 2.0)
+    await cluster.kill(4)
+    await asyncio.sleep(60)
+    await cluster.kill(1)
+    await until(cluster.controllers[2].awaited)
+    assert cluster.controllers[2].awaited() == pytest.approx({4: 240, 1: 300}, abs=3)
 
 
 @simulated(2)

@@ -1,0 +1,39 @@
+"""Decides how long a worker node that is down keeps its replicas.
+
+    down ──── grace period ────┬──── worker.replica-replacement-delay ────┬────▶
+         all replicas stay     │ those stay whose partition works without │ all are replaced
+
+A new replica needs a copy of the whole store. A node that returns needs only the records that it
+has missed, and most nodes return. `replica_sets` says which partitions do not wait.
+
+Each admin node keeps these times, so a change of the controller does not restart them. An admin
+node that has just started counts from its start.
+
+Driven by the controller of the admin role, with monotonic time in seconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from restate_node.types.ids import PlainNodeId
+
+GRACE_S: Final = 10.0
+"""Enough for the restart of a process, and for the nodes of a cluster that start together."""
+
+
+class Absences:
+    """The worker nodes that are down, and since when."""
+
+    def __init__(self) -> None:
+        self._since: dict[PlainNodeId, float] = {}
+
+    def note(self, down: Iterable[PlainNodeId], now: float) -> None:
+        """Record all worker nodes that are down now."""
+        self._since = {node: self._since.get(node, now) for node in down}
+
+    def shorter_than(self, limit_s: float, now: float) -> dict[PlainNodeId, float]:
+        """The nodes that have been down for less than that, each with the time that is left."""
+        left = {node: since + limit_s - now for node, since in self._since.items()}
+        return {node: left_s for node, left_s in left.items() if left_s > 0}
