@@ -35,12 +35,15 @@ from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.processors import ProcessorStatus, ReplayStatus, RunMode
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
+from restate_node.types.options.worker import WorkerOptions
 
 PORT: Final = 5122
 NAMES: Final = ("n1", "n2", "n3", "n4", "n5")
 CLUSTER_NAME: Final = "testing"
 SKEW_MS_MAX: Final = 2**62
 """All machines share one clock, which jumps. No node may conclude that its clock is wrong."""
+REPLACEMENT_DELAY_MS: Final = 5_000
+"""In place of the default: stores are small, and a test kills its next node within seconds."""
 
 
 class ProcessRunner(Protocol):
@@ -303,6 +306,9 @@ def node_options(nodes: int, partitions: int, changes: NodeOptions) -> list[Node
     names = NAMES[:nodes]
     addresses = tuple(map(address_of, names))
     replication = ReplicationProperty.of_nodes(1 if nodes == 1 else 2)
+    if changes.worker.replica_replacement_delay_ms == WorkerOptions().replica_replacement_delay_ms:
+        worker = replace(changes.worker, replica_replacement_delay_ms=REPLACEMENT_DELAY_MS)
+        changes = replace(changes, worker=worker)
     return [
         resolve(
             replace(

@@ -140,7 +140,8 @@ def test_a_replication_above_the_living_nodes_is_refused_and_can_be_undone(lower
     """Goal: no accepted command stops the log for good. How: force it, go down and up again."""
 
     async def scenario(world: NodeWorld) -> None:
-        await start(world, 1, 2, 3, copies=2)
+        worker = replace(NEVER_TRIMS, replica_replacement_delay_ms=5000)
+        await start(world, 1, 2, 3, copies=2, worker=worker)
         keys = await write(world, "node-1")
         world.kill("node-3")
         await asyncio.sleep(8)

@@ -47,6 +47,7 @@ LIVE_READERS = {
     ),
     "roles/admin/controller/driver.py": ("worker.replica-replacement-delay",),
     "roles/worker/snapshots/snapshotter.py": ("worker.snapshots.",),
+    "testing/machines.py": ("worker.replica-replacement-delay",),  # It only sets a default.
     # Each reload runs them, or builds them again.
     "node/reloading/": ("",),
     "protocol/access/": ("auth.",),
