@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from restate_node.ctl.errors import CtlError, UsageError, parsing
 from restate_node.types.ids import PlainNodeId, parse_plain_node_id, plain_text
@@ -22,6 +23,23 @@ def parse_node(text: str) -> PlainNodeId:
     if len(nodes) != 1:
         raise UsageError(f"invalid node '{text}': name one node, such as N1")
     return nodes[0]
+
+
+def resolve_nodes(texts: Iterable[str], nodes: NodesConfiguration) -> tuple[PlainNodeId, ...]:
+    """`parse_nodes` for ids and names. An id counts first. Raises UsageError."""
+    parts = [part.strip() for text in texts for part in text.split(",")]
+    return tuple(dict.fromkeys(_resolve(part, nodes) for part in parts))
+
+
+def _resolve(text: str, nodes: NodesConfiguration) -> PlainNodeId:
+    with suppress(ValueError):
+        return parse_plain_node_id(text)
+    if (node := nodes.by_name(text)) is None:
+        names = ", ".join(one.name for one in nodes.all_nodes())
+        raise UsageError(
+            f"invalid node {text!r}: it is unknown or removed; the cluster has {names}"
+        )
+    return node.id
 
 
 def known_nodes(

@@ -17,7 +17,7 @@ import typer
 from restate_node.ctl.arguments import DryRun
 from restate_node.ctl.command import Session, command, part
 from restate_node.ctl.errors import CtlError
-from restate_node.ctl.node_lists import known_nodes, parse_nodes
+from restate_node.ctl.node_lists import known_nodes, resolve_nodes
 from restate_node.ctl.output.progress import ProgressBar, bar_line
 from restate_node.ctl.output.render import Json, Report
 from restate_node.types.ids import PlainNodeId, nodes_text, plain_text
@@ -45,7 +45,9 @@ STEPS: Final = {
 @command(app, "retire")
 async def retire(
     session: Session,
-    nodes: Annotated[list[str], typer.Argument(metavar="NODE...", help="The nodes: 3 or N3.")],
+    nodes: Annotated[
+        list[str], typer.Argument(metavar="NODE...", help="The nodes: 3, N3, or a name.")
+    ],
     dry_run: DryRun = False,
     timeout: Annotated[
         int, typer.Option(min=1, metavar="SECONDS", help="How long to wait for all steps.")
@@ -60,14 +62,15 @@ async def retire(
 
     Examples:
       restatectl nodes retire N1 --dry-run
-      restatectl nodes retire N1
+      restatectl nodes retire restate-4
       restatectl nodes retire N3 N6 N9
 
     JSON:
       {"node", "outcome", "steps": [{"name", "count"}], "warnings": […]}; outcome is retired,
        already-removed or dry-run
     """
-    numbers, configuration = parse_nodes(nodes), await session.cluster.nodes_configuration()
+    configuration = await session.cluster.nodes_configuration()
+    numbers = resolve_nodes(nodes, configuration)
     found = known_nodes([n for n in numbers if not configuration.is_tombstone(n)], configuration)
     numbers = [node.id for node in found] or numbers
     name, has = ", ".join(map(plain_text, numbers)), "has" if len(numbers) == 1 else "have"
