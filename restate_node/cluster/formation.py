@@ -240,7 +240,7 @@ class ClusterFormation:
         nodes = self._cache.nodes.value.with_role(Role.METADATA_SERVER)
         entry = MetadataServerState.MEMBER
         ordered = sorted(nodes, key=lambda node: node.metadata_server_state is not entry)
-        return tuple(node.address for node in ordered[:SERVERS_MAX])
+        return tuple(node.pinned_address for node in ordered[:SERVERS_MAX])
 
     def _on_meet(self, _: Peer, request: DiscoverPeer, reply: Reply) -> None:
         if self._starter.belongs() is None:

@@ -106,6 +106,7 @@ class Membership:
         self._clocks = ClockSkews(options)
         self._shared_clocks = frozenset[PlainNodeId]()
         self._heard = asyncio.Event()
+        self._callers: set[PlainNodeId] = set()
         self.clock: Clock = ClusterClock(clock, self._clocks)
         """The clock for times that other nodes read. Gossip uses this node's own clock."""
         self.states: Watch[Mapping[PlainNodeId, NodeLiveness]] = Watch(self._detector.states())
@@ -188,6 +189,10 @@ class Membership:
         """The broken links between living nodes, those of other nodes included."""
         return self._broken_links
 
+    def reached_by(self) -> set[PlainNodeId]:
+        """The peers that have sent gossip on connections of their own, and need no detour."""
+        return self._callers - {to.source for to in self._broken_links if to.target == self._me.id}
+
     def wrong_clocks(self) -> Mapping[PlainNodeId, int]:
         """How many milliseconds the clocks of living nodes are ahead of most others."""
         states = self.states.value
@@ -238,6 +243,7 @@ class Membership:
 
     def _on_gossip(self, peer: Peer, gossip: Gossip, reply: Reply) -> None:
         reply(None)
+        self._callers.add(gossip.sender.node.id)
         self._receive(gossip)
 
     def _on_ask(self, peer: Peer, ask: GossipRequest, reply: Reply) -> None:

@@ -171,7 +171,7 @@ class MetadataCache:
         entry = self.nodes.value.node(node)
         if entry is None:
             return None
-        return self._new_addresses.get(entry.current_generation, entry.address)
+        return self._new_addresses.get(entry.current_generation, entry.pinned_address)
 
     def note_address(self, name: str, address: str) -> None:
         """Use this address of a node until it joins again, or its registered generation turns out

@@ -223,7 +223,7 @@ class CandidateServers:
 
     def _resolve(self, address: str) -> Target:
         for node in self._cache.nodes.value.all_nodes():
-            if authority(node.address) == authority(address):
+            if authority(address) in map(authority, (node.address, node.pinned_address)):
                 return node.id
         return address
 

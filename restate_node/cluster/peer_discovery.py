@@ -37,6 +37,7 @@ from restate_node.types.messages.metadata import (
     NotProvisionedReply,
     ReadVersion,
 )
+from restate_node.types.nodes import unpinned
 
 ANSWER_S_MAX: Final = 1.0
 """Timeout for one address."""
@@ -66,17 +67,18 @@ class PeerDiscovery:
         """Ask all addresses. Returns early when a node of a cluster has answered."""
         all_asked: list[ProbedAddress] = []
         targets: dict[str, _Target] = {}
+        own = authority(unpinned(me.address))
         for seed, found in enumerate(await asyncio.gather(*map(self._resolve, self._configured))):
             if isinstance(found, str):
                 all_asked.append(self._silence(_Target(self._configured[seed], seed), found))
                 continue
             configured = self._configured[seed]
-            is_name = _is_name(configured) and authority(configured) != authority(me.address)
+            is_name = _is_name(configured) and authority(configured) != own
             for address in found:
                 targets.setdefault(authority(address), _Target(address, seed, is_name))
         for address in known:
             targets.setdefault(authority(address), _Target(address))
-        if (mine := targets.pop(authority(me.address), None)) is not None:
+        if (mine := targets.pop(own, None)) is not None:
             all_asked.append(ProbedAddress(mine.address, mine.seed, me, is_name=mine.is_name))
         by_address = {target.address: target for target in targets.values()}
         answers = ask_each(

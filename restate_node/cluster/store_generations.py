@@ -40,6 +40,8 @@ class StoreGenerations:
         self._disk = disk
         self._stores: dict[str, int] = {}
         self._required = self._read(FILE)
+        self.is_new = not self._required
+        """No earlier process has started its stores in this directory."""
 
     def learn(self, generation: int) -> None:
         """The cluster knows that all stores of this node have seen this generation."""

@@ -35,6 +35,7 @@ from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.cluster_secret import ClusterSecret
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.messages.fabric import RpcCode, RpcFailure, Swimlane
+from restate_node.types.nodes import unpinned
 from restate_node.wire import rpc_catalog
 
 WAITING_CALLS_MAX: Final = 4096
@@ -285,7 +286,7 @@ class LanePool:
         """A refusal of the third node says nothing about the peer: it is just unreachable."""
         try:
             third = await self._open(through, lane)
-            return await third.relay_to(address, lane, receiver)
+            return await third.relay_to(unpinned(address), lane, receiver)
         except RpcFailure as failure:
             raise Unreachable(f"no relay through {_text(through)}: {failure.message}") from None
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 from restate_node.node.config.values import join_address
+from restate_node.types.nodes import pinned
 from restate_node.types.options.admin import AdminOptions
 from restate_node.types.options.ingress import IngressOptions
 from restate_node.types.options.node import NodeOptions
@@ -25,6 +26,10 @@ class AdvertisedAddresses:
 
     def fabric(self) -> str:
         return self.fabric_at(self.host)
+
+    def pinned(self) -> str:
+        """What other nodes dial."""
+        return pinned(self.fabric(), self._options.advertised_ip)
 
     def admin(self) -> str:
         return self._address("admin", self._options.admin, self.host)

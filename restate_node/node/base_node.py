@@ -24,6 +24,7 @@ from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.protocol.cluster_format import CachedClusterFormat
 from restate_node.protocol.log.record_limit import RecordLimit
 from restate_node.protocol.memory_quotas import MemoryQuotas
+from restate_node.protocol.readiness import NOT_STARTED
 from restate_node.roles.admin.sql.engine import QueryResources
 from restate_node.roles.admin.sql.query_process import QueryProcesses
 from restate_node.roles.metadata_server.service import MetadataServer
@@ -60,6 +61,9 @@ class BaseNode:
         self.ports = ports
         self.tasks = TaskCenter()
         self.ready = Watch(False)
+        """Its roles run."""
+        self.host_not_ready: Watch[str | None] = Watch(NOT_STARTED)
+        """What probes get until `node.readiness_monitor` finds all members of the host ready."""
         self.started_at = ports.clock.monotonic()
         ports.disk.lock()
         name = str(options.node_name)
@@ -69,7 +73,7 @@ class BaseNode:
         self.cache = MetadataCache(options.cluster_name)
         if marker is not None and marker.cluster_fingerprint:
             self.cache.bind_fingerprint(marker.cluster_fingerprint)
-        self._was_provisioned = marker is not None and marker.is_provisioned
+        self.has_joined_before = marker is not None and marker.is_provisioned
         self.shares = MemoryQuotas.of(ports.memory_bytes)
         self.memory = MemoryBudget(self.shares.payloads)
         pool = QueryProcesses(ports.start_query_process) if ports.start_query_process else None
@@ -141,7 +145,7 @@ class BaseNode:
 
     def belongs_to_cluster(self) -> bool | None:
         """Whether this node or its data belongs to a cluster. None until the data is read."""
-        if self._was_provisioned or self.cache.me is not None:
+        if self.has_joined_before or self.cache.me is not None:
             return True
         if self.metadata_server is None:
             return False
@@ -164,7 +168,7 @@ class BaseNode:
             return None
         return MetadataServer(
             str(self.options.node_name),
-            self.address.fabric,
+            self.address.pinned,
             self.ports.disk,
             self.fabric,
             self.cache,
@@ -172,7 +176,7 @@ class BaseNode:
             self.ports.clock,
             self.ports.stream(),
             self.tasks,
-            knows_cluster=self._was_provisioned,
+            knows_cluster=self.has_joined_before,
             generations=self.generations,
             meters=self.ports.meters,
         )
@@ -181,7 +185,7 @@ class BaseNode:
         name = self.options.node_name
         configured = self.options.metadata_client.addresses
         goal = boot.goal(self.options)
-        starter = StartingNode(name, self.address.fabric, configured, goal, self.belongs_to_cluster)
+        starter = StartingNode(name, self.address.pinned, configured, goal, self.belongs_to_cluster)
         return ClusterFormation(
             starter, self.fabric, self.cache, self.ports.clock, self.ports.stream()
         )

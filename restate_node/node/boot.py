@@ -6,7 +6,8 @@
       └────┴───────────────────────────────────────────────────────┘
 
 Waiting is quiet, and endless without an `initialization-timeout`: a node that was started before
-its cluster is not an error. A refusal is: another cluster, another name, an id that is taken.
+its cluster is not an error. A refusal is: another cluster, another name, an id that is taken, a
+node that was removed, a role that it must not drop.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from restate_node.cluster.metadata_errors import (
 )
 from restate_node.node.marker import binary_version
 from restate_node.node.reachability import ReachabilityChecker
+from restate_node.protocol import role_changes
 from restate_node.protocol.formation import BootstrapCluster, JoinCluster, Wait, WrongCluster
 from restate_node.protocol.joining import (
     JoiningProcess,
@@ -39,6 +41,7 @@ from restate_node.protocol.joining import (
     first_partition_table,
     join,
 )
+from restate_node.roles.admin.controller.epochs import read_epochs
 from restate_node.roles.metadata_server.service import MetadataServer
 from restate_node.runtime.ports import Clock
 from restate_node.types.cluster.cluster_configuration import ClusterConfiguration
@@ -89,6 +92,7 @@ class BootContext:
     forming: ClusterFormation
     server: MetadataServer | None
     reachability: ReachabilityChecker
+    has_joined_before: bool = False
 
 
 def default_configuration(options: NodeOptions) -> ClusterConfiguration:
@@ -167,7 +171,7 @@ async def write_first(client: MetadataClient, key: str, blob: bytes) -> bool:
             return True
 
 
-async def enter_cluster(context: BootContext) -> GenerationalNodeId:
+async def enter_cluster(context: BootContext) -> JoinResult:
     """Find or provision the cluster, and join it. Raises BootError, ClusterMismatchError,
     StoreError.
     """
@@ -185,7 +189,7 @@ async def enter_cluster(context: BootContext) -> GenerationalNodeId:
         ) from None
 
 
-async def _find_and_join(context: BootContext) -> GenerationalNodeId:
+async def _find_and_join(context: BootContext) -> JoinResult:
     forming, logged, silent_until_s = context.forming, "", 0.0
     now_s = asyncio.get_running_loop().time
     while True:
@@ -234,14 +238,16 @@ def candidate(options: NodeOptions) -> JoiningProcess:
         binary_version=binary_version(),
         force_node_id=PlainNodeId(forced) if forced is not None else None,
         auto_join_metadata=options.metadata_server.auto_join,
+        ip=options.advertised_ip,
     )
 
 
 def _candidate(context: BootContext) -> JoiningProcess:
-    return candidate(context.reachability.own.applied_to(context.options))
+    options = context.reachability.own.applied_to(context.options)
+    return replace(candidate(options), has_joined_before=context.has_joined_before)
 
 
-async def _join_once(context: BootContext) -> GenerationalNodeId:
+async def _join_once(context: BootContext) -> JoinResult:
     joined: JoinResult | None = None
 
     async def edit(blob: bytes | None) -> bytes:
@@ -255,6 +261,7 @@ async def _join_once(context: BootContext) -> GenerationalNodeId:
         context.cache.check_cluster(configuration)
         obstacle = None
         if joined is None:  # After a concurrent write, the first check still holds.
+            await _check_roles(context, configuration)
             obstacle = await context.reachability.obstacle(configuration)
         decision = join(configuration, _candidate(context), hlc(context.clock.unix_ms()))
         if isinstance(decision, JoinRefused):
@@ -269,7 +276,21 @@ async def _join_once(context: BootContext) -> GenerationalNodeId:
     _check_still_mine(decode_nodes_configuration(blob), joined.me)
     context.cache.joined_as(joined.me)
     context.cache.install_blob(MetadataKind.NODES_CONFIGURATION, blob)
-    return joined.me
+    return joined
+
+
+async def _check_roles(context: BootContext, nodes: NodesConfiguration) -> None:
+    """Raise BootError if the node lacks a role that it still needs. Raises MetadataUnavailable."""
+    known, client = nodes.by_name(context.options.node_name), context.client
+    if known is None or not (dropped := known.roles.difference(context.options.roles)):
+        return
+    for kind in (MetadataKind.LOGS, MetadataKind.PARTITION_TABLE):
+        if (stored := await client.get(KEY_OF[kind])) is not None:
+            context.cache.install_blob(kind, stored.data)
+    logs, table = context.cache.logs.value, context.cache.partition_table.value
+    epochs = await read_epochs(client, table.partitions)
+    if reason := role_changes.refusal(known, dropped, nodes, logs, epochs.values()):
+        raise BootError(reason)
 
 
 def _check_still_mine(configuration: NodesConfiguration, me: GenerationalNodeId) -> None:
@@ -283,5 +304,5 @@ def _check_still_mine(configuration: NodesConfiguration, me: GenerationalNodeId)
 
 def goal(options: NodeOptions) -> FormationState:
     """Whether this node provisions a cluster by itself if there is none."""
-    founds = options.auto_provision and {Role.ADMIN, Role.METADATA_SERVER} <= set(options.roles)
+    founds = options.auto_provision and Role.METADATA_SERVER in options.roles
     return FormationState.CANDIDATE if founds else FormationState.LOOKING

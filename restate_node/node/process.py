@@ -50,6 +50,7 @@ from restate_node.node.process_setup import (
     prepare_process,
     watch_process,
 )
+from restate_node.node.readiness_monitor import ReadinessMonitor
 from restate_node.node.reloading.jwks_refresher import JwksRefresher
 from restate_node.node.reloading.reloader import ConfigFile, Reloader, first_settings
 from restate_node.node.reloading.sighup import follow_hangups
@@ -198,7 +199,7 @@ async def host_node(node: Node, hosting: ProcessHooks) -> ShutdownCause:
     """Run the node with its servers and signals, until it stops. Raises StartError."""
     security, addresses, meters = hosting.security, hosting.addresses, node.ports.meters
     has_keys = _keep_reloading(node, hosting.file, hosting.ends_with_terminal)
-    report_readiness(SystemdNotifier(os.environ), node.tasks, hosting.listening)
+    report_readiness(SystemdNotifier(os.environ), node.tasks, node.host_not_ready)
     watchdog = watch_process(
         node.tasks, meters, node.live, security, node.ports.memory_bytes, hosting.serving
     )
@@ -357,6 +358,7 @@ async def _serve_clients(node: Node, hosting: ProcessHooks, has_keys: asyncio.Ev
 
         await serve_workers(node, addresses["workers"], security.clients_port("workers"))
     hosting.listening.set()
+    node.tasks.spawn(TaskKind.BOOT, "readiness", ReadinessMonitor(node, node.host_not_ready).run())
     await _announce(node, addresses, security.open_ports(addresses, node.live.options))
     hosting.serving.set()
     await import_late_parts(node, has_ports=bool(addresses))

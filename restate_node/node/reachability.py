@@ -111,7 +111,7 @@ class ReachabilityChecker:
                 f"'{hidden[0].name}' advertises {hidden[0].address}, which this machine cannot "
                 "reach: if that lasts, start it with an advertised-host or advertised-address"
             )
-        return await self._ask(address_check(configuration, self._name, self.own.fabric()))
+        return await self._ask(address_check(configuration, self._name, self.own.pinned()))
 
     async def changed_address_problem(self) -> str | None:
         """The check of `obstacle` without the metadata store, for a node that has joined before."""
@@ -119,10 +119,10 @@ class ReachabilityChecker:
         if known.by_name(self._name) is None:
             return None
         await self.choose_address(known)
-        return await self._ask(address_check(known, self._name, self.own.fabric()))
+        return await self._ask(address_check(known, self._name, self.own.pinned()))
 
     async def _ask(self, check: AddressCheck) -> str | None:
-        address = self.own.fabric()
+        address = self.own.pinned()
         request = CheckAddress(self._forming.process, self._name, address)
         unreached: dict[str, str] = {}
         problem = None

@@ -35,6 +35,7 @@ from restate_node.node.restore import Restorer
 from restate_node.node.running_node import LogComponents, RunningNode
 from restate_node.node.serving.node_rows import LocalRowReader
 from restate_node.protocol.disk_health import hung_disks
+from restate_node.protocol.joining import JoinResult
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.roles.log_server.service import LogServerState
 from restate_node.runtime.tasks import TaskKind
@@ -53,14 +54,15 @@ async def boot(node: BaseNode, restorer: Restorer) -> RunningNode:
     node.fabric.seek_detours()
     if node.metadata_server is not None:
         await node.metadata_server.start()
-    me = await _join(node, restorer)
+    joined = await _join(node, restorer)
+    me = joined.me
     membership = _start_membership(node, me)
     node.workers.join_cluster(me, node.fabric, membership.alive, node.ports.disk)
     calls = PartitionClient(node.cache, membership, node.fabric)
     calls.start(node.tasks)
     isolation = IsolationMonitor(node.cache, membership)
     node.tasks.spawn(TaskKind.MEMBERSHIP, "contact", isolation.run())
-    opened = await start_roles.open_log_server(node)
+    opened = await start_roles.open_log_server(node, has_moved=joined.has_moved)
     await membership.compare_clocks()
     log = _start_log(node, membership)
     disk = DiskMonitor(node, membership)
@@ -89,7 +91,7 @@ async def boot(node: BaseNode, restorer: Restorer) -> RunningNode:
     return running
 
 
-async def _join(node: BaseNode, restorer: Restorer) -> GenerationalNodeId:
+async def _join(node: BaseNode, restorer: Restorer) -> JoinResult:
     """Join the cluster, and read the metadata. If a crash interrupted provisioning, complete it."""
     options, ports = node.options, node.ports
     context = BootContext(
@@ -101,14 +103,15 @@ async def _join(node: BaseNode, restorer: Restorer) -> GenerationalNodeId:
         node.forming,
         node.metadata_server,
         node.reachability,
+        node.has_joined_before,
     )
     is_new = not node.belongs_to_cluster()
     polling = restorer.begin()
-    me = await enter_cluster(context)
+    joined = await enter_cluster(context)
     if polling is not None:
         polling.cancel()
     node.fabric.greet_again()
-    structlog.contextvars.bind_contextvars(node=str(me))
+    structlog.contextvars.bind_contextvars(node=str(joined.me))
     name = str(options.node_name)
     marker = NodeMarker(ports.disk, options.cluster_name, name, node.cache.fingerprint)
     await marker.write(node.cluster_format())
@@ -121,7 +124,7 @@ async def _join(node: BaseNode, restorer: Restorer) -> GenerationalNodeId:
     if node.address.automatic:
         node.tasks.spawn(TaskKind.METADATA_SYNC, "own address", node.reachability.follow_cluster())
     await restorer.complete()
-    return me
+    return joined
 
 
 async def _follow_format(node: BaseNode, marker: NodeMarker) -> None:

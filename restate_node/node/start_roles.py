@@ -40,7 +40,7 @@ from restate_node.roles.log_server.repair import RepairTarget
 from restate_node.roles.log_server.row_repair import RowRepair
 from restate_node.roles.log_server.self_healing import keep_repaired, keep_scrubbed
 from restate_node.roles.log_server.service import LogServer
-from restate_node.roles.log_server.start import prepare
+from restate_node.roles.log_server.start import StartMode, prepare
 from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.context import LeadershipListeners, PeerClient, WorkerContext
 from restate_node.roles.worker.invoker.context import InvokerServices
@@ -79,11 +79,11 @@ class OpenLogServer(NamedTuple):
     store: LogStore
 
 
-async def open_log_server(node: BaseNode) -> OpenLogServer | None:
+async def open_log_server(node: BaseNode, *, has_moved: bool = False) -> OpenLogServer | None:
     """Start the log server, and record the generation of the node's stores.
 
-    A node whose log server cannot start records no generation: it may have been given the wrong
-    disk, and the right one must still be current when it returns.
+    A node whose log server has lost its data records no generation before the repair: it may have
+    been given the wrong disk, and the right one must still be current when it returns.
     """
     clock, generations = node.ports.clock, node.generations
     if not node.has_role(Role.LOG_SERVER):
@@ -91,8 +91,17 @@ async def open_log_server(node: BaseNode) -> OpenLogServer | None:
         return None
     store = await when_there_is_space(lambda: LogStore.open(node.ports.disk))
     repairable = node.options.log_server.repair_after_data_loss
-    mode = await prepare(store, node.cache, node.client, clock, generations, repairable=repairable)
-    await record_generation(generations, node.cache, node.client, clock)
+    mode = await prepare(
+        store,
+        node.cache,
+        node.client,
+        clock,
+        generations,
+        repairable=repairable,
+        has_moved=has_moved,
+    )
+    if mode is StartMode.WHOLE:
+        await record_generation(generations, node.cache, node.client, clock)
     server = LogServer(store, node.fabric, node.tasks)
     node.closing.push_async_callback(server.close)
     summaries = node.ports.meters.summaries
@@ -118,7 +127,9 @@ def with_repairs(
     repairing = keep_repaired(store, server.writer, disk, new_round)
     node.tasks.spawn(TaskKind.BACKGROUND, "log store scrubber", scrubbing)
     node.tasks.spawn(TaskKind.BACKGROUND, "log store repair", repairing)
-    repaired = RepairTarget(server, store, node.cache, node.client, node.ports.clock)
+    cluster = node.cache, node.client, node.ports.clock
+    record = partial(record_generation, node.generations, *cluster)
+    repaired = RepairTarget(server, store, *cluster, record)
 
     def make(dry_run: bool) -> ServerRepair:
         return ServerRepair(

@@ -31,7 +31,9 @@ class AddressCheck(msgspec.Struct, frozen=True):
 
 
 def is_loopback_address(address: str) -> bool:
-    return is_loopback(urlsplit(address).hostname or "")
+    """A pinned address is none: an operator has said where it is reached."""
+    url = urlsplit(address)
+    return not url.fragment and is_loopback(url.hostname or "")
 
 
 def on_loopback(configuration: NodesConfiguration) -> list[Node]:
@@ -60,10 +62,10 @@ def route_targets(configuration: NodesConfiguration, name: str) -> list[str]:
 def address_check(configuration: NodesConfiguration, name: str, address: str) -> AddressCheck:
     """What a node needs before it registers this address. Earlier releases cannot verify one."""
     known = configuration.by_name(name)
-    if known is not None and known.address == address:
+    if known is not None and known.pinned_address == address:
         return AddressCheck()
     others = of_other_hosts(configuration, name)
     since = Feature.ADDRESS_CHECKS.since
-    able = tuple(node.address for node in others if format_of(node.binary_version) >= since)
+    able = tuple(node.pinned_address for node in others if format_of(node.binary_version) >= since)
     is_new_host = configuration.by_name(host_of(name)) is None
     return AddressCheck(able, needs_answer=is_new_host and len(able) == len(others))

@@ -203,7 +203,7 @@ def _not_provisioned(poll: PollResult) -> str:
             return f"{text}, and {each.address} is of another cluster: {each.problem}"
     for each in _silent(poll):
         return f"{text}, or {each.address} has its metadata and does not answer ({each.problem})"
-    return f"{text}: run `restatectl provision`, or set auto-provision on one node"
+    return f"{text}: run `restatectl provision`, or set auto-provision on one metadata server"
 
 
 def _silent(poll: PollResult) -> list[ProbedAddress]:

@@ -2,7 +2,7 @@
 
 The name identifies a node. A process that starts with a known name becomes the next generation of
 that node; a process with a new name gets the next free id. Ids are never used twice: a removed
-node leaves a tombstone.
+node leaves a tombstone, and its data directory never joins again.
 
     found    an empty metadata store  ─▶ nodes configuration with the founder, logs, partition table
     join     nodes configuration      ─▶ the same with this process as a new life of its node
@@ -44,6 +44,9 @@ class JoiningProcess:
     binary_version: str
     force_node_id: PlainNodeId | None = None
     auto_join_metadata: bool = True
+    ip: str | None = None
+    has_joined_before: bool = False
+    """Its data directory says so."""
 
 
 class JoinResult(msgspec.Struct, frozen=True):
@@ -51,6 +54,8 @@ class JoinResult(msgspec.Struct, frozen=True):
 
     configuration: NodesConfiguration
     me: GenerationalNodeId
+    has_moved: bool = False
+    """The former generation had another address."""
 
 
 class JoinRefused(msgspec.Struct, frozen=True):
@@ -113,11 +118,12 @@ def join(
         known,
         current_generation=me,
         address=candidate.address,
+        ip=candidate.ip,
         roles=candidate.roles,
         location=location,
         binary_version=candidate.binary_version,
     )
-    return JoinResult(configuration.updated(node, now_hlc), me)
+    return JoinResult(configuration.updated(node, now_hlc), me, known.address != node.address)
 
 
 def _too_new(configuration: NodesConfiguration) -> str | None:
@@ -140,6 +146,12 @@ def why_no_members(configuration: NodesConfiguration, host: str) -> str | None:
 def _join_as_new(
     configuration: NodesConfiguration, candidate: JoiningProcess, now_hlc: int
 ) -> JoinDecision:
+    # Without a tombstone, a recovery of the metadata has lost its entry.
+    if candidate.has_joined_before and any(map(configuration.is_tombstone, configuration.nodes)):
+        return JoinRefused(
+            f"'{candidate.name}' was removed from the cluster, and does not join again: stop it "
+            "for good, or delete its data directory to add it as a new node"
+        )
     host = host_of(candidate.name)
     if host != candidate.name and (reason := why_no_members(configuration, host)):
         return JoinRefused(f"'{candidate.name}' cannot join: {reason}")
@@ -165,6 +177,7 @@ def _new_node(candidate: JoiningProcess, me: GenerationalNodeId) -> Node:
         current_generation=me,
         address=candidate.address,
         roles=candidate.roles,
+        ip=candidate.ip,
         location=candidate.location,
         metadata_server_state=state,
         binary_version=candidate.binary_version,

@@ -169,6 +169,12 @@ class Node:
     """Its stores have seen at least this generation (`cluster.store_generations`). Since format 3.
     Release 0.2.0 keeps the field, and other writers may drop it: both are safe.
     """
+    ip: str | None = None
+    """Where the host of `address` is, whatever DNS says. Since format 7. Writers may drop it."""
+
+    @property
+    def pinned_address(self) -> str:
+        return pinned(self.address, self.ip)
 
     @property
     def id(self) -> PlainNodeId:
@@ -181,6 +187,18 @@ class Node:
 
     def has_role(self, role: Role) -> bool:
         return role in self.roles
+
+
+def pinned(address: str, ip: str | None) -> str:
+    """The address that the fabric dials: `http://node-1:5122/#10.0.0.7` connects to that IP
+    address, and checks the certificate for the name. Earlier releases ignore the fragment.
+    """
+    return address if ip is None else f"{address}#{ip}"
+
+
+def unpinned(address: str) -> str:
+    """The address without what `pinned` adds."""
+    return address.partition("#")[0]
 
 
 def by_host(nodes: Iterable[Node]) -> dict[str, list[Node]]:

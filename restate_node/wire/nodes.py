@@ -13,7 +13,7 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from restate_node.types.data_format import format_of, objection
+from restate_node.types.data_format import Format, format_of, objection
 from restate_node.types.ids import GenerationalNodeId, Version
 from restate_node.types.nodes import (
     TOMBSTONE,
@@ -62,6 +62,7 @@ class _Node(msgspec.Struct):
     worker_config: _Worker | None = None
     binary_version: str | UnsetType | None = UNSET
     stores_generation: U32 | UnsetType = UNSET
+    ip: str | UnsetType = UNSET
 
 
 class _NodeEntry(msgspec.Struct):
@@ -182,6 +183,8 @@ def _node(entry: _NodeEntry | Literal["Tombstone"]) -> Node | Tombstone:
         return TOMBSTONE
     shape = entry.node
     metadata_server = shape.metadata_server_config or _MetadataServer()
+    # A node that was rolled back to an earlier release leaves its outdated IP address there.
+    knows_ip = format_of(shape.binary_version or None) >= Format.SEVENTH
     return Node(
         name=shape.name,
         current_generation=GenerationalNodeId(*shape.current_generation),
@@ -193,6 +196,7 @@ def _node(entry: _NodeEntry | Literal["Tombstone"]) -> Node | Tombstone:
         worker_state=(shape.worker_config or _Worker()).worker_state,
         binary_version=shape.binary_version or None,
         stores_generation=shape.stores_generation or 0,
+        ip=(shape.ip or None) if knows_ip else None,
     )
 
 
@@ -212,5 +216,6 @@ def _entry(node: Node | Tombstone) -> _NodeEntry | Literal["Tombstone"]:
             worker_config=_Worker(node.worker_state),
             binary_version=UNSET if node.binary_version is None else node.binary_version,
             stores_generation=node.stores_generation or UNSET,
+            ip=node.ip or UNSET,
         )
     )

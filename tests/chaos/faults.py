@@ -78,7 +78,6 @@ def _after_kill(fault: Fault, cluster: Cluster, victim: Node) -> None:
             _repair(cluster, victim)
         case Kind.WIPE_NODE:
             shutil.rmtree(victim.home)
-            cluster.start_in_vain(victim, LOST_DATA)
             _repair(cluster, victim)
         case Kind.REPLACE_DEAD:
             cluster.start(successor := cluster.add_node())

@@ -136,7 +136,7 @@ def test_a_node_that_restarts_meanwhile(ctl: Ctl) -> None:
         ("x", 2, "invalid node"),
         ("N1,N2", 2, "name one node"),
         ("N1", 1, "does not know repairs"),
-        ("N2", 1, "start it with `log-server.repair-after-data-loss = true`"),
+        ("N2", 1, "start it, with `log-server.repair-after-data-loss = true`"),
         ("N3", 1, "does not have the role log-server"),
     ],
 )

@@ -25,6 +25,7 @@ from tests.process.node_processes import (
     NodeProcess,
     end,
     eventually,
+    http,
 )
 from tests.process.sdk_services import serve_here, serving
 from tests.promises.test_bad_repositories import object_store
@@ -83,13 +84,12 @@ def test_a_wiped_disk(nodes: list[NodeProcess]) -> None:
     first, _, third = nodes
     third.kill()
     shutil.rmtree(third.data / third.name)
-    assert third.start().ended() == 1
-    third.starts -= 1
-    finding = first_finding(first, "log-data-lost", "warning")
-    assert "REPAIR_AFTER_DATA_LOSS=true" in finding["remedy"]["action"]
-    third.keys = [*third.keys, "log-server.repair-after-data-loss = true"]
     third.start().wait_ready()
+    finding = first_finding(first, "log-data-lost", "warning")
+    probes = (f"{third.address}ready", f"{third.ingress}/restate/health", f"{third.admin}/health")
+    assert [http(url)[0] for url in probes] == [503] * 3
     follow(first, finding)
+    eventually(lambda: all(http(url)[0] == 200 for url in probes), WITHIN_S, "it is ready", nodes)
     be_healthy(first)
 
 

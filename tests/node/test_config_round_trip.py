@@ -91,6 +91,8 @@ def some_options(rng: Random) -> NodeOptions:
         restore_to_time="2026-12-24T18:00:00Z",
         tls=replace(options.tls, cert_file="ü.pem", key_file="#.key", ca_files=("a b.pem",)),
         advertised_address="https://node-7:5122/",
+        advertised_ip="fd00::7",
+        members=options.members or None,  # 0 is read as 1
         auth=replace(options.auth, jwt=jwt, networks=NetworkOptions(read=("10.0.0.0/8", "::1"))),
         cluster_secret='"a secret" of some length',
         previous_cluster_secret="the secret before that one",

@@ -191,7 +191,7 @@ def test_a_log_store_of_a_newer_format_stops_the_node() -> None:
 
 
 def wipe(volume: SimVolume) -> None:
-    volume.wipe()
+    volume.lose(LOG_STORE)
 
 
 def damage(volume: SimVolume) -> None:

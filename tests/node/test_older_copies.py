@@ -220,9 +220,11 @@ def test_a_role_may_pause() -> None:
     async def scenario(world: NodeWorld) -> None:
         await start(world, *ALL)
         world.kill("node-1")
-        world.start("node-1", roles=(Role.METADATA_SERVER,))
+        await edit_first_node(world, "node-2", storage_state=StorageState.DISABLED)
+        world.start("node-1", roles=(Role.METADATA_SERVER, Role.WORKER))
         await world.ready("node-1")
         world.kill("node-1")
+        await edit_first_node(world, "node-2", storage_state=StorageState.READ_WRITE)
         await start(world, "node-1")
         assert storage_state(world) is StorageState.READ_WRITE
 
@@ -245,7 +247,8 @@ def test_the_right_disk_may_return_after_starts_with_an_empty_one() -> None:
         )
         for _ in range(2):
             world.start("node-1", metadata_client=peer, auto_provision=False)
-            assert LOST in await error_of(world, "node-1")
+            await world.ready("node-1")
+            assert world.nodes["node-1"].awaits_repair
             world.kill("node-1")
         volume.restore(copy)
         await edit_first_node(world, "node-2", storage_state=StorageState.READ_WRITE)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import socket
 from contextlib import ExitStack, closing
@@ -257,3 +258,31 @@ def test_a_cluster_loses_a_host_with_all_its_members(tmp_path: Path) -> None:
         assert load.counted() == load.called and len(names(hosts[0])) == 4
     finally:
         end(hosts)
+
+
+@pytest.mark.slow
+def test_one_command_repairs_a_host_with_an_empty_disk(tmp_path: Path) -> None:
+    """Goal: also its further members, and the host is ready only then. How: follow `doctor`."""
+    nodes = [NodeProcess(tmp_path, f"n{number}") for number in (1, 2, 3)]
+    first, _, third = nodes
+    seeds = f'metadata-client.addresses = ["{first.address}"]'
+
+    def statuses() -> set[int]:
+        """Connections go to the members in turn."""
+        return {http(f"{third.ingress}/restate/health?ready")[0] for _ in range(4)}
+
+    try:
+        for node in nodes:
+            node.keys = [*KEYS, seeds, "default-replication = 2"]
+            set_members(node, 2 if node is third else 1).start().wait_ready()
+        be_healthy(first)
+        third.terminate()
+        shutil.rmtree(third.data / third.name)
+        third.start().wait_ready()
+        finding = first_finding(first, "log-data-lost", "warning")
+        assert len(finding["subjects"]) == 2 and statuses() == {503}
+        follow(first, finding)
+        eventually(lambda: statuses() == {200}, 60, "the host is ready", nodes)
+        be_healthy(first)
+    finally:
+        end(nodes)

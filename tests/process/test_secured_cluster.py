@@ -105,3 +105,34 @@ def test_the_secret_is_rotated_under_load(tmp_path: Path) -> None:
         assert SECRET not in logs and "different values" not in logs
     finally:
         end(nodes)
+
+
+@pytest.mark.slow
+def test_a_node_is_reached_at_its_advertised_ip(tmp_path: Path, monkeypatch) -> None:
+    """Goal: whatever its name resolves to, and with a certificate for that name only. How: it
+    listens at another IP address after each start.
+    """
+    authority = Authority(tmp_path)
+    authority.sign("node")
+    monkeypatch.setenv("RESTATECTL_TLS_CA", str(authority.file))
+    nodes = first, moving = [NodeProcess(tmp_path, name) for name in ("n1", "n2")]
+    for node in nodes:
+        secure(node, tmp_path, "require", alone=True)
+        node.keys = [
+            "default-num-partitions = 1",
+            f'metadata-client.addresses = ["{first.address}"]',
+        ]
+    try:
+        first.start().wait_ready()
+        for ip in ("127.0.0.2", "127.0.0.3"):
+            moving.variables = {"RESTATE_BIND_IP": ip, "RESTATE_ADVERTISED_IP": ip}
+            moving.start()
+            probe = f"http://{ip}:{moving.ingress_port}/restate/health?ready"
+            eventually(lambda url=probe: http(url)[0] == 200, 60, "it is ready", nodes)
+            assert (
+                "nothing to repair" in first.ctl("replicated-loglet", "repair", "--node", "2").out
+            )
+            assert first.ctl_json("nodes", "list")["nodes"][1]["address"] == moving.address
+            moving.kill()
+    finally:
+        end(nodes)

@@ -26,6 +26,7 @@ from restate_node.types.nodes import (
     Role,
     StorageState,
 )
+from restate_node.wire.nodes import decode_nodes_configuration, encode_nodes_configuration
 
 NOW = 7 << 22
 
@@ -148,3 +149,13 @@ def test_first_objects_follow_the_wanted_configuration() -> None:
     assert first_logs(wanted).configuration == provider
     assert len(first_partition_table(wanted).partitions) == 3
     assert ClusterConfiguration.of(first_logs(wanted), first_partition_table(wanted)) == wanted
+
+
+@pytest.mark.parametrize(("version", "ip"), [("0.7.0+format.7", "::1"), ("0.6.0+format.6", None)])
+def test_only_a_release_that_registers_an_ip_address_has_one(version: str, ip: str | None) -> None:
+    """Goal: after a rollback, peers do not dial the address of a former pod. How: store one."""
+    process = JoiningProcess(
+        "a", "http://a:5122/", frozenset(Role), NodeLocation(), version, ip="::1"
+    )
+    stored = encode_nodes_configuration(first_configuration(process, "c", 1, (), 1))
+    assert decode_nodes_configuration(stored).by_name("a").ip == ip

@@ -12,7 +12,7 @@ Nodes advertise the same form, so this parses the addresses of a nodes configura
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 DEFAULT_ADDRESS = "http://localhost:5122/"
 DEFAULT_PORT = 5122
@@ -33,6 +33,18 @@ class Address:
     text: str
     target: str
     is_secure: bool = False
+
+    @property
+    def authority(self) -> str:
+        """Host and port as in `text`. A certificate must name this host."""
+        return self.text.partition("://")[2].rstrip("/")
+
+    def at(self, ip: str | None) -> Address:
+        """The same address, dialled at that IP address if there is one."""
+        if ip is None:
+            return self
+        host, port = f"[{ip}]" if ":" in ip else ip, self.target.rpartition(":")[2]
+        return replace(self, target=f"{host}:{port}")
 
     def __str__(self) -> str:
         return self.text

@@ -213,7 +213,7 @@ class ClusterClient:
     def client_for(self, node: Node) -> NodeClient:
         """The connection to a node: one that is known to lead there, or its address."""
         known = self._client_of_node.get(node.id)
-        return known if known is not None else self.node_client(parse_address(node.address))
+        return known or self.node_client(parse_address(node.address).at(node.ip))
 
     async def call(
         self,

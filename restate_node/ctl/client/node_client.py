@@ -242,7 +242,8 @@ def _channel(address: Address, tls: Credentials) -> Any:
     credentials = grpc.ssl_channel_credentials(
         _contents(tls.ca), _contents(tls.key), _contents(tls.certificate)
     )
-    return grpc.aio.secure_channel(address.target, credentials, options=_OPTIONS)
+    options = (*_OPTIONS, ("grpc.default_authority", address.authority))
+    return grpc.aio.secure_channel(address.target, credentials, options=options)
 
 
 def _contents(path: str | None) -> bytes | None:

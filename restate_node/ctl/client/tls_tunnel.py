@@ -35,7 +35,7 @@ class TlsTunnel:
     """`open` it, and `close` it in any case."""
 
     def __init__(self, address: Address, tls: Credentials) -> None:
-        host, _, port = address.target.rpartition(":")
+        host, _, port = address.authority.rpartition(":")
         self._host, self._port, self._tls = host.strip("[]"), port, tls
         self._resources = ExitStack()
 

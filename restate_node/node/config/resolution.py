@@ -72,6 +72,8 @@ def automatic_addresses(options: NodeOptions) -> frozenset[str]:
 def resolve(options: NodeOptions, hostname: str, loopback: str = "127.0.0.1") -> NodeOptions:
     """Fill in all options that follow from others. Raises ConfigError."""
     named = replace(options, node_name=options.node_name or hostname)
+    if named.members == 0:  # Kubernetes passes this for a pod without a CPU request.
+        named = replace(named, members=1)
     if not named.node_name:
         raise ConfigError("node-name is not set and this host has no name: set node-name")
     _check_name("node-name", named.node_name)

@@ -30,10 +30,12 @@ from restate_node.node.process import (
     unix_sockets,
 )
 from restate_node.node.process_setup import open_data_plane, prepare_process, watch_process
+from restate_node.node.readiness_monitor import ReadinessMonitor
 from restate_node.node.reloading.config_diff import with_reloaded
 from restate_node.node.reloading.live_settings import Settings
 from restate_node.node.serving.ingress_api import ingress_server
 from restate_node.node.serving.port_security import PortSecurity
+from restate_node.protocol.readiness import NOT_STARTED
 from restate_node.runtime.cooperative import run_steps
 from restate_node.runtime.real.control_plane.handlers import PageHandler
 from restate_node.runtime.real.http.server import HttpServer, PortSharing
@@ -42,6 +44,7 @@ from restate_node.runtime.real.processes import InheritedState
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
 from restate_node.runtime.tasks import TaskKind
 from restate_node.runtime.terminal import print_any_text
+from restate_node.runtime.watch import Watch
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.messages.fabric import Peer
 from restate_node.types.messages.processes import (
@@ -107,6 +110,7 @@ class _ChildMember:
     def __init__(self, node: Node) -> None:
         self.serving = asyncio.Event()
         self._node = node
+        self._not_ready: Watch[str | None] = Watch(NOT_STARTED)
         self._server: HttpServer | None = None
         self._ingress: asyncio.Task[None] | None = None
 
@@ -129,6 +133,7 @@ class _ChildMember:
             self._ingress = node.tasks.spawn(TaskKind.INGRESS, "ingress", self._server.run())
             await self._server.started.wait()
         self.serving.set()
+        node.tasks.spawn(TaskKind.BOOT, "readiness", ReadinessMonitor(node, self._not_ready).run())
         logger.info("member serves", pid=os.getpid(), fabric=node.address.fabric())
         await import_late_parts(node)
 
@@ -139,6 +144,7 @@ class _ChildMember:
 
     async def _check(self, _: Peer, check: CheckMember) -> MemberChecked:
         node, live = self._node, self._node.live
+        node.host_not_ready.set(check.host_not_ready)
         if check.settings:
             settings = msgspec.msgpack.decode(check.settings, type=Settings)
             live.apply(replace(settings, options=with_reloaded(live.options, settings.options)))
@@ -150,6 +156,7 @@ class _ChildMember:
             schema=node.cache.schema.value.version,
             connections=0 if self._server is None else self._server.connection_count,
             lacks_key=lacks_key,
+            why_not_ready=self._not_ready.value,
         )
 
     async def _end_requests(self, _: Peer, __: DrainRequests) -> RequestsDrained:

@@ -121,6 +121,7 @@ class _SupervisedMember:
             check = CheckMember(
                 b"" if self._settings == revision else msgspec.msgpack.encode(live.settings.value),
                 cache.blob(MetadataKind.SCHEMA) if is_behind else b"",
+                self._first.host_not_ready.value,
             )
             self._last = last = await self.ask(check, MemberChecked)
             if last is not None:
@@ -139,6 +140,11 @@ class _SupervisedMember:
         except RpcFailure as failure:
             logger.debug("member not checked", reason=str(failure))
             return None
+
+    def why_not_ready(self) -> str | None:
+        if self._last is None or self.has_ended:
+            return "it does not answer"
+        return self._last.why_not_ready
 
     def load(self) -> int | None:
         """The number of its connections, if it serves with the newest services and settings."""
@@ -207,6 +213,20 @@ class MemberSupervisor:
         """The connections of each member that takes new ones."""
         loads = {number: member.load() for number, member in self._members.items()}
         return {number: load for number, load in loads.items() if load is not None}
+
+    def why_not_ready(self) -> str | None:
+        """The obstacle of the first member that has one. Those that the cluster does not know have
+        no data, so they do not count.
+        """
+        for number in self._plan.further:
+            name, member = (
+                member_name(self._first.options.node_name, number),
+                self._members.get(number),
+            )
+            reason = "it has not started" if member is None else member.why_not_ready()
+            if reason and self._first.cache.nodes.value.by_name(name) is not None:
+                return f"member {number} is not ready: {reason}"
+        return None
 
     def _serving(self) -> list[_SupervisedMember]:
         return [one for one in self._members.values() if one.has_served and not one.has_ended]

@@ -1,6 +1,6 @@
 """What the fabric port of a node serves over HTTP: pages and gRPC methods.
 
-Only `/health` is there from the start. The metrics and the methods are `Lazy`.
+Only `/health` and `/ready` are there from the start. The metrics and the methods are `Lazy`.
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ from typing import Final
 
 from restate_node.node.node import Node
 from restate_node.node.serving.control_audit import ControlAudit
+from restate_node.node.serving.ingress_api import cut_off
 from restate_node.node.serving.node_ctl import Addresses, AddressKind, NamedAddress, NodeCtl
 from restate_node.node.statuses import statuses_of
 from restate_node.runtime.ports import Disk
+from restate_node.runtime.real.control_plane.application import TEXT
 from restate_node.runtime.real.control_plane.handlers import AnyHandler, HttpReply, PageHandler
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.lazy import Lazy
@@ -69,11 +71,17 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
         status = 503 if node.cannot_write() else 200
         return HttpReply(status, "application/json", handlers.health_json())
 
+    async def ready() -> HttpReply:
+        is_stopping = node.tasks.is_stopping or (node.running is not None and not node.ready.value)
+        reason = "this node is stopping" if is_stopping else node.host_not_ready.value
+        reason = reason or cut_off(node)
+        return HttpReply(503 if reason else 200, TEXT, f"{reason or 'ready'}\n".encode())
+
     async def metrics() -> HttpReply:
         render = await late_metrics.get()
         return await render()
 
-    return {"/health": health, "/metrics": metrics}
+    return {"/health": health, "/ready": ready, "/metrics": metrics}
 
 
 def methods(node: Node, handlers: NodeCtl, audit: ControlAudit) -> Lazy[Sequence[AnyHandler]]:

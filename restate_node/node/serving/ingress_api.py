@@ -79,6 +79,7 @@ def ingress_api(node: Node, authenticator: Authenticator | None = None) -> Ingre
         spans=None if tracer is None else RequestSpans(tracer, rng, cluster_format),
         authenticator=authenticator or live.authenticators.ingress,
         streams=_stream_routes(node),
+        not_ready=lambda: node.host_not_ready.value,
     )
 
 

@@ -13,6 +13,7 @@ from restate_node.node.reloading.live_settings import LiveSettings
 from restate_node.protocol.access.exposure import is_side_door_open
 from restate_node.protocol.access.principals import ANONYMOUS, Denial
 from restate_node.protocol.peer_verification import are_allowed
+from restate_node.runtime.real.control_plane.application import PROBES
 from restate_node.runtime.real.http.server import PLAINTEXT_ANSWER
 from restate_node.runtime.real.sockets.certificates import CertificateStore
 from restate_node.runtime.real.sockets.listen_address import ListenAddress
@@ -28,7 +29,7 @@ if TYPE_CHECKING:  # A node loads the libraries of the control plane after its s
 logger = structlog.get_logger(__name__)
 
 ANY_HOST: Final = ("0.0.0.0", "::", "")
-MONITORED: Final = ("/health", "/metrics")
+MONITORED: Final = (*PROBES, "/metrics")
 NO_SECRET: Final = Denial(401, "it lacks the cluster secret")
 
 
@@ -134,7 +135,7 @@ class PortSecurity:
                 or secret.is_operator(caller.authorization, caller.path, int(now_s()))
                 or (caller.path in MONITORED and secret.is_monitoring(caller.authorization))
             )
-            if not is_known and refusals is not None and caller.path != "/health":
+            if not is_known and refusals is not None and caller.path not in PROBES:
                 refusals.report(ANONYMOUS, caller.address, caller.path, NO_SECRET)
             return is_known
 

@@ -17,14 +17,20 @@ from restate_node.protocol.diagnosis.formatting import (
 )
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.nodes import Role
 from restate_node.types.options.settings import DAY_MS
 
 PAUSED_MAX: Final = 0.5
 RETIREMENT_RISK: Final = "A retired node cannot return. `--dry-run` shows the steps first."
+_WITHOUT: Final = {
+    Role.ADMIN: "no leader is appointed, and no service can be registered",
+    Role.WORKER: "no partition runs",
+    Role.HTTP_INGRESS: "clients cannot call the cluster",
+}
 
 
 def down(cluster: ClusterAnalysis) -> Iterator[Finding]:
-    """A node that has lost its data stops at its start: `stores` reports that."""
+    """A node that has lost its data may stop at its start: `stores` reports that."""
     nodes = [n for n, s in cluster.silent.items() if s.is_refused and n not in cluster.lost]
     if nodes:
         state = f"{by_number(nodes, 'is', 'are')} down"
@@ -158,6 +164,23 @@ def starting(cluster: ClusterAnalysis) -> Iterator[Finding]:
         )
 
 
+def missing_roles(cluster: ClusterAnalysis) -> Iterator[Finding]:
+    """A lack of log servers or voters stops a quorum, which `redundancy` reports."""
+    for role, effect in _WITHOUT.items():
+        if not any(node.has_role(role) for node in cluster.nodes.values()):
+            stops_calls = cluster.calls_wait and role is not Role.HTTP_INGRESS
+            yield FindingCode.ROLE_MISSING.finding(
+                Severity.ERROR if stops_calls else Severity.WARNING,
+                [role.value],
+                f"No node has the role {role.value}: {effect}.",
+                (
+                    f"N{node.id} has {listed(sorted(one.value for one in node.roles) or ['none'])}"
+                    for node in cluster.nodes.values()
+                ),
+                Remediation(f"Start a node with {role.value} in its `roles`, and then run", WAIT),
+            )
+
+
 def pausing(cluster: ClusterAnalysis) -> Iterator[Finding]:
     shares = {n: a.load.paused for n, a in cluster.present.items() if a.load.paused > PAUSED_MAX}
     if shares:
@@ -200,4 +223,4 @@ def broken_links(cluster: ClusterAnalysis) -> Iterator[Finding]:
     )
 
 
-RULES: Final = (down, unresponsive, cut_off, starting, pausing, broken_links)
+RULES: Final = (down, unresponsive, cut_off, starting, missing_roles, pausing, broken_links)

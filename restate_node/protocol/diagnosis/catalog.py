@@ -79,6 +79,10 @@ class FindingCode(Enum):
         "A node is starting or stopping, or has just returned and gets no work yet.",
         "This passes within seconds. If it does not, the log of the node says what it waits for.",
     )
+    ROLE_MISSING = (
+        "No node has a role that calls need.",
+        "Add it to `roles` of a node, and restart that node; see [Roles](roles.md).",
+    )
     DISK_FULL = (
         "A node takes no new work, because its disk is full.",
         "Make space. The node continues by itself; see [A full disk](operations.md#a-full-disk).",

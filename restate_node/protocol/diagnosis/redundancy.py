@@ -18,7 +18,7 @@ from restate_node.types.diagnosis.facts import ReplicationGroup
 from restate_node.types.diagnosis.findings import Finding, Remediation, Severity
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.nodes import MetadataServerState, Role, StorageState
+from restate_node.types.nodes import MetadataServerState, Node, Role, StorageState
 from restate_node.types.texts.plurals import counted
 
 NODES_ADVISED: Final = 3
@@ -53,10 +53,17 @@ def voters_without_vote(cluster: ClusterAnalysis) -> Iterator[Finding]:
             f"{cluster.named(nodes)} {by_number(nodes, 'does', 'do')} not vote in the metadata "
             f"store: {cluster.effect}.",
             (f"{len(voting)} of {counted(len(expected), 'server')} vote", *cluster.risks()),
-            Remediation(
-                "To add it again, run", f"restatectl metadata-server add-node N{min(nodes)}"
-            ),
+            _restore_vote(cluster.nodes[min(nodes)]),
         )
+
+
+def _restore_vote(node: Node) -> Remediation:
+    if node.has_role(Role.METADATA_SERVER):
+        return Remediation(
+            "To add it again, run", f"restatectl metadata-server add-node N{node.id}"
+        )
+    action = "Give it the role metadata-server again, or remove its vote with"
+    return Remediation(action, f"restatectl metadata-server remove-node N{node.id}")
 
 
 def replication_too_high(cluster: ClusterAnalysis) -> Iterator[Finding]:

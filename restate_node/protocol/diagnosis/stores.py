@@ -52,8 +52,8 @@ def _logs_at_risk(cluster: ClusterAnalysis) -> set[int]:
 
 def _repair(cluster: ClusterAnalysis, node: PlainNodeId, flags: str = "") -> Remediation:
     action = "To copy its records from the other log servers, run"
-    if node not in cluster.present:
-        action = f"Start N{node} with RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS=true, and then run"
+    if node in cluster.silent:
+        action = f"Start N{node}. If it stops again, follow its last line. Then run"
     command = f"restatectl replicated-loglet repair --node N{node}{flags}"
     return Remediation(action, command, "None: a repair overwrites no record.")
 

@@ -11,9 +11,10 @@ disk.
 If a store has lost writes that were synced, its marker is removed, and it counts as lost. If it is
 an older copy of itself (`cluster.store_generations`), the state changes to data-loss first.
 
-An operator who wants to repair the server sets `log-server.repair-after-data-loss` beforehand. Then
-data loss does not end the start. The state still changes to data-loss, but the server stays up. It
-accepts only repairs and makes no promises until a repair has restored it.
+Data loss does not end the start of a *repairable* server. The state still changes to data-loss, but
+the server stays up. It accepts only repairs and makes no promises until a repair has restored it.
+That holds in an empty data directory (`may_await_repair`), and after any loss with
+`log-server.repair-after-data-loss`.
 
 Operators search for these texts, so they are part of the contract.
 """
@@ -26,7 +27,7 @@ import msgspec
 
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.log.storage_marker import RESTORE_ADVICE, StorageMarker
-from restate_node.types.nodes import StorageState
+from restate_node.types.nodes import Node, NodesConfiguration, StorageState
 
 
 class StartNormally(msgspec.Struct, frozen=True):
@@ -68,9 +69,7 @@ def decide_start(
     *,
     repairable: bool = False,
 ) -> StartDecision:
-    """Decide what to do when the role starts. `repairable` tells whether the operator wants to
-    repair lost data.
-    """
+    """Decide what to do when the role starts."""
     if marker is not None and marker.id != me:
         return RefuseStart(
             f"the log store in this data directory belongs to N{marker.id}, this is N{me} "
@@ -85,6 +84,14 @@ def decide_start(
             return ReportDataLoss(None if repairable else data_loss_text(me))
         case _:
             return StartNormally()
+
+
+def may_await_repair(node: Node, nodes: NodesConfiguration, *, has_moved: bool) -> bool:
+    """Whether a node with an empty directory stays up by default. Not if no other host can have its
+    records. Nor at a new address: that may be a second node with the same name, by mistake.
+    """
+    is_doubtful = has_moved and node.name == node.host  # A further member follows its first.
+    return not is_doubtful and any(other.host != node.host for other in nodes.log_servers())
 
 
 def data_loss_text(me: PlainNodeId) -> str:

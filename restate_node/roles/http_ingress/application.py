@@ -131,10 +131,12 @@ class Ingress:
         *,
         authenticator: Authenticator,
         streams: StreamRoutes,
+        not_ready: Callable[[], str | None] = lambda: None,
     ) -> None:
         """`body_bytes_max` returns the current size limit of a request body. `no_room` returns why
         this node accepts no new work, or None. `cut_off` returns why clients should use another
         node. That fails only the health check: calls wait, because the contact may return.
+        `not_ready` fails it only with `?ready`.
         """
         self._schema = schema
         self._memory = memory
@@ -143,6 +145,7 @@ class Ingress:
         self._body_bytes_max = body_bytes_max
         self._no_room = no_room
         self._cut_off = cut_off
+        self._not_ready = not_ready
         self._authenticator = authenticator
         self._streams = streams
         self._metrics = RequestMetrics(meters or Meters(), client.clock)
@@ -245,6 +248,8 @@ class Ingress:
                     raise IngressError(503, "this node is stopping: ask another one")
                 if (cut_off := self._cut_off()) is not None:
                     raise IngressError(503, cut_off)
+                if request.parameter("ready") is not None and (reason := self._not_ready()):
+                    raise IngressError(503, reason)
                 _check_room(self._no_room())
                 return json_answer(200, {"services": self._services_for(request.auth)})
             case _:

@@ -48,7 +48,9 @@ class RepairTarget:
         cache: MetadataCache,
         client: MetadataClient,
         clock: Clock,
+        record_generation: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._record_generation = record_generation
         self._server = server
         self._store = store
         self._cache = cache
@@ -100,6 +102,8 @@ class RepairTarget:
             return replace(node, storage_state=StorageState.READ_WRITE)
 
         try:
+            if self._record_generation is not None:  # From now on, a former disk is an older copy.
+                await self._record_generation()
             if self._store.marker() is None:
                 await _unless_busy(lambda: write_own_marker(self._store, me, self._clock))
             self._server.serve_wholly()

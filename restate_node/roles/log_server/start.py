@@ -22,6 +22,7 @@ from restate_node.protocol.log.startup_check import (
     ReportDataLoss,
     StartNormally,
     decide_start,
+    may_await_repair,
 )
 from restate_node.roles.log_server.log_store import DIRECTORY, REPLACE_ADVICE, LogStore
 from restate_node.runtime.ports import Clock, StoreCorrupted
@@ -56,6 +57,7 @@ async def prepare(
     generations: StoreGenerations,
     *,
     repairable: bool = False,
+    has_moved: bool = False,
 ) -> StartMode:
     """Decide the mode, and prepare the store for it. Raises StartupError, UnsupportedFormat,
     StoreError.
@@ -83,6 +85,8 @@ async def prepare(
             await _set_state(cache, client, clock, state)
         # Only now: after a crash, either the number or the state must still show the loss.
         await generations.record(DIRECTORY, me.generation)
+    if marker is None and generations.is_new:
+        repairable |= may_await_repair(node, cache.nodes.value, has_moved=has_moved)
     decision = decide_start(me.id, node.name, state, marker, repairable=repairable)
     match decision:
         case StartNormally():

@@ -16,6 +16,8 @@ class CheckMember(msgspec.Struct, frozen=True, array_like=True):
     settings: bytes
     """`live_settings.Settings` in msgpack."""
     schema: bytes
+    host_not_ready: str | None = None
+    """Why the whole host is not ready. Any member may get a probe of the ingress port."""
 
 
 class MemberChecked(msgspec.Struct, frozen=True, array_like=True):
@@ -26,6 +28,7 @@ class MemberChecked(msgspec.Struct, frozen=True, array_like=True):
     connections: int
     """Those of its clients."""
     lacks_key: bool
+    why_not_ready: str | None = None
 
 
 class ReadMemberMetrics(msgspec.Struct, frozen=True, array_like=True):

@@ -15,8 +15,8 @@ class LogServerOptions:
     repair_after_data_loss: Annotated[
         bool,
         flag(
-            "A log server that lost its data starts all the same and waits for `restatectl "
-            "replicated-loglet repair`. Until then it takes no records and promises nothing."
+            "After any loss of data, a log server stays up and waits for `restatectl "
+            "replicated-loglet repair`. false: only with an empty disk, at its former address."
         ),
     ] = False
     scrub_interval_ms: Annotated[

@@ -57,7 +57,7 @@ class NodeOptions:
     ] = tuple(Role)
     members: Annotated[
         int | None,
-        count("Members on this host, on Linux. auto: one per core.", None, 1, MEMBERS_MAX, "auto"),
+        count("Members on this host, on Linux. auto: one per core.", None, 0, MEMBERS_MAX, "auto"),
     ] = 1
     processes: Annotated[
         int | None,
@@ -119,6 +119,10 @@ class NodeOptions:
     advertised_address: Annotated[
         str | None,
         of_kind(ValueKind.URL, "Where other nodes reach this one. Unset: made from bind-address."),
+    ] = None
+    advertised_ip: Annotated[
+        str | None,
+        text("IP address at which other nodes reach the advertised host. Unset: they ask DNS."),
     ] = None
     default_num_partitions: Annotated[
         int,

@@ -41,6 +41,10 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
     return [
         (bool(options.roles), "roles = []: name at least one role"),
         (
+            options.advertised_ip is None or _is_host_ip(options.advertised_ip),
+            f"advertised-ip = {options.advertised_ip!r}: write an IP address of this machine",
+        ),
+        (
             options.cluster_secret is None or len(options.cluster_secret) >= SECRET_CHARACTERS_MIN,
             f"cluster-secret: use at least {SECRET_CHARACTERS_MIN} characters",
         ),
@@ -75,6 +79,13 @@ def _rules(options: NodeOptions) -> list[tuple[bool, str]]:
             "restore-to-time: also set restore-from",
         ),
     ]
+
+
+def _is_host_ip(text: str) -> bool:
+    try:
+        return not ip_address(text).is_unspecified
+    except ValueError:
+        return False
 
 
 def _texts(options: NodeOptions) -> list[str]:

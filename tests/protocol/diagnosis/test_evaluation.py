@@ -203,7 +203,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
     (
         [silent(3), N1_TAKES_OVER, member(3, **LOST)],
         "warning log-data-lost",
-        "AFTER_DATA_LOSS=true",
+        "Start N3. If it stops again",
     ),
     ([member(3, **LOST), node(3, vote=f.VoteFacts())], "warning log-data-lost", "repair --node N3"),
     (
@@ -215,6 +215,26 @@ TABLE: list[tuple[list[Change], str, str]] = [
         [node(3, vote=f.VoteFacts())],
         "warning member-does-not-vote, note one-more-failure",
         "add-node",
+    ),
+    (
+        [node(3, vote=None), member(3, roles=MEMBER_ROLES)],
+        "warning member-does-not-vote, note one-more-failure",
+        "remove-node N3",
+    ),
+    (
+        [member(n, roles=frozenset(Role) - {Role.HTTP_INGRESS}) for n in ALL],
+        "warning role-missing",
+        "clients cannot call",
+    ),
+    (
+        [member(n, roles=frozenset(Role) - {Role.ADMIN}) for n in ALL],
+        "warning role-missing",
+        "no leader is appointed",
+    ),
+    (
+        [silent(3), N1_TAKES_OVER, node(1, replacements_in_ms={3: 240_000})],
+        "warning node-down",
+        "until 00:04:00 UTC, in 4 min",
     ),
     ([node(1, vote=f.VoteFacts(True, False, ALL, 3))], "error metadata-stopped", "cannot change"),
     ([node(3, disk=f.DiskFacts(0, GIB, True)), N1_TAKES_OVER], "error disk-full", "other nodes"),

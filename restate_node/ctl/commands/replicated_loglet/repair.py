@@ -9,7 +9,7 @@ interrupted, the repair goes on. Starting the command again shows the progress o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 import typer
@@ -56,9 +56,8 @@ async def repair(
 ) -> Report:
     """Verify a log server, copy what it lacks from its peers, and make it read-write again.
 
-    The node must be running. If it has lost its data, it starts only with the option
-    `log-server.repair-after-data-loss = true` (RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS), and
-    accepts no new records until it is repaired.
+    The node must be running. One with an empty disk stays up, and waits for this command.
+    Further members of its host that have lost their data are repaired with it.
     If the node has lost its vote in the metadata cluster, the repair restores that, too.
     The repair first moves logs off the node. It overwrites nothing: if a record differs between
     log servers or has no copy left, the command reports it, and the storage state stays. You can
@@ -71,23 +70,42 @@ async def repair(
     JSON:
       {"node", "dry_run", "outcome", "before", "after", "loglets", "records", "copied", "bytes",
        "logs_closed", "vote_restored", "missing": [{{columns}}],
-       "problems"}
+       "problems"}, and the same of such further members in "members"
     """
     number = parse_node(node)
-    (entry,) = known_nodes([number], await session.cluster.nodes_configuration())
+    configuration = await session.cluster.nodes_configuration()
+    (entry,) = known_nodes([number], configuration)
     check_role([entry], Role.LOG_SERVER)
+    host = (one for one in configuration.log_servers() if one.host == entry.host and one != entry)
+    lost = [one for one in host if one.storage_state is StorageState.DATA_LOSS]
     bar = ProgressBar()
     try:
         progress = await _to_its_end(session, entry, dry_run, bar)
+        members = [(one.id, await _to_its_end(session, one, dry_run, bar)) for one in lost]
     finally:
         bar.clear()
-    return repair_report(number, progress)
+    return repair_report(number, progress, members)
 
 
-def repair_report(node: PlainNodeId, progress: RepairProgress) -> Report:
+def repair_report(
+    node: PlainNodeId,
+    progress: RepairProgress,
+    members: Sequence[tuple[PlainNodeId, RepairProgress]] = (),
+) -> Report:
     """The result of a repair or of its dry run."""
-    name = plain_text(node)
-    document: Json = {
+    repairs = [(plain_text(number), one) for number, one in ((node, progress), *members)]
+    document, *further = (_document(*one) for one in repairs)
+    return Report(
+        {**document, "members": further} if further else document,
+        tuple(block for one in repairs for block in _blocks(*one)),
+        tuple(
+            f"{name} cannot be repaired: {text}" for name, one in repairs for text in one.problems
+        ),
+    )
+
+
+def _document(name: str, progress: RepairProgress) -> dict[str, Json]:
+    return {
         "node": name,
         "dry_run": progress.dry_run,
         "outcome": progress.phase,
@@ -102,8 +120,6 @@ def repair_report(node: PlainNodeId, progress: RepairProgress) -> Report:
         "missing": MISSING.documents(progress.missing),
         "problems": list(progress.problems),
     }
-    problems = tuple(f"{name} cannot be repaired: {text}" for text in progress.problems)
-    return Report(document, tuple(_blocks(name, progress)), problems)
 
 
 def progress_line(name: str, progress: RepairProgress) -> str:
@@ -150,7 +166,7 @@ def _not_started(node: Node, failure: CallFailed) -> str:
     if failure.status == "UNIMPLEMENTED":
         return f"{name} does not know repairs: it is of another release ({failure.address})"
     if failure.unreachable and node.storage_state is StorageState.DATA_LOSS:
-        return f"{name} does not answer: start it with `{OPTION}`, then repeat ({failure})"
+        return f"{name} does not answer: start it, with `{OPTION}` if it stops again ({failure})"
     if failure.unreachable:
         return f"{name} does not answer: start it, then repeat ({failure})"
     return str(failure)

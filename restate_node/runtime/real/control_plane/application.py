@@ -33,7 +33,7 @@ GRPC_MODULE = "restate_node.runtime.real.control_plane.endpoints"
 GRPC_CONTENT_TYPE = b"application/grpc"
 TEXT = "text/plain; charset=utf-8"
 PAGE_TIMEOUT_S = 10.0
-HEALTH = "/health"
+PROBES = ("/health", "/ready")
 UNKNOWN_CALLER = (
     "this port requires the cluster secret: set RESTATE_CLUSTER_SECRET for restatectl, or use the "
     "socket fabric.sock in the data directory"
@@ -114,8 +114,8 @@ class Application:
         """Without the secret, callers learn only whether the node is healthy, as probes need it."""
         if is_grpc(scope):
             await answer_status(send, StatusCode.UNAUTHENTICATED, UNKNOWN_CALLER)
-        elif scope["path"] == HEALTH:
-            page = await self._page(HEALTH, scope["method"])
+        elif scope["path"] in PROBES:
+            page = await self._page(scope["path"], scope["method"])
             await answer_page(send, HttpReply(page.status, TEXT, b""))
         else:
             await answer_page(send, HttpReply(401, TEXT, f"{UNKNOWN_CALLER}\n".encode()))

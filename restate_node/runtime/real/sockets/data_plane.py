@@ -101,6 +101,8 @@ class Endpoint:
     port: int = 0
     path: str = ""
     is_secure: bool = False
+    ip: str = ""
+    """If set, the host is not looked up (`types.nodes.pinned`)."""
 
 
 def parse_address(address: str) -> Endpoint:
@@ -113,7 +115,12 @@ def parse_address(address: str) -> Endpoint:
         raise ValueError(f"address {address}: use http://host:port, host:port or unix:/path")
     if not parts.hostname:
         raise ValueError(f"address {address} names no host")
-    return Endpoint(parts.hostname, parts.port or DEFAULT_PORT, is_secure=parts.scheme == "https")
+    return Endpoint(
+        parts.hostname,
+        parts.port or DEFAULT_PORT,
+        is_secure=parts.scheme == "https",
+        ip=parts.fragment,
+    )
 
 
 def addresses_of(name: str, hosts: Sequence[str]) -> tuple[str, ...]:
@@ -378,7 +385,9 @@ class DataPlane:
             endpoint = parse_address(address)
             if endpoint.path:
                 return []
-            found = await getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+            found = await getaddrinfo(
+                endpoint.ip or endpoint.host, endpoint.port, type=socket.SOCK_STREAM
+            )
         except (OSError, ValueError) as error:
             raise Unreachable(f"cannot resolve {address}: {error}") from error
         return [str(socket_address[0]) for *_, socket_address in found]
@@ -417,14 +426,16 @@ class DataPlane:
             connect = partial(
                 loop.create_connection, factory, ssl=tls.context(), server_hostname=endpoint.host
             )
-            transport, _ = await connect_to_host(endpoint.host, endpoint.port, connect)
+            transport, _ = await connect_to_host(
+                endpoint.ip or endpoint.host, endpoint.port, connect
+            )
             tls.check(transport)
         elif endpoint.is_secure:
             raise ValueError("the address begins with https://, and tls.mode is off here")
         else:
             # Both event loops set TCP_NODELAY on their own.
             connect = partial(loop.create_connection, factory)
-            await connect_to_host(endpoint.host, endpoint.port, connect)
+            await connect_to_host(endpoint.ip or endpoint.host, endpoint.port, connect)
 
     def accept(self, acceptor: FrameAcceptor) -> None:
         """Pass every incoming connection to `acceptor` from now on."""
