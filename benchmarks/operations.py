@@ -1,6 +1,6 @@
 """`python -m benchmarks.operations`: what operators do to a running cluster, and what it costs.
 
-nodes ─▶ snapshot + bootstrap | replication | trim | rebuild | backup | replay ─▶ table, JSON
+nodes ─▶ snapshot + bootstrap | replication | trim | rebuild | backup | replay | restart ─▶ table
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from benchmarks.operating.figures import Figures
 from benchmarks.operating.rebuild_case import measure_rebuild
 from benchmarks.operating.replay_case import measure_replay
 from benchmarks.operating.replication_case import measure_replication
+from benchmarks.operating.restart_case import RestartPlan, measure_restart
 from benchmarks.operating.snapshot_case import TransferPlan, measure_transfers
 from benchmarks.operating.trim_case import measure_trim
 from restate_node.roles.worker.snapshots.snapshotter import SNAPSHOT_FAILURES
@@ -51,6 +52,9 @@ async def _measure_case(
         return [await measure_replication(directory, arguments.rounds)]
     if case == "replay":
         return [await measure_replay(directory, arguments.records, arguments.rounds, console.print)]
+    if case == "restart":
+        restarts = RestartPlan(arguments.state_bytes, arguments.away_s)
+        return [await measure_restart(directory, restarts, console.print)]
     plan = TransferPlan(arguments.stores, arguments.size_bytes, arguments.rounds, arguments.seconds)
     if case == "rebuild":
         return [await measure_rebuild(directory, plan, console.print)]

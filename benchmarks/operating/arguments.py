@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-CASES = ("snapshot", "replication", "trim", "rebuild", "backup", "replay")
+CASES = ("snapshot", "replication", "trim", "rebuild", "backup", "replay", "restart")
 STORES = ("s3", "file")
 MEBIBYTE = 1 << 20
+STATE_MEBIBYTES = 3072
+AWAY_S = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +27,8 @@ class Arguments:
     directory: Path | None
     keep: bool
     json: bool
+    state_bytes: int = STATE_MEBIBYTES * MEBIBYTE
+    away_s: int = AWAY_S
 
 
 def parse(argv: Sequence[str] | None = None) -> Arguments:
@@ -40,6 +44,8 @@ def parse(argv: Sequence[str] | None = None) -> Arguments:
         directory=given.directory,
         keep=given.keep,
         json=given.json,
+        state_bytes=given.state * MEBIBYTE,
+        away_s=given.away,
     )
 
 
@@ -52,7 +58,8 @@ def _parser() -> argparse.ArgumentParser:
         "replication = log replication 1 to 2 under load; trim = disk that a trim gives back; "
         "rebuild = a damaged replica gets its store from another one; "
         "backup = a full backup, a restore, and what uploads add to a call; "
-        "replay = a restore that applies many records",
+        "replay = a restore that applies many records; "
+        "restart = each node is away in turn, under steady calls (needs 7 times --state on disk)",
     )
     add = parser.add_argument
     add("--case", action="append", default=[], choices=CASES, help="only this one; repeatable")
@@ -61,6 +68,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--rounds", type=_count, default=3, help="rounds, the median counts (3)")
     add("--seconds", type=_count, default=4, help="of each side of a comparison, at least (4)")
     add("--records", type=_count, default=1_000_000, help="records to trim or replay (1000000)")
+    add("--state", type=_count, default=STATE_MEBIBYTES, metavar="MIB", help="of restart (3072)")
+    add("--away", type=_count, default=AWAY_S, metavar="SECONDS", help="of each restart (60)")
     add("--directory", type=Path, help="where the started nodes keep their data (a temporary one)")
     add("--keep", action="store_true", help="do not remove their data")
     add("--json", action="store_true", help="print JSON instead of a table")

@@ -378,6 +378,45 @@ class ReplayFigures:
         return {"case": "replay", "records_per_s": speed, **asdict(self)}
 
 
+@dataclass(frozen=True, slots=True)
+class RestartPhase:
+    """The calls that ended in one phase of a rolling restart."""
+
+    name: str
+    calls: int
+    repeated: int
+    longest_wait_s: float
+    ready_s: float | None
+    """From the start of a process until it is ready."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestartFigures:
+    """A rolling restart in which all calls had the right result."""
+
+    size_bytes: int
+    away_s: float
+    phases: tuple[RestartPhase, ...]
+    stores_copied: int
+
+    def lines(self) -> list[Line]:
+        case = f"restart, {self.size_bytes / MEGABYTE:,.0f} MB"
+        ready_s = max(one.ready_s or 0 for one in self.phases)
+        return [
+            Line(case, "right results", f"{sum(one.calls for one in self.phases):,}"),
+            Line(case, "stores copied", str(self.stores_copied), floor="0"),
+            Line(case, "slowest start until ready", f"{ready_s:.1f} s"),
+            *(
+                Line(case, f"longest wait: {one.name}", f"{one.longest_wait_s:.2f} s")
+                for one in self.phases
+            ),
+        ]
+
+    def as_json(self) -> dict[str, object]:
+        """Plain values, for `--json`."""
+        return {"case": "restart", **asdict(self)}
+
+
 Figures = (
     TransferFigures
     | ReplicationFigures
@@ -385,6 +424,7 @@ Figures = (
     | RebuildFigures
     | BackupFigures
     | ReplayFigures
+    | RestartFigures
 )
 
 

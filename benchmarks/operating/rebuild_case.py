@@ -168,5 +168,5 @@ class _Rebuilds:
 
 
 def _link_or_copy(source: str, target: str) -> None:
-    """RocksDB never changes a table file, so stores can share it."""
-    (os.link if source.endswith(".sst") else shutil.copyfile)(source, target)
+    """RocksDB never changes a table or blob file, so stores can share it."""
+    (os.link if source.endswith((".sst", ".blob")) else shutil.copyfile)(source, target)

@@ -29,6 +29,7 @@ from benchmarks.operating.figures import (
 )
 from benchmarks.operating.rebuild_case import measure_rebuild
 from benchmarks.operating.replay_case import measure_replay
+from benchmarks.operating.restart_case import RestartPlan, measure_restart
 from benchmarks.operating.snapshot_case import TransferPlan
 from benchmarks.operating.strain import straining
 from benchmarks.operations import as_json, as_table
@@ -191,3 +192,14 @@ async def test_strain_sees_a_block_and_memory() -> None:
     assert len(kept) == 40_000_000
     assert strain.busy_ms >= 50 and strain.late_ms >= 40
     assert strain.memory_mb >= 30
+
+
+@pytest.mark.slow
+@pytest.mark.process
+async def test_a_rolling_restart_copies_no_store(tmp_path) -> None:
+    """Goal: the case runs, and callers lose nothing. How: little state, and short absences."""
+    found = await measure_restart(tmp_path, RestartPlan(24 << 20, away_s=12), print)
+    assert found.stores_copied == 0 and all(phase.calls for phase in found.phases)
+    assert (
+        len(found.lines()) == 11 and json.loads(as_json([found]))["cases"][0]["case"] == "restart"
+    )
