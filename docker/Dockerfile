@@ -41,8 +41,10 @@ WORKDIR /
 USER 1000:1000
 # clients, admin, nodes and restatectl
 EXPOSE 8080 9070 5122
-# The socket takes plaintext also when the port requires TLS. With another base-dir there is the port.
-HEALTHCHECK --interval=5s --timeout=4s --start-period=60s --retries=3 \
-    CMD curl -fsS -m 2 -o /dev/null --unix-socket /restate-data/*/fabric.sock http://localhost/health \
-        || curl -fsS -m 2 -o /dev/null http://127.0.0.1:5122/health
+# The socket takes plaintext also when the port requires TLS. Containers may share a volume, so this
+# asks the kernel for the socket of their own node. Without one, there is the port.
+HEALTHCHECK --interval=5s --timeout=4s --start-period=10m --retries=3 \
+    CMD socket=$(grep -o "/.*/${RESTATE_NODE_NAME:+$RESTATE_NODE_NAME/}fabric.sock$" /proc/net/unix \
+            | grep -m 1 -v '/member-[0-9]*/fabric.sock'); \
+        curl -sS -m 3 --fail-with-body ${socket:+--unix-socket "$socket"} http://127.0.0.1:5122/ready || exit 1
 ENTRYPOINT ["restate-node"]

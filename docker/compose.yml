@@ -26,6 +26,16 @@ x-node: &node
   restart: unless-stopped
   extra_hosts:
     - "host.docker.internal:${HOST_IP:-host-gateway}"  # for services that run on the host
+  # Services write their streams to the ingress. The host cannot resolve the container's name, so it
+  # advertises its IP address; with HOST_IP, its published port.
+  entrypoint:
+    - /bin/sh
+    - -ec
+    - |
+      export RESTATE_INGRESS__ADVERTISED_HOST="$${RESTATE_INGRESS__ADVERTISED_HOST:-$$(hostname -I | cut -d ' ' -f 1)}"
+      [ -z "${HOST_IP:-}" ] || export RESTATE_INGRESS__ADVERTISED_ADDRESS="http://${HOST_IP:-}:$$PUBLISHED_PORT"
+      exec restate-node "$$@"
+    - restate-node
   # Each node writes below a directory with its own name.
   volumes:
     - restate-data:/restate-data
@@ -44,6 +54,7 @@ services:
       <<: *environment
       RESTATE_NODE_NAME: "restate-1"
       RESTATE_FORCE_NODE_ID: 1
+      PUBLISHED_PORT: 8080
       # Other nodes and restatectl must reach a node at this address, also from another container.
       RESTATE_ADVERTISED_ADDRESS: "http://restate-1:5122"
       RESTATE_AUTO_PROVISION: "true"  # on one node only: it founds the cluster
@@ -59,6 +70,7 @@ services:
       <<: *environment
       RESTATE_NODE_NAME: "restate-2"
       RESTATE_FORCE_NODE_ID: 2
+      PUBLISHED_PORT: 28080
       RESTATE_ADVERTISED_ADDRESS: "http://restate-2:5122"
       RESTATE_AUTO_PROVISION: "false"
 
@@ -73,6 +85,7 @@ services:
       <<: *environment
       RESTATE_NODE_NAME: "restate-3"
       RESTATE_FORCE_NODE_ID: 3
+      PUBLISHED_PORT: 38080
       RESTATE_ADVERTISED_ADDRESS: "http://restate-3:5122"
       RESTATE_AUTO_PROVISION: "false"
 

@@ -77,6 +77,20 @@ jobs:
       - run: docker compose -f docker/compose.yml logs --tail 100
         if: failure()
 
+  kubernetes:
+    runs-on: ubuntu-24.04 # has kind and kubectl
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker build -f docker/Dockerfile -t localhost/restate-node:test .
+      - run: docker build -f tests/deploying/kubelet/Dockerfile -t localhost/ledger:test .
+      - run: kind create cluster --wait 5m
+      - run: kind load docker-image localhost/restate-node:test localhost/ledger:test
+      - run: make install
+      - run: .venv/bin/python tests/deploying/kubelet/operations.py kind-kind
+      - run: kubectl -n restate logs --selector app.kubernetes.io/name=restate --prefix --tail 200
+        if: failure()
+
   audit:
     runs-on: ubuntu-24.04
     timeout-minutes: 10

@@ -7,7 +7,7 @@ spec:
   serviceName: restate-cluster
   # No node becomes ready before a majority runs.
   podManagementPolicy: Parallel
-  # An update gives a node this time to catch up, before it stops the next one.
+  # An update stops at a pod that fails within this time.
   minReadySeconds: 60
   selector:
     matchLabels: {app.kubernetes.io/name: restate}
@@ -49,6 +49,19 @@ spec:
                 fieldRef: {fieldPath: metadata.name}
             - name: RESTATE_ADVERTISED_HOST
               value: $(RESTATE_NODE_NAME).restate-cluster
+            # DNS caches keep the address of a replaced pod. Certificates need only the name.
+            - name: RESTATE_ADVERTISED_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            # Services in any namespace write their streams through the Service.
+            - name: RESTATE_INGRESS__ADVERTISED_HOST
+              value: restate.$(NAMESPACE)
+            # Also with a volume from a snapshot, a pod waits for `restatectl` to repair it.
+            - name: RESTATE_LOG_SERVER__REPAIR_AFTER_DATA_LOSS
+              value: "true"
             # One member for each requested core.
             - name: RESTATE_MEMBERS
               valueFrom:
@@ -75,8 +88,9 @@ spec:
           livenessProbe:
             tcpSocket: {port: node}
             failureThreshold: 6
+          # Ready means that the next pod may go: the disruption budget relies on it.
           readinessProbe:
-            httpGet: {path: /restate/health, port: ingress}
+            httpGet: {path: "/restate/health?ready", port: ingress}
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:

@@ -57,8 +57,13 @@ def variables(listed: Sequence[Any], pod: str, cores: str = CORES) -> dict[str, 
         match one:
             case {"value": str(value)}:
                 found[one["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], value)
-            case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}:
-                found[one["name"]] = pod
+            case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
+                fields = {
+                    "metadata.name": pod,
+                    "metadata.namespace": "restate",
+                    "status.podIP": HOST,
+                }
+                found[one["name"]] = fields[path]
             case {"valueFrom": {"resourceFieldRef": {"resource": "requests.cpu"}}}:
                 found[one["name"]] = cores
             case {
@@ -80,6 +85,8 @@ def sound_options(listed: Sequence[Any], text: str) -> NodeOptions:
     assert loaded.warnings == loaded.notices == ()
     assert options.auth.mode is AuthMode.REQUIRE and not is_side_door_open(options)
     assert options.default_replication.copies == 2 and not options.auto_provision
+    assert options.advertised_ip == HOST
+    assert options.ingress.advertised_address == "http://restate.restate:8080/"
     return options
 
 
@@ -119,9 +126,9 @@ def test_a_pod_has_a_member_for_each_requested_core() -> None:
     [values] = read("helm/values.yaml")
     assert CORES == str(values["resources"]["requests"]["cpu"]) == "1"
     for listed in (CONTAINER["env"], values["env"]):
-        for cores in (1, 4):
+        for cores in (0, 1, 4):
             given = variables(listed, NAMES[0], str(cores))
-            assert load_config([], given, str).options.members == cores
+            assert load_config([], given, str).options.members == max(1, cores)
 
 
 def test_pods_get_machines_of_their_own() -> None:
@@ -239,7 +246,7 @@ def test_three_pods(tmp_path: Path) -> None:
         for pod in pods:
             pod.wait_for("readinessProbe")
             assert http(f"http://{HOST}:{pod.ports['admin']}/deployments")[0] == 401
-        eventually(lambda: pods[1].ctl("status").count("Member") == 3, WITHIN_S, "three members")
+        assert pods[1].ctl("status").count("Member") == 3
         eventually(lambda: "shop" in pods[1].ctl("workers"), WITHIN_S, "the worker serves")
         pods[0].process.terminate()
         assert pods[0].process.wait(POD["terminationGracePeriodSeconds"]) == 0

@@ -15,6 +15,12 @@ env:
   - {name: RESTATE_SHUTDOWN_TIMEOUT, value: 20s}
   - {name: RESTATE_AUTH__MODE, value: require}
   - {name: RESTATE_AUTH__TOKENS_FILE, value: /secrets/tokens.toml}
+  # DNS caches keep the address of a replaced pod.
+  - name: RESTATE_ADVERTISED_IP
+    valueFrom:
+      fieldRef: {fieldPath: status.podIP}
+  # The Service and its namespace: there, services write their streams.
+  - {name: RESTATE_INGRESS__ADVERTISED_HOST, value: restate.restate}
   # One member for each requested core.
   - name: RESTATE_MEMBERS
     valueFrom:

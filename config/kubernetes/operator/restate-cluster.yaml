@@ -11,6 +11,12 @@ spec:
     replicas: 3
     image: registry.example.com/restate-node:0.7.0
     env:
+      # DNS caches keep the address of a replaced pod.
+      - name: RESTATE_ADVERTISED_IP
+        valueFrom:
+          fieldRef: {fieldPath: status.podIP}
+      # The Service and its namespace: there, services write their streams.
+      - {name: RESTATE_INGRESS__ADVERTISED_HOST, value: restate.restate}
       - name: RESTATE_CLUSTER_SECRET
         valueFrom:
           secretKeyRef: {name: restate, key: cluster-secret}
