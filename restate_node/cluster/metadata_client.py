@@ -1,7 +1,7 @@
 """The client of the metadata store: linearizable reads, and writes with preconditions. Each node
 has one.
 
-    get, put, delete, update --> `metadata_failover` --> fabric --> the leader among the servers
+    get, put, delete, update --> `metadata_request` --> fabric --> the leader among the servers
 
 A write carries a `RequestId`. If the client gets no answer, it sends the same request to the next
 server. If the store has already applied it, it answers from memory. So a write is applied once,
@@ -17,6 +17,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from copy import copy
+from itertools import count
+from math import inf
 from random import Random
 from typing import Final
 
@@ -31,12 +34,9 @@ from restate_node.cluster.metadata_errors import (
 )
 from restate_node.cluster.metadata_failover import (
     CandidateServers,
-    FailoverRound,
-    RequestState,
     ServerResponse,
-    Target,
-    authority,
 )
+from restate_node.cluster.metadata_request import HEDGE_AFTER_S, HedgedRequest
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.ports import Clock
 from restate_node.types.cluster.metadata_kv import (
@@ -54,12 +54,8 @@ from restate_node.types.cluster.metadata_kv import (
     request_ids,
 )
 from restate_node.types.ids import Version
-from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.metadata import (
     Executed,
-    KvReply,
-    KvRequest,
-    LeaderHint,
     Operation,
     ReadValue,
     ReadVersion,
@@ -81,15 +77,15 @@ __all__ = [
 
 REQUEST_TIMEOUT_S: Final = 5.0
 UPDATE_TIMEOUT_S: Final = 15.0
-ATTEMPT_TIMEOUT_FIRST_S: Final = 1.0
-"""Timeout per server in the first round. It doubles with each round."""
+GRACE_S: Final = 120.0
+"""How long after its timeout a `patient` client waits for a server that has its request."""
 
 Edit = Callable[["bytes | None"], "bytes | None"]
 """Computes the new value from the stored one. Returns None to keep it. May be called several times.
 """
 AsyncEdit = Callable[["bytes | None"], Awaitable["bytes | None"]]
 
-assert ATTEMPT_TIMEOUT_FIRST_S < REQUEST_TIMEOUT_S < UPDATE_TIMEOUT_S, "there is time for a retry"
+assert HEDGE_AFTER_S < REQUEST_TIMEOUT_S < UPDATE_TIMEOUT_S, "there is time for a retry"
 
 
 class MetadataClient:
@@ -114,6 +110,17 @@ class MetadataClient:
         self._clock = clock
         self._rng = rng
         self._request_ids = request_ids(client_id)
+        self._grace_s = 0.0
+
+    def patient(self) -> MetadataClient:
+        """This client for work that could only start over after a timeout, such as an election.
+
+        It keeps waiting for a server that has its request. That ends when gossip reports the server
+        dead, because its connections are then closed.
+        """
+        client = copy(self)
+        client._grace_s = GRACE_S
+        return client
 
     def learn(self, servers: tuple[str, ...]) -> None:
         """Add addresses of metadata servers."""
@@ -221,7 +228,7 @@ class MetadataClient:
 
     def _share(self, deadline: float) -> float:
         """Timeout for one request of an update."""
-        return min(REQUEST_TIMEOUT_S, max(0.0, deadline - self._clock.monotonic()))
+        return min(REQUEST_TIMEOUT_S, max(0.0, deadline + self._grace_s - self._clock.monotonic()))
 
     async def _pause_before(self, attempt: int, deadline: float, lost: PreconditionNotMet) -> None:
         pause = self._retry.backoff.pause_s(attempt, self._rng)
@@ -233,66 +240,17 @@ class MetadataClient:
     # ------------------------------------------------------------ requests to servers
 
     async def _ask(self, operation: Operation, timeout_s: float) -> ServerResponse:
-        is_write = not isinstance(operation, ReadValue | ReadVersion)
-        state = RequestState()
         deadline = self._clock.monotonic() + timeout_s
-        for attempt in range(self._retry.attempts_max or 1_000_000):
-            attempt_timeout_s = ATTEMPT_TIMEOUT_FIRST_S * 2 ** min(attempt, 10)
-            round_ = FailoverRound(self._candidates.all(), self._candidates.name_of)
-            answered = await self._go_round(round_, operation, state, deadline, attempt_timeout_s)
-            if answered is not None:
-                return answered
-            pause = self._retry.backoff.pause_s(attempt, self._rng)
-            if round_.is_hopeless or self._clock.monotonic() + pause >= deadline:
+        last_s = deadline + self._grace_s
+        request = HedgedRequest(operation, self._fabric, self._candidates, self._clock, last_s)
+        for attempt in count():
+            round_ = await request.go_round()
+            if request.response is not None or round_.is_hopeless:
                 break
-            await asyncio.sleep(pause)
-        raise state.error(is_write)
-
-    async def _go_round(
-        self,
-        round_: FailoverRound,
-        operation: Operation,
-        state: RequestState,
-        deadline: float,
-        attempt_timeout_s: float,
-    ) -> ServerResponse | None:
-        while (target := round_.next()) is not None:
+            pause = self._retry.backoff.pause_s(attempt, self._rng)
             now = self._clock.monotonic()
-            if now >= deadline:
-                return None
-            until = min(deadline, now + attempt_timeout_s)
-            name = self._candidates.name_of(target)  # Its address may change during the attempt.
-            heard = await self._attempt(target, operation, state, until)
-            if isinstance(heard, ServerResponse):
-                self._candidates.answered(target)
-                return heard
-            round_.findings[authority(name)] = state.finding(name)
-            better = None if heard is None else self._candidates.follow(heard)
-            if better is not None:
-                round_.prefer(better)
-        return None
-
-    async def _attempt(
-        self, target: Target, operation: Operation, state: RequestState, until: float
-    ) -> ServerResponse | LeaderHint | None:
-        """Ask one server. The timeout is set here, because a call that waits for a connection has
-        none.
-        """
-        name = self._candidates.name_of(target)
-        attempt_timeout_s = max(0.0, until - self._clock.monotonic())
-        try:
-            async with asyncio.timeout(attempt_timeout_s):
-                request = KvRequest(operation)
-                reply = await self._fabric.call(
-                    target, request, KvReply, timeout_s=attempt_timeout_s
-                )
-        except TimeoutError:
-            self._candidates.kept_silent(target)
-            text = f"no answer within {attempt_timeout_s:.1f} s"
-            state.failed(name, RpcFailure(RpcCode.TIMEOUT, text))
-        except RpcFailure as failure:
-            self._candidates.kept_silent(target)
-            state.failed(name, failure)
-        else:
-            return state.heard(name, reply)
-        return None
+            has_retry = attempt + 1 < (self._retry.attempts_max or inf) and now + pause < deadline
+            if not has_retry and not (now < last_s and request.has_call_from_before(deadline)):
+                break
+            await request.pause(min(pause, last_s - now))
+        return request.outcome()

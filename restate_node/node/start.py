@@ -97,7 +97,7 @@ async def _join(node: BaseNode, restorer: Restorer) -> JoinResult:
     context = BootContext(
         options,
         node.cache,
-        node.client,
+        node.client.patient(),
         ports.clock,
         ports.stream(),
         node.forming,
@@ -181,7 +181,7 @@ def _store_wait_s(running: RunningNode) -> float:
 
 def _start_log(node: BaseNode, membership: Membership) -> LogComponents:
     options = node.options.bifrost
-    chain_writer = ChainWriter(node.cache, node.client, node.ports.stream())
+    chain_writer = ChainWriter(node.cache, node.client.patient(), node.ports.stream())
     provider = ReplicatedProvider(
         node.cache,
         node.fabric,

@@ -348,7 +348,7 @@ def start_admin(
         node.cache,
         membership,
         collector,
-        node.client,
+        node.client.patient(),
         node.fabric,
         membership.clock,
         enabled=not node.options.admin.disable_cluster_controller,

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, assert_never
 
 import msgspec
@@ -53,7 +53,7 @@ from restate_node.protocol.log.tail import (
 )
 from restate_node.types.ids import PlainNodeId, loglet_text
 from restate_node.types.log.offsets import OLDEST_OFFSET, LogletOffset, LogletTail, TailState
-from restate_node.types.messages.fabric import RpcFailure
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
 from restate_node.types.messages.log import (
     Digest,
     DigestEntry,
@@ -74,6 +74,7 @@ from restate_node.types.messages.log import (
 logger = structlog.get_logger(__name__)
 
 ROUND_TIMEOUT_S: Final = 1.0
+ROUND_TIMEOUT_S_MAX: Final = 8.0
 SEAL_ATTEMPTS_MAX: Final = 3
 TAIL_ROUNDS_MAX: Final = 20
 WAIT_ROUNDS_MAX: Final = 2
@@ -90,6 +91,8 @@ class QuorumOperations:
         self._rng = rng
         self._loglet = nodes.params.loglet_id
         self._read_timeout = AdaptiveReadTimeout(ROUND_TIMEOUT_S)
+        self._round_timeout_s = ROUND_TIMEOUT_S
+        """It doubles when timeouts have failed a round, so that slow log servers are heard."""
         self._failed_targets: set[PlainNodeId] = set()
         """Log servers that did not store a repair. A disk that hangs still answers questions."""
 
@@ -133,13 +136,16 @@ class QuorumOperations:
         reason = "no answer"
         for _ in range(SEAL_ATTEMPTS_MAX):
             tracker = SealQuorumTracker(self._nodes.checker, self._nodes.effective)
+            answers: list[object] = []
             async for node, answer in self._ask_all(request, LogletHeader):
+                answers.append(answer)
                 if isinstance(answer, RpcFailure):
                     progress = tracker.failed(node, str(answer.code.name.lower()))
                 else:
                     progress = tracker.add(node, answer)
                 if isinstance(progress, SealDone):
                     return
+            self._round_failed(answers)
             outcome = tracker.progress()
             reason = outcome.reason if isinstance(outcome, SealImpossible) else "no answer"
         raise LogletUnavailable(f"loglet {self._name} cannot be sealed: {reason}")
@@ -176,7 +182,11 @@ class QuorumOperations:
         self, request: msgspec.Struct, reply: type[ReplyType]
     ) -> ResponseIterator[PlainNodeId, ReplyType]:
         nodes = self._nodes.effective
-        return ask_each(self._fabric, nodes, request, reply, timeout_s=ROUND_TIMEOUT_S)
+        return ask_each(self._fabric, nodes, request, reply, timeout_s=self._round_timeout_s)
+
+    def _round_failed(self, answers: Iterable[object]) -> None:
+        if any(isinstance(one, RpcFailure) and one.code is RpcCode.TIMEOUT for one in answers):
+            self._round_timeout_s = min(2 * self._round_timeout_s, ROUND_TIMEOUT_S_MAX)
 
     # ------------------------------------------------------------ tail
 
@@ -189,11 +199,15 @@ class QuorumOperations:
         decision = tracker.decide()
         if isinstance(decision, OpenTail):
             return decision
+        answers: list[object] = []
         async for node, answer in self._ask_all(GetLogletInfo(self._loglet), LogletInfo):
+            answers.append(answer)
             if isinstance(answer, LogletInfo):
                 decision = tracker.add(node, answer)
             if isinstance(decision, OpenTail | SealedTail):
                 return decision
+        if isinstance(decision, TailPending):
+            self._round_failed(answers)
         return decision
 
     async def _wait_for(self, tail: LogletOffset) -> None:
@@ -275,7 +289,7 @@ class QuorumOperations:
             run.body,
             repair=True,
         )
-        timeout_s = ROUND_TIMEOUT_S + transfer_s(len(run.body))
+        timeout_s = self._round_timeout_s + transfer_s(len(run.body))
         try:
             answer = await self._fabric.call(node, request, LogletHeader, timeout_s=timeout_s)
         except RpcFailure as failure:

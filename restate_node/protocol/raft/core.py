@@ -127,7 +127,7 @@ class RaftCore:
     def tick(self) -> None:
         """One tick of time has passed."""
         state = self._state
-        state.elapsed_ticks += 1
+        state.tick()
         if self._leader is not None:
             if not self._leader.tick():
                 state.note("no quorum answered")
@@ -269,8 +269,8 @@ class RaftCore:
 
     def _become_candidate(self, *, transfer: bool = False) -> None:
         state = self._state
-        self._enter_role(RaftRole.CANDIDATE)
         state.enter_term(Term(state.term + 1), voted_for=state.me)
+        self._enter_role(RaftRole.CANDIDATE)
         self._candidate = Candidate(state, is_pre_vote=False, transfer=transfer)
         self._conclude_election()
 

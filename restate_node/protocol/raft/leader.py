@@ -160,7 +160,7 @@ class Leader:
             self._heartbeat_due = True
         self._age_transfer()
         self._age_snapshots()
-        if state.elapsed_ticks < state.options.election_ticks:
+        if state.elapsed_ticks < state.election_ticks:
             return True
         state.elapsed_ticks = 0
         return self._heard_quorum()

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections import deque
 from random import Random
+from typing import Final
 
 from restate_node.protocol.raft.log import RaftLog
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import ReadState
 from restate_node.types.ids import PlainNodeId
 from restate_node.types.raft import HardState, RaftMessage, RaftRole, Term
+
+FAILED_TERMS_MAX: Final = 6
+CALM_TIMEOUTS: Final = 20
+"""A leader that lasts for this many election timeouts makes up for one failed term."""
 
 
 class IllegalState(Exception):
@@ -20,7 +25,9 @@ class RaftState:
     """Owned by `RaftCore`. The roles read and write it."""
 
     __slots__ = (
+        "calm_ticks",
         "elapsed_ticks",
+        "failed_terms",
         "leader",
         "log",
         "me",
@@ -61,7 +68,27 @@ class RaftState:
         self.reads: list[ReadState] = []
         """Confirmed reads that the driver has not taken yet."""
         self.story: deque[tuple[object, ...]] = deque(maxlen=options.story_events_max)
+        self.failed_terms = 0
+        """Recent terms that committed nothing."""
+        self.calm_ticks = 0
+        """Since a term began, or `failed_terms` was lowered."""
         self.reset_election_timer()
+
+    @property
+    def election_ticks(self) -> int:
+        """The election timeout. It doubles with each failed term after the first, so that it
+        outgrows the time that a slow voter needs for its fsync.
+        """
+        return self.options.election_ticks << max(0, self.failed_terms - 1)
+
+    def tick(self) -> None:
+        """Advance the timers. Under a stable leader, the election timeout shrinks again."""
+        self.elapsed_ticks += 1
+        self.calm_ticks += self.leader is not None
+        if self.failed_terms and self.calm_ticks >= CALM_TIMEOUTS * self.election_ticks:
+            self.failed_terms, self.calm_ticks = self.failed_terms - 1, 0
+            if self.failed_terms:
+                self.timeout_ticks //= 2
 
     @property
     def is_voter(self) -> bool:
@@ -76,12 +103,15 @@ class RaftState:
     def reset_election_timer(self) -> None:
         """Restart the election timeout, with a random part that separates candidates."""
         self.elapsed_ticks = 0
-        base = self.options.election_ticks
+        base = self.election_ticks
         self.timeout_ticks = self.rng.randint(base, base + base // 2)
 
     def enter_term(self, term: Term, voted_for: PlainNodeId | None = None) -> None:
         """Enter a later term, which gives this replica a new vote."""
         assert term > self.term, f"term {term} does not follow {self.term}"
+        if self.log.term(self.log.committed) != self.term:
+            self.failed_terms = min(self.failed_terms + 1, FAILED_TERMS_MAX)
+        self.calm_ticks = 0
         self.term = term
         self.voted_for = voted_for
 

@@ -69,7 +69,7 @@ from restate_node.types.raft import (
 
 logger = structlog.get_logger(__name__)
 
-WAIT_MAX_S: Final = 10.0
+WAIT_MAX_S: Final = 120.0
 """How long a caller waits for a decision; a leader without a quorum steps down long before."""
 
 LOG_BYTES_MAX: Final = 8 * 1024 * 1024

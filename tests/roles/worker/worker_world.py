@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
@@ -284,6 +284,9 @@ class MemoryMetadata:
 
     async def get(self, key: str) -> VersionedValue | None:
         return VersionedValue(self.versions[key], self.values[key]) if key in self.values else None
+
+    def patient(self) -> Self:
+        return self
 
     async def update(self, key: str, edit: Callable[[bytes | None], bytes | None]) -> bytes | None:
         await asyncio.sleep(0.003)

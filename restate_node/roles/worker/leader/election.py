@@ -158,7 +158,7 @@ class LeaderElector:
             claimed = present.claim_leadership(self._context.me)
             return encode_epoch_metadata(claimed, self._partition.id)
 
-        await self._context.metadata.update(epoch_metadata_key(self._partition.id), edit)
+        await self._context.metadata.patient().update(epoch_metadata_key(self._partition.id), edit)
         return claimed
 
     def _give_up(self, reason: str) -> None:
