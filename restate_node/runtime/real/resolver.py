@@ -18,6 +18,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -26,6 +27,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 LOOKUPS_MAX: Final = 1024
 SLOW_S: Final = 1.0
+FIRST_TURN_S: Final = 0.5
+"""For one of several addresses. It doubles, so that a slow connection succeeds, too."""
 
 AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
 _Query: TypeAlias = tuple[bytes | str | None, bytes | str | int | None, int, int, int, int]
@@ -63,17 +66,29 @@ async def connect_to_host(
 ) -> Connection:
     """Call `connect` with each IP address of the host, until one accepts. Raises UnicodeError, or
     an OSError with the reasons of all.
+
+    A silent address goes to the end of the queue, because a firewall may drop all of IPv6. The
+    caller limits the total time.
     """
     errors: list[OSError] = []
-    for *_, address in await getaddrinfo(host, port, type=socket.SOCK_STREAM):
+    untried = deque(await getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    turn_s = FIRST_TURN_S
+    while untried:
+        info = untried.popleft()
         # This keeps the zone of a link-local address.
-        ip, _ = socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
+        ip, _ = socket.getnameinfo(info[-1], socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
+        turn = asyncio.timeout(turn_s if untried else None)
         try:
-            return await connect(ip, port)
+            async with turn:
+                return await connect(ip, port)
         except ssl.SSLError:
             raise
         except OSError as error:
-            errors.append(error)
+            if turn.expired():
+                untried.append(info)
+                turn_s *= 2
+            else:
+                errors.append(error)
     reasons = dict.fromkeys(map(str, errors))
     raise errors[0] if len(reasons) == 1 else OSError(", ".join(reasons))
 

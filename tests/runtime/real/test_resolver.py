@@ -85,3 +85,24 @@ async def test_each_address_is_tried(names: SlowNames) -> None:
         await writer.wait_closed()
     with pytest.raises(OSError, match=r"\[Errno 111\]"):
         await open_connection("fast.test", port)
+
+
+@pytest.mark.parametrize(
+    ("delays_s", "chosen"), [((60, 0), 1), ((60, 60, 0), 2), ((0.03, 60), 0), ((0.03, None), 0)]
+)
+async def test_a_silent_address_does_not_hide_the_others(
+    names: SlowNames,
+    monkeypatch: pytest.MonkeyPatch,
+    delays_s: tuple[float | None, ...],
+    chosen: int,
+) -> None:
+    """Goal: the one that works is found, also if it is slow. How: delays; None refuses."""
+    monkeypatch.setattr(resolver, "FIRST_TURN_S", 0.01)
+    names.addresses = [f"127.0.0.{number + 1}" for number in range(len(delays_s))]
+
+    async def connect(ip: str, _: int) -> int:
+        if (delay_s := delays_s[index := names.addresses.index(ip)]) is None:
+            raise ConnectionRefusedError
+        return await asyncio.sleep(delay_s, index)
+
+    assert await asyncio.wait_for(resolver.connect_to_host("fast.test", 80, connect), 30) == chosen
