@@ -5,9 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
+from restate_node.runtime.fatal_signals import enable_faulthandler
+
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program that the first argument names, and return its exit code."""
+    enable_faulthandler()
     argv = list(sys.argv[1:] if arguments is None else arguments)
     if argv[:1] == ["worker"]:
         from restate_node.application.api import worker_cli

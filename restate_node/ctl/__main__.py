@@ -9,6 +9,7 @@ import os
 import sys
 
 from restate_node.installation import Extra
+from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.terminal import print_any_text
 
 EXIT_FAILED = 1
@@ -17,6 +18,7 @@ EXIT_INTERRUPTED = 130
 
 def main() -> None:
     """The console script."""
+    enable_faulthandler()
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its log lines would mix with ours
     print_any_text()
     if (reason := Extra.NODE.why_missing("restatectl")) is not None:

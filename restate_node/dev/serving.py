@@ -19,6 +19,7 @@ from contextlib import suppress
 from restate_node.dev.console import say
 from restate_node.dev.tracebacks import TracebackDeduplicator
 from restate_node.runtime.asgi import AsgiApplication, Headers
+from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.real.host import applications
 from restate_node.runtime.real.http.server import HttpServer, HttpServerOptions
 from restate_node.runtime.terminal import print_any_text
@@ -84,4 +85,5 @@ def main(target: str, descriptor: str) -> None:
 
 
 if __name__ == "__main__":
+    enable_faulthandler()
     main(*sys.argv[1:])

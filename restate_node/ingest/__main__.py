@@ -36,6 +36,7 @@ from restate_node.ingest.credentials import (
 from restate_node.ingest.properties import parse_properties
 from restate_node.ingest.routes import Route
 from restate_node.installation import Extra
+from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.log_queue import LogWriter
 from restate_node.runtime.tasks import task_group
 from restate_node.version import __version__
@@ -47,6 +48,7 @@ INGRESS_DEFAULT: Final = "http://localhost:8080"
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Entry point; returns the exit code."""
+    enable_faulthandler()
     arguments = _parse(argv)
     code = 0
     try:

@@ -18,6 +18,7 @@ import msgspec
 from restate_node.roles.worker.backup.replay_job import ReplayJob
 from restate_node.roles.worker.comparison.hashing import HashJob, ScanJob
 from restate_node.roles.worker.store_jobs import LENGTH_BYTES, framed, outcome_of
+from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.real.disk import RealDisk
 from restate_node.runtime.real.loop import run
 from restate_node.runtime.real.processes import RealCoprocess
@@ -60,4 +61,5 @@ def _receive(requests: SimpleQueue[bytes]) -> None:
 
 
 if __name__ == "__main__":
+    enable_faulthandler()
     run(serve())

@@ -23,6 +23,7 @@ from queue import SimpleQueue
 from typing import Final
 
 from restate_node.node.config.loading import ConfigError, load_config
+from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.terminal import print_any_text
 from restate_node.types.nodes import Role
 from restate_node.types.options.node import NodeOptions
@@ -170,4 +171,5 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
+    enable_faulthandler()
     sys.exit(main())

@@ -21,6 +21,7 @@ from functools import partial
 from multiprocessing import get_context
 from typing import Final, TypeVar
 
+from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.runtime.terminal import print_any_text
 from restate_node.sim.faults.budget import QUIET, FaultBudget
 from restate_node.sim.history.timeline import LEGEND
@@ -173,4 +174,5 @@ def _side_by_side(work: Callable[[Job], Done], jobs: list[Job], processes: int) 
 
 
 if __name__ == "__main__":
+    enable_faulthandler()
     sys.exit(main())

@@ -11,10 +11,13 @@ import signal
 import sys
 from pathlib import Path
 
+from restate_node.runtime.fatal_signals import enable_faulthandler
+
 
 def main() -> None:
     if os.fork():  # The node outlives its starter, which must not have to wait for it.
         os._exit(0)
+    enable_faulthandler()
     os.set_inheritable(int(sys.argv[2]), False)
     signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGHUP])
     os.environ.pop("NOTIFY_SOCKET", None)  # A service manager listens to the application.

@@ -28,6 +28,7 @@ import msgspec
 from restate_node.roles.admin.sql.errors import QueryError, QueryFailed
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import Restriction
+from restate_node.runtime.fatal_signals import enable_faulthandler
 from restate_node.types.sql_table import SqlTable
 
 PIECE_BYTES_MAX: Final = 256 * 1024
@@ -171,6 +172,7 @@ def _limit_memory(bytes_max: int) -> None:
 
 def main() -> None:
     """Talk with the node over standard input, which is a socket. Output goes to the log."""
+    enable_faulthandler()
     sending = os.fdopen(os.dup(0), "wb")
     os.dup2(2, 1)
     _Child(sys.stdin.buffer, sending).run()
