@@ -29,6 +29,7 @@ from restate_node.wire.pb.methods import MetadataProxySvc
 from restate_node.wire.storage_codec import decode_version
 
 TIMEOUT_SECONDS: Final = 6.0
+ABANDONED_SECONDS_MAX: Final = 10.0
 EDIT_ATTEMPTS_MAX: Final = 5
 EDIT_PAUSE_SECONDS: Final = 0.1
 
@@ -66,6 +67,7 @@ class Console:
         self.rng = rng
         self._found = found
         self._handlers: dict[str, dict[str, Any]] = {}
+        self._running: dict[asyncio.Task[NodeResponse], NodeIncarnation] = {}
         self.tails_seen: dict[int, int] = {}
         """The tail of each partition in the previous status, if that included all nodes."""
         self.tails_seen_at = 0.0
@@ -85,6 +87,11 @@ class Console:
             if answer.is_final:
                 break
         raise refusal
+
+    async def wait_for_abandoned(self) -> None:
+        """Wait for the calls that nodes still execute, although their caller has left."""
+        if tasks := [task for task, life in self._running.items() if life.incarnation.alive]:
+            await asyncio.wait(tasks, timeout=ABANDONED_SECONDS_MAX)
 
     async def read(self, key: str) -> bytes:
         """An object of the metadata store. Raises OperationRefused."""
@@ -133,6 +140,8 @@ class Console:
         decoded = method.request.FromString(request.SerializeToString())
         work = self._handle(handler, decoded)
         task = self.world.loop.spawn(life.incarnation, work, f"operator's {method.path}")
+        self._running[task] = life
+        task.add_done_callback(self._running.pop)
         done, _ = await asyncio.wait({task}, timeout=TIMEOUT_SECONDS)
         if not done:
             return NodeResponse()

@@ -64,6 +64,7 @@ class Operator:
 
     async def restore(self) -> None:
         """Restore the initial state, with retries. It is a finding if that fails."""
+        await self._operator_state.console.wait_for_abandoned()
         deadline = self._world.recorder.now() + ORDER_SECONDS_MAX
         while not await self.give("order", self._restore):
             if self._world.recorder.now() > deadline:
