@@ -58,8 +58,7 @@ def test_nothing_belongs_to_one_machine() -> None:
 def test_no_test_waits_or_gives_up() -> None:
     """Goal: tests are quick and count. How: look for blocking sleeps and skipped tests."""
     files = [at.partition(":")[0] for at in occurrences(WAY_OUT) if at.startswith("tests/")]
-    # Without a browser, which never happens in CI, and slow tests without their S3 servers.
-    assert files == ["tests/page/conftest.py", "tests/runtime/contracts/s3_servers.py"]
+    assert files == ["tests/prerequisites.py", "tests/test_prerequisites.py"]
 
 
 def test_no_class_name_has_more_than_three_meanings() -> None:
