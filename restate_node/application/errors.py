@@ -24,6 +24,11 @@ class OutcomeUnknownError(EmbeddingError):
 class TransientConnectError(Exception):
     """A join has failed for a reason that may pass. Programs never see it."""
 
+    def __init__(self, text: str, retry_after_s: float = 0.0) -> None:
+        super().__init__(text)
+        self.retry_after_s = retry_after_s
+        """For so long, the same route must not be dialled again."""
+
 
 class StreamError(Exception):
     """A writer is used in the wrong place, or its attempt has ended. The message is one line. If a

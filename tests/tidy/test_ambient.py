@@ -60,6 +60,7 @@ AMBIENT_EXCEPTIONS = {
     "restate_node/application/api/bootstrap.py": "it draws the id of its process",
     "restate_node/application/host/temporary_worker.py": "it watches processes, without a loop",
     "restate_node/application/host/recycling.py": "it times a web server, without a loop",
+    "restate_node/application/connection/cluster_sockets.py": "`Retry-After` may be a date",
     "restate_node/application/api/node.py": "it draws the number of a batch",
     "restate_node/application/streams/destination.py": "it names a block",
 }

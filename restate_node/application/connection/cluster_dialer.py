@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final, TypeVar
 
 from restate_node.application.connection.cluster_sockets import (
@@ -36,6 +37,7 @@ from restate_node.runtime.link.connection import LinkConnection
 from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
 from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
+from restate_node.types.backoff import Backoff
 from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, TOKEN, JoinRequest
 from restate_node.version import __version__
 
@@ -44,6 +46,8 @@ RESOLVE_S_MAX: Final = 3.0
 """The lookup goes on after that, and the next join gets its result."""
 JOIN_S_MAX: Final = 5.0
 TICK_S: Final = 1.0
+BACKOFF: Final = Backoff(0.3, 2.0, factor=1.1)
+"""Its longest pause still lets a worker reach a restarted node within its lease."""
 
 Result = TypeVar("Result")
 
@@ -60,7 +64,11 @@ class ClusterDialer:
         self._access = access
         self._application = application
         self._random = random.SystemRandom()
-        self._has_joined = False
+        self._is_patient = self.connect_timeout_s == inf
+        """Also after its first join. See `open_socket`."""
+        self._failures = 0
+        self._refusals: dict[tuple[NodeAddress, bool], tuple[float, str]] = {}
+        """Until when each address is not dialled, through the proxy or directly, and why."""
         self._uses_proxy = True
         """What the next join tries first. `HTTPS_PROXY` may be meant only for other hosts."""
         self._sent: str | None = None
@@ -68,7 +76,7 @@ class ClusterDialer:
 
     @property
     def pause_s(self) -> float:
-        return self._random.uniform(0.2, 1.0)
+        return BACKOFF.pause_s(self._failures, self._random)
 
     async def join(self, owner: DialerCallbacks) -> tuple[LinkConnection, int]:
         """See `Dialer`. One node's refusal is not final: a new token may not have reached all."""
@@ -78,14 +86,16 @@ class ClusterDialer:
             dials = self._proxy_dials(owner) if uses_proxy else self._direct_dials(owner, problems)
             if (link := await first_link(dials, problems)) is not None:
                 self._uses_proxy = uses_proxy
-                self._has_joined = True
+                self._is_patient = True
+                self._failures = 0
                 return link, 0
+        self._failures += 1
         raise max(problems, key=lambda problem: isinstance(problem, EmbeddingError))
 
     async def _proxy_dials(self, owner: DialerCallbacks) -> Dials:
         for address in self._shuffled(self._access.addresses):
             if (route := proxy_route(address)) is not None:
-                yield partial(self._join_at, address, route, owner)
+                yield partial(self._join_at, address, route, owner, uses_proxy=True)
 
     async def _direct_dials(self, owner: DialerCallbacks, problems: list[Exception]) -> Dials:
         lookups = {asyncio.create_task(_resolve(one)): one for one in self._access.addresses}
@@ -139,12 +149,26 @@ class ClusterDialer:
                 self._sent = token
 
     async def _join_at(
-        self, address: NodeAddress, route: Route, owner: DialerCallbacks
+        self,
+        address: NodeAddress,
+        route: Route,
+        owner: DialerCallbacks,
+        *,
+        uses_proxy: bool = False,
     ) -> LinkConnection:
-        connected, websocket = await _in_thread(
-            partial(open_socket, address, route, self._access, was_reached=self._has_joined),
-            discard=lambda opened: opened[0].close(),
-        )
+        now_s, is_patient = asyncio.get_running_loop().time, self._is_patient
+        until_s, reason = self._refusals.get((address, uses_proxy), (-inf, ""))
+        if now_s() < until_s:
+            raise TransientConnectError(reason)
+        try:
+            connected, websocket = await _in_thread(
+                partial(open_socket, address, route, self._access, is_patient=is_patient),
+                discard=lambda opened: opened[0].close(),
+            )
+        except TransientConnectError as error:
+            if error.retry_after_s:
+                self._refusals[address, uses_proxy] = now_s() + error.retry_after_s, str(error)
+            raise
         link = owner.new_link()
         pipe = SocketPipe(connected, link, websocket)
         headers = [] if self._sent is None else [("authorization", self._sent)]

@@ -14,6 +14,8 @@ import ssl
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
@@ -28,6 +30,7 @@ from restate_node.runtime.link.connection import FRAME_HEAD, HEAD_BYTES
 from restate_node.runtime.link.stream import FrameKind
 from restate_node.runtime.terminal import visible
 from restate_node.types.workers.link import MAGIC
+from restate_node.version import __version__
 
 if TYPE_CHECKING:
     from restate_node.runtime.link.websocket import WebSocket
@@ -40,6 +43,12 @@ _END_OF_HEAD: Final = b"\r\n\r\n"
 _PROBE: Final = MAGIC + FRAME_HEAD.pack(FrameKind.PING, 0, len(_END_OF_HEAD)) + _END_OF_HEAD
 _PONG: Final = FRAME_HEAD.pack(FrameKind.PONG, 0, 0)
 _TRANSIENT: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600))
+RETRY_AFTER_S_MAX: Final = 300.0
+_PAUSES_S: Final[dict[int | None, float]] = {
+    HTTPStatus.TOO_MANY_REQUESTS: 3.0,
+    HTTPStatus.PROXY_AUTHENTICATION_REQUIRED: 60.0,  # Wrong passwords can lock an account.
+}
+"""Without `Retry-After`."""
 
 Route: TypeAlias = Callable[[], socket.socket]
 """Opens a TCP connection. Raises OSError, TransientConnectError."""
@@ -68,11 +77,12 @@ def proxy_route(address: NodeAddress) -> Route | None:
 
 def _tunnel(proxy: str, address: NodeAddress) -> socket.socket:
     """No error shows the proxy's URL, which may have a password."""
+    wait_s = 0.0
     try:
         url = urlsplit(proxy)
         if url.scheme != "http" or not url.hostname:
             raise ValueError
-        headers = {"Host": address.authority}
+        headers = {"Host": address.authority, "User-Agent": f"restate-node/{__version__}"}
         if url.username is not None:
             credentials = unquote(f"{url.username}:{url.password or ''}").encode()
             headers["Proxy-Authorization"] = f"Basic {b64encode(credentials).decode()}"
@@ -82,6 +92,7 @@ def _tunnel(proxy: str, address: NodeAddress) -> socket.socket:
             http.request("CONNECT", address.authority, headers=headers)
             with http.sock.dup() as tunnel, http.getresponse() as response:
                 if response.status != HTTPStatus.OK:
+                    wait_s = retry_after_s(response.status, response.getheader("retry-after", ""))
                     raise HTTPException(f"HTTP {response.status}")
                 return tunnel.dup()
     except ValueError:
@@ -91,16 +102,29 @@ def _tunnel(proxy: str, address: NodeAddress) -> socket.socket:
     except (OSError, HTTPException) as error:
         raise TransientConnectError(
             f"cannot reach {address} through HTTPS_PROXY ({visible(str(error).strip())}): "
-            "check the proxy, or list the host in NO_PROXY"
+            "check the proxy, or list the host in NO_PROXY",
+            wait_s,
         ) from None
 
 
+def retry_after_s(status: int | None, header: str) -> float:
+    """The pause after this refusal. `header` is its `Retry-After`: seconds, a date, or nothing."""
+    try:
+        if header.isdecimal():
+            seconds = float(header)
+        else:
+            seconds = (parsedate_to_datetime(header) - datetime.now(UTC)).total_seconds()
+    except (ValueError, TypeError, OverflowError):
+        return _PAUSES_S.get(status, 0.0)
+    return min(max(seconds, 0.0), RETRY_AFTER_S_MAX)
+
+
 def open_socket(
-    address: NodeAddress, route: Route, access: ConnectOptions, *, was_reached: bool
+    address: NodeAddress, route: Route, access: ConnectOptions, *, is_patient: bool
 ) -> tuple[socket.socket, WebSocket | None]:
     """A connection that is ready for the join. Raises TransientConnectError, ConfigurationError.
 
-    If the cluster `was_reached` before, a refused upgrade is an outage: some proxies answer 404
+    With `is_patient`, a refused upgrade is an outage: some proxies answer 404
     while they have no backend.
     """
     answer = b""
@@ -116,7 +140,7 @@ def open_socket(
         raise ConfigurationError(f"{address} takes no plain link: {_check(address)}; {reason}")
     with ExitStack() as unless_used:
         connected = unless_used.enter_context(_connect(address, route, access))
-        websocket = _upgrade(connected, address, was_reached=was_reached)
+        websocket = _upgrade(connected, address, is_patient=is_patient)
         unless_used.pop_all()
         return connected, websocket
 
@@ -146,7 +170,7 @@ def _probe(connected: socket.socket, address: NodeAddress) -> bytes:
     return answer
 
 
-def _upgrade(connected: socket.socket, address: NodeAddress, *, was_reached: bool) -> WebSocket:
+def _upgrade(connected: socket.socket, address: NodeAddress, *, is_patient: bool) -> WebSocket:
     from restate_node.runtime.link.websocket import WebSocket, WebSocketError
 
     websocket = WebSocket(is_client=True)
@@ -155,14 +179,13 @@ def _upgrade(connected: socket.socket, address: NodeAddress, *, was_reached: boo
         while not websocket.is_upgraded and (data := connected.recv(READ_BYTES)):
             websocket.decode(data, connected.sendall)
     except WebSocketError as error:
-        raise (
-            TransientConnectError
-            if was_reached or error.status in _TRANSIENT
-            else ConfigurationError
-        )(
+        text = (
             f"{address} refuses the WebSocket upgrade ({error}): {_check(address)}; a reverse "
             "proxy must forward upgrades at this path to a running node with 0.6.0 or newer"
-        ) from None
+        )
+        if not (is_patient or error.status in _TRANSIENT):
+            raise ConfigurationError(text) from None
+        raise TransientConnectError(text, retry_after_s(error.status, error.retry_after)) from None
     except OSError:
         pass
     if not websocket.is_upgraded:

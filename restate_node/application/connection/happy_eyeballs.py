@@ -1,6 +1,7 @@
 """Dials several addresses side by side, with staggered starts, as in RFC 8305.
 
 An address that does not answer takes seconds to fail, and a worker must reconnect within its lease.
+Such an address may be a balancer that has chosen a dead backend, so it is dialled again meanwhile.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from restate_node.runtime.link.connection import LinkConnection
 
 ATTEMPT_DELAY_S: Final = 0.5
 """The next dial begins after this time, or when the one before it has failed."""
+REDIAL_DELAY_S: Final = 1.0
+REDIALS_MAX: Final = 2
 
 Dial: TypeAlias = Callable[[], Awaitable[LinkConnection]]
 """Raises TransientConnectError, EmbeddingError. It MUST close its link if it is cancelled."""
@@ -35,11 +38,17 @@ async def first_link(dials: Dials, problems: list[Exception]) -> LinkConnection 
             starter.cancel()
 
     async def start_all() -> None:
+        first: dict[asyncio.Task[None], Dial] = {}
         async with aclosing(dials):
             async for dial in dials:
                 tasks.append(asyncio.create_task(attempt(dial)))
+                first[tasks[-1]] = dial
                 await asyncio.wait(tasks[-1:], timeout=ATTEMPT_DELAY_S)
-        for task in tasks:
+        for task, dial in first.items():
+            for _ in range(REDIALS_MAX):
+                await asyncio.wait([task], timeout=REDIAL_DELAY_S)
+                if not task.done():
+                    tasks.append(asyncio.create_task(attempt(dial)))
             await task
 
     starter = asyncio.create_task(start_all())

@@ -113,13 +113,14 @@ class SocketPipe:
                 count = self._socket.recv_into(self._buffer)
                 data = bytes(self._buffer[:count])
                 if self._websocket is not None and count:
-                    # A pong leaves with the next write, at the latest with the next ping.
                     data = self._websocket.decode(data, self._unsent.extend)
         except _NOT_READY:
             return
         except OSError:
             self.abort()
             return
+        if self._unsent and not self._is_waiting:  # A pong.
+            self.write(b"")
         if data:
             self._link.data_received(data)
         elif not count:

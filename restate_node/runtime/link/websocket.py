@@ -19,8 +19,13 @@ from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import ProtocolError
 
 from restate_node.runtime.link.connection import PAYLOAD_BYTES_MAX, LinkConnection
+from restate_node.version import __version__
 
 LINK_HEADER: Final = (b"x-restate-link", b"1")
+USER_AGENT: Final = (b"user-agent", f"restate-node/{__version__}".encode())
+"""Firewalls refuse a request without one."""
+MESSAGE_BYTES_MAX: Final = 32 * 1024
+"""Gateways that parse messages limit them, often to 64 KiB."""
 UNAUTHENTICATED_BYTES_MAX: Final = 96 * 1024
 """For the upgrade and the join. It also bounds frames that the link never sees, such as pings."""
 
@@ -30,9 +35,10 @@ class WebSocketError(ConnectionError):
     this status.
     """
 
-    def __init__(self, text: str, status: int | None = None) -> None:
+    def __init__(self, text: str, status: int | None = None, retry_after: str = "") -> None:
         super().__init__(text)
         self.status = status
+        self.retry_after = retry_after
 
 
 class WebSocket:
@@ -43,10 +49,12 @@ class WebSocket:
         self.is_upgraded = False
 
     def upgrade_request(self, host: str, path: str) -> bytes:
-        return self._send(events.Request(host, path, extra_headers=[LINK_HEADER]))
+        return self._send(events.Request(host, path, extra_headers=[LINK_HEADER, USER_AGENT]))
 
     def encode(self, data: bytes) -> bytes:
-        return self._send(events.BytesMessage(data))
+        starts = range(0, len(data), MESSAGE_BYTES_MAX)
+        messages = (events.BytesMessage(data[at : at + MESSAGE_BYTES_MAX]) for at in starts)
+        return b"".join(map(self._send, messages))
 
     def decode(self, data: bytes, reply: Callable[[bytes], object]) -> bytes:
         """The bytes for the link. `reply` sends the answers to an upgrade and to pings."""
@@ -69,7 +77,8 @@ class WebSocket:
                 case events.AcceptConnection():
                     self.is_upgraded = True
                 case events.RejectConnection():
-                    raise WebSocketError(f"HTTP {event.status_code}", event.status_code)
+                    wait = dict(event.headers).get(b"retry-after", b"").decode("latin-1")
+                    raise WebSocketError(f"HTTP {event.status_code}", event.status_code, wait)
                 case _:
                     raise WebSocketError("the WebSocket is closed")
         return b"".join(payloads)
