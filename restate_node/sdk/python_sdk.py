@@ -192,6 +192,12 @@ def has_begun_steps(context: object) -> bool:
     return attempt is not None and bool(attempt.steps)
 
 
+def step_count(context: object) -> int | None:
+    """How many steps the attempt has begun or replayed. None if they have no positions."""
+    attempt = step_context.attempt_of(context)
+    return len(attempt.steps) if attempt is not None and attempt.has_positions else None
+
+
 def is_session(context: Any) -> bool:
     return not callable(context.request)
 

@@ -148,6 +148,23 @@ async def outside_of_steps(script: Script) -> None:
     await script.ctx.sleep(timedelta(days=1))
 
 
+async def between_steps(script: Script) -> None:
+    for name, *attempts in (("1", "a"), ("2", "b"), ("3", "x !", "c")):
+        async with restate_node.stream(script.ctx, "answer") as out:
+            await out.write(name)
+        await script.step(name, *attempts)
+
+
+async def around_steps(script: Script) -> None:
+    async with restate_node.stream(script.ctx, "answer") as out:
+        for name, *attempts in (("1", "a"), ("2", "x !", "b"), ("3", ""), ("4", "y !", "c")):
+            await out.write(name)
+            await out.write(":")
+            await script.step(name, *attempts)
+        await out.write(".")
+        await script.ctx.sleep(timedelta(days=1))
+
+
 async def in_a_task_of_the_handler(script: Script) -> None:
     async def note() -> None:
         await asyncio.sleep(0.5)
@@ -258,6 +275,8 @@ TEXTS = {
     in_tasks_and_threads_side_by_side: {"answer": "a", "thread": "t"},
     beside_a_long_step: {"answer": "ab"},
     outside_of_steps: {"notes": "12", "answer": "a"},
+    between_steps: {"answer": "1a2b3c"},
+    around_steps: {"answer": "1:a2:b3:4:c."},
     in_a_task_of_the_handler: {"notes": "1", "answer": "ab"},
     with_a_timeout: {"answer": "a"},
     nested_blocks: {"answer": "abc def "},
@@ -410,7 +429,7 @@ async def before_the_first_step(script: Script) -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "count"), [(in_a_task_of_the_handler, 1), (before_the_first_step, 1), (retried, 0)]
+    ("body", "count"), [(in_a_task_of_the_handler, 1), (before_the_first_step, 0), (retried, 0)]
 )
 async def test_text_beside_a_step_gets_a_warning(restate, caplog, body: Any, count: int) -> None:
     """Goal: whoever loops over a framework's events learns the remedy. How: the log."""

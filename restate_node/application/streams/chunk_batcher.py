@@ -37,6 +37,7 @@ GATHERED_BYTES_MAX: Final = 32 * 1024
 RETRY_TIMEOUT_S: Final = 10.0
 """Until then, a failed request is repeated."""
 PAUSE_S: Final = 0.1
+BLOCK_ENDED: Final = "the block of this stream has ended: write within it"
 
 _numbers: Final = count()
 _latest: Final[WeakValueDictionary[tuple[str, str, str | None], ChunkBatcher]] = (
@@ -54,6 +55,7 @@ class ChunkBatcher:
     """The node has said so of its step."""
     is_refused = False
     """It drops all further chunks."""
+    is_closed = False
 
     def __init__(
         self,
@@ -65,7 +67,7 @@ class ChunkBatcher:
         name: str | None = None,
     ) -> None:
         """`step` and `number` are as `running_step` and `step_number` of `python_sdk` return.
-        `name` is that of an earlier batcher, to amend it.
+        `name` is that of a handler's passage, or of an earlier batcher, to amend it.
         """
         self._transport = transport
         self._destination = destination
@@ -141,7 +143,8 @@ class ChunkBatcher:
 
     def close(self) -> None:
         """Send nothing more."""
-        self._error = StreamError("the block of this stream has ended: write within it")
+        self.is_closed = True
+        self._error = StreamError(BLOCK_ENDED)
         self._cancel_tick()
         if self._sending is not None:
             self._sending.cancel()

@@ -28,8 +28,6 @@ class StreamDestination:
         self.broken: dict[tuple[str, str | None], list[str]] = {}
         """The names of the blocks that have raised, by part and step."""
         self.cancelled_steps: set[str] = set()
-        self.replayed_parts: set[str] = set()
-        """Those that the handler has written to outside of steps."""
         self._blocks = Counter[tuple[str, str]]()
         self._warnings: set[str] = set()
 
@@ -40,6 +38,10 @@ class StreamDestination:
         count = self._blocks[part, step]
         self._blocks[part, step] += 1
         return f"{step}.{count}" if count else step
+
+    def name_passage(self, part: str, steps: int) -> str:
+        """The same for text outside of steps, after the handler has begun this many."""
+        return self.name_block(part, f"after {steps}")
 
     def warn_of_loss(self, reason: str) -> None:
         """Log each reason once."""

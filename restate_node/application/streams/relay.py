@@ -76,7 +76,8 @@ async def open_relay(
 ) -> StreamRelay:
     """Any loop may call it. Each failure becomes a status."""
     given = {name.lower(): value for name, value in headers.items()}
-    last_id = given.get(RESUME_HEADER, "")
+    # A page on another origin needs no permission to send `Accept`.
+    last_id = given.get(RESUME_HEADER) or given.get("accept", "").partition(f"{RESUME_HEADER}=")[2]
     if last_id and not (is_name(last_id) and last_id.isascii()):
         return _error(400, "bad Last-Event-ID: send the id of an event of this stream")
     config = _open(link, path, last_id, given.get("accept-encoding", ""))
@@ -109,8 +110,8 @@ def _error(status: int, message: str) -> StreamRelay:
 
 
 def _without_events(status: int, body: bytes) -> StreamRelay:
-    headers = {"content-type": "application/json", "cache-control": "no-store"}
-    return StreamRelay(status, headers, body)
+    headers = {"content-type": "application/json"} if body else {}
+    return StreamRelay(status, headers | {"cache-control": "no-store"}, body)
 
 
 class _Upstream:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from types import TracebackType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -13,9 +13,10 @@ from weakref import WeakKeyDictionary
 from restate_node.application.errors import StreamError
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.steps.attempt import CURRENT
-from restate_node.application.streams.chunk_batcher import ChunkBatcher
+from restate_node.application.streams.chunk_batcher import BLOCK_ENDED, ChunkBatcher
 from restate_node.application.streams.chunks import SerializationError, chunks_of
 from restate_node.application.streams.destination import StreamDestination
+from restate_node.application.streams.handler_text import HandlerText
 from restate_node.application.streams.transports import (
     TRANSPORT,
     HttpStreamTransport,
@@ -44,12 +45,13 @@ LEFT_OPEN: Final = (
 )
 FOREIGN_STEP: Final = "a step writes to a stream of its handler: open one within the step"
 OUTSIDE_STEPS: Final = (
-    "a handler writes to its stream outside of steps, so a retry or suspension can lose or reorder "
-    "that text: open the block within the step that asks the model (restatectl docs agents)"
+    "a handler writes to its stream outside of steps. Unless each replay writes the same, that "
+    "text can get lost: open the block within the step that asks the model (restatectl docs agents)"
 )
 
 _destinations: Final = WeakKeyDictionary[Any, StreamDestination]()
-"""By the context of their attempt."""
+_handler_texts: Final = WeakKeyDictionary[Any, HandlerText]()
+"""Both by the context of their attempt."""
 
 
 def stream(ctx: Any, part: str) -> StreamContextManager:
@@ -170,6 +172,9 @@ class WriterSession:
         )
         self._destination = _destinations.setdefault(ctx, StreamDestination(address))
         self._batcher = self._new_batcher()
+        self._handler_text = _handler_texts.setdefault(ctx, HandlerText())
+        self._passages: list[ChunkBatcher] = []
+        """Those that it has begun outside of steps."""
         if self._is_cancelled:  # A retry within the step must not replace its text.
             raise _cancellation()
         self._replaced = self._destination.broken.pop((part, self._step), [])
@@ -181,7 +186,8 @@ class WriterSession:
         """Raises StreamError, and TerminalError if the step is cancelled."""
         if self._step is None and self._is_in_step:
             raise _misuse(FOREIGN_STEP)
-        self._warn_of_replay()
+        if self._step is None and python_sdk.has_begun_steps(self._ctx):
+            _warn_once(OUTSIDE_STEPS)
         if self._is_cancelled:
             raise _cancellation()
         try:
@@ -205,14 +211,20 @@ class WriterSession:
             broken.append(self._batcher.name)
         return self._end(raised)
 
-    def _warn_of_replay(self) -> None:
-        """Warn if a new attempt would lose this text, or change its order."""
-        if self._step is None:
-            self._destination.replayed_parts.add(self._part)
-        if self._part in self._destination.replayed_parts and python_sdk.has_begun_steps(self._ctx):
-            _warn_once(OUTSIDE_STEPS)
+    def _begin_passage(self, steps: int) -> ChunkBatcher:
+        self._passages.append(self._new_batcher(self._destination.name_passage(self._part, steps)))
+        return self._passages[-1]
 
     async def _write(self, chunks: list[bytes]) -> None:
+        if self._step is None and (steps := python_sdk.step_count(self._ctx)) is not None:
+            if self._batcher.is_closed:
+                raise StreamError(BLOCK_ENDED)
+            begin = partial(self._begin_passage, steps)
+            await self._handler_text.write(self._part, steps, chunks, begin)
+            return
+        if self._number is not None:
+            with suppress(StreamError):  # A step may outlive the handler's attempt.
+                await self._handler_text.end(self._part, self._number)
         if self._replaced:
             await self._retract()
         for chunk in chunks:
@@ -228,16 +240,20 @@ class WriterSession:
                 with suppress(Exception):
                     await asyncio.wait_for(self._send_rest(is_whole=False), INTERRUPTED_S_MAX)
         finally:
-            self._batcher.close()
+            for batcher in (self._batcher, *self._passages):
+                batcher.close()
             if isinstance(self.transport, HttpStreamTransport):
                 self.transport.close()
 
     async def _send_rest(self, *, is_whole: bool) -> None:
         batcher, destination = self._batcher, self._destination
         await self._retract()
+        if self._step is None:
+            await self._handler_text.end(self._part)
         awaits_commit = is_whole and python_sdk.is_session(self._ctx) and not batcher.is_empty
         await batcher.end(Amendment.KEEP_AT_COMMIT if awaits_commit else None)
-        if self._has_dropped or batcher.is_refused:  # A proxy may have refused it.
+        is_refused = any(one.is_refused for one in (batcher, *self._passages))
+        if self._has_dropped or is_refused:  # A proxy may have refused it.
             await self._new_batcher("").end(Amendment.INCOMPLETE)
         if destination.is_unreachable and destination.takes_message and not self._has_attempt_ended:
             with suppress(Exception):  # Each web server has its own error for a closed response.

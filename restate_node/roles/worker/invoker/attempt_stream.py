@@ -10,12 +10,13 @@ from functools import partial
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from restate_node.protocol.invocation.stream_writers import StreamWriters
 from restate_node.protocol.partition.invocations.stream_commits import count_steps, has_commit
 from restate_node.protocol.partition.rows.invocation_table import read_invocation
 from restate_node.protocol.partition.rows.journal_table import read_notification
-from restate_node.protocol.partition.rows.stream_table import read_head
+from restate_node.protocol.partition.rows.stream_table import kept_of_step, read_head
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.invocations import RawInvocationId, id_text
@@ -51,6 +52,11 @@ class AttemptStream:
     def write(self, request: SubmitWrite, answer: Callable[[WriteStatus], None]) -> None:
         """Answer when the log has the write. Raises RecordTooLarge."""
         write = request.write
+        is_named_replay = write.is_replayed and bool(write.step)
+        store = self._context.store
+        if is_named_replay and kept_of_step(store, self._invocation, write.part, write.step):
+            answer(WriteStatus.DONE)  # An earlier attempt has written it, in its right place.
+            return
         if (status := self._writers.answer_to(write)) is not None:
             if status is WriteStatus.FULL:
                 self.mark_incomplete()
@@ -58,6 +64,8 @@ class AttemptStream:
             return
         is_cancelled = self._is_cancelled(write) and request.is_cancellable
         status = WriteStatus.CANCELLED if is_cancelled else WriteStatus.DONE
+        if is_named_replay:  # The next result keeps it, like the text of a step.
+            write = replace(write, is_replayed=False)
         command = WriteStream(self._invocation, self._run, write, self._writers.replaces(write))
         self._context.log.report(command, partial(answer, status))
         self._writers.written(write)

@@ -1,6 +1,7 @@
 // Follows the stream of an invocation in a browser. Applications serve this file, so it has no
 // imports. Unlike EventSource, it reconnects after any error status.
 
+const EVENTS = "text/event-stream";
 const RETRY_MS_MIN = 250;
 const RETRY_MS_MAX = 5000;
 const SILENCE_MS_MAX = 45_000; // A node sends a heartbeat every 15 s.
@@ -21,9 +22,15 @@ export class StreamClient {
   #retryMs = RETRY_MS_MIN;
   #request = null;
   #onChange;
+  #options;
+  #avoidsPreflight = false;
 
-  /** `address` is a URL, or an async function that returns one, and renews it after a 4xx. */
-  constructor(address, onChange) {
+  /**
+   * `address` is a URL, or an async function that returns one, and renews it after a 4xx.
+   * `options` go to each `fetch`, such as `credentials` and `headers`.
+   */
+  constructor(address, onChange, options = {}) {
+    this.#options = options;
     this.#onChange = onChange;
     document.addEventListener("visibilitychange", this.#pauseIfHidden);
     this.#run(typeof address === "function" ? address : () => address);
@@ -78,15 +85,13 @@ export class StreamClient {
     };
     const url = new URL(address, document.baseURI);
     url.searchParams.set("status", "true");
-    const headers = { accept: "text/event-stream" };
-    if (this.#lastId) headers["last-event-id"] = this.#lastId;
-    const response = await inTime(fetch(url, { headers, signal: request.signal }));
+    const response = await inTime(this.#open(url, request.signal));
     const { status } = response;
     if (status === 204) {
       this.close();
       return this.#notify();
     }
-    if (status !== 200 || !response.headers.get("content-type")?.includes(headers.accept)) {
+    if (status !== 200 || !response.headers.get("content-type")?.includes(EVENTS)) {
       throw Object.assign(new Error(`The response with status ${status} is no stream.`), { status });
     }
     this.connection = "open";
@@ -104,6 +109,25 @@ export class StreamClient {
       for (const [, id, kind, data] of events.filter(Boolean)) this.#take(id, kind, JSON.parse(data));
       if (events.some(Boolean)) this.#notify();
     }
+  }
+
+  /** Few servers allow Last-Event-ID from another origin. A relay also finds the id in Accept. */
+  async #open(url, signal) {
+    const ask = (own) => {
+      const headers = { ...Object.fromEntries(new Headers(this.#options.headers)), ...own };
+      return fetch(url, { ...this.#options, headers, signal });
+    };
+    const id = this.#lastId;
+    if (!id) return ask({ accept: EVENTS });
+    try {
+      if (!this.#avoidsPreflight) return await ask({ accept: EVENTS, "last-event-id": id });
+    } catch (error) {
+      if (url.origin === location.origin) throw error;
+    }
+    url.searchParams.set("last-event-id", id);
+    const response = await ask({ accept: `${EVENTS}; last-event-id=${id}` });
+    this.#avoidsPreflight = true;
+    return response;
   }
 
   #take(id, kind, fields) {
