@@ -217,7 +217,7 @@ async def test_the_input_of_a_delayed_call(restate: Cluster) -> None:
         (Refund, []),
         (
             RefundWithCurrency,
-            [(Compatibility.DOES_NOT_FIT, "the stored input lacks the field 'currency'")],
+            [(Compatibility.NOT_PROVEN, "the stored input lacks the field 'currency'")],
         ),
         (
             object,

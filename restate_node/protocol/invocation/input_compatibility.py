@@ -1,8 +1,8 @@
 """Decides from the manifest whether code can read the input of a call that has recorded nothing.
 
 Such a call is never replayed: a handler without steps would do all its work, before its time. So
-the JSON Schema of the handler decides. SDKs convert values, such as "1" to 1, so only a missing
-field proves that an input does not fit.
+the JSON Schema of the handler decides. SDKs convert values, such as "1" to 1, and read fields under
+aliases. So a schema never proves that an input does not fit.
 
 The old code has accepted the call. So equal schemas need no validation, and a rule that cannot be
 tested here passes if the old schema has it, too.
@@ -19,7 +19,6 @@ import msgspec
 from restate_node.types.execution.replays import (
     InconclusiveReason,
     Mismatch,
-    MismatchCause,
     not_proven,
 )
 from restate_node.types.execution.schema import Body, InputRules, NoBody
@@ -78,7 +77,7 @@ def _validated(value: bytes, schema: dict[str, Any], old: dict[str, Any] | None)
         return undecided
     if found.missing_field is not None:
         name = found.missing_field[:NAME_CHARACTERS_MAX]
-        return Mismatch(MismatchCause.RAISES, f"the stored input lacks the field {name!r}")
+        return not_proven(InconclusiveReason.FIELD, f"the stored input lacks the field {name!r}")
     if found.untested and old and (before := validate(document, old)):
         found.untested -= before.untested
     return None if found.is_valid and not found.untested else _MAY_REJECT
@@ -111,4 +110,14 @@ def _without_annotations(schema: Any) -> Any:
             kept[keyword] = {name: _without_annotations(one) for name, one in named.items()}
         else:
             kept[keyword] = _without_annotations(rule) if keyword in _WITH_SCHEMAS else rule
+    if isinstance(required := kept.get("required"), list):  # zod describes what it returns.
+        names = cast("list[Any]", required)
+        kept["required"] = [name for name in names if not _has_default(schema, name)]
     return kept
+
+
+def _has_default(schema: Any, field: Any) -> bool:
+    try:
+        return "default" in schema["properties"][field]
+    except (LookupError, TypeError):
+        return False

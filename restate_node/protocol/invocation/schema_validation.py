@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from fractions import Fraction
 from functools import partial
 from typing import Any, Final, cast
 
@@ -60,6 +61,9 @@ def validate(value: object, schema: dict[str, Any]) -> ValidationResult | None:
             if part is not None:
                 found.untested.add((keyword, rule, id(part)))
             return ()
+        if keyword == "multipleOf" and {type(rule), type(part)} <= {int, float}:
+            # As floats, 19.99 is no multiple of 0.01.
+            rule, part = Fraction(str(rule)), Fraction(str(part))
         return check(validator, rule, part, parent)
 
     try:

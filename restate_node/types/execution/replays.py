@@ -84,6 +84,8 @@ class InconclusiveReason(StrEnum):
     WAIT = "wait"
     END = "end"
     INPUT = "input"
+    FIELD = "field"
+    """A stored input lacks a required field. The code may read it under an alias."""
 
 
 class Mismatch(msgspec.Struct, frozen=True):
@@ -107,6 +109,13 @@ class Mismatch(msgspec.Struct, frozen=True):
         """Whether the same check of the same code may give another verdict."""
         is_unanswered = self.cause is MismatchCause.UNANSWERED and self.doubt is None
         return is_unanswered or self.cause is MismatchCause.BUSY
+
+    @property
+    def needs_pause(self) -> bool:
+        """Whether the invocation must not continue unasked on code that has replaced its own. An
+        input that cannot be read would fail it for good.
+        """
+        return self.cause.is_certain or self.doubt == InconclusiveReason.FIELD
 
     def __str__(self) -> str:
         if self.recorded is None:

@@ -28,7 +28,7 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
     ("schema", "value", "expected"),
     [
         (ITEMS, b'[{"id": 1, "more": 2}]', Compatibility.FITS),
-        (ITEMS, b'[{"id": 1}, {}]', Compatibility.DOES_NOT_FIT),
+        (ITEMS, b'[{"id": 1}, {}]', Compatibility.NOT_PROVEN),
         (ITEMS, b'[{"id": "1"}]', Compatibility.NOT_PROVEN),
         (ITEMS, b"\xff", Compatibility.NOT_PROVEN),
         (ITEMS, b"", Compatibility.FITS),
@@ -44,11 +44,11 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
         ({"type": 7}, b"1", Compatibility.NOT_PROVEN),
         ({"type": "string", "format": "date"}, b'"2030-01-31"', Compatibility.FITS),
         ({"oneOf": [ITEM, {"type": "null"}]}, b'{"id": 1}', Compatibility.FITS),
-        ({"anyOf": [ITEM, {"required": ["name"]}]}, b"{}", Compatibility.DOES_NOT_FIT),
+        ({"anyOf": [ITEM, {"required": ["name"]}]}, b"{}", Compatibility.NOT_PROVEN),
         ({"anyOf": [ITEM, {"type": "string"}]}, b"{}", Compatibility.NOT_PROVEN),
         ({"properties": {"id": True}}, b'{"id": 1}', Compatibility.NOT_PROVEN),
         (ITEM | {"additionalProperties": True}, b'{"id": 1, "more": 2}', Compatibility.FITS),
-        ({"$schema": DRAFT_7, "items": [ITEM]}, b"[{}]", Compatibility.DOES_NOT_FIT),
+        ({"$schema": DRAFT_7, "items": [ITEM]}, b"[{}]", Compatibility.NOT_PROVEN),
         ({"$ref": "data:application/json,{}"}, b"1", Compatibility.NOT_PROVEN),
         ({"pattern": "(a+)+b"}, b'"%b"' % (b"a" * 60), Compatibility.NOT_PROVEN),
         (
@@ -62,13 +62,16 @@ ITEMS = {"$defs": {"Item": ITEM}, "type": "array", "items": {"$ref": "#/$defs/It
         pytest.param(
             ITEMS, b"[%b]" % (b" " * INPUT_BYTES_MAX), Compatibility.NOT_PROVEN, id="large"
         ),
+        ({"required": ["n"], "properties": {"n": {"default": 1}}}, b"{}", Compatibility.FITS),
+        ({"multipleOf": 0.01}, b"19.99", Compatibility.FITS),
+        ({"multipleOf": 0.01}, b"19.995", Compatibility.NOT_PROVEN),
         (None, b"1", Compatibility.NOT_PROVEN),
         (ITEM, b"1", Compatibility.NOT_PROVEN),
         ({"required": ["id"]}, b"[]", Compatibility.FITS),
     ],
 )
 def test_inputs(schema: Any, value: bytes, expected: Compatibility) -> None:
-    """Goal: only a tested rule proves, and only a missing field disproves. How: a table."""
+    """Goal: only a tested rule proves, and none disproves. How: a table."""
     rules = InputRules((NoBody(), Body(ContentPattern(), schema)))
     assert Compatibility.of(input_mismatch(value, rules, None)) is expected
 
@@ -89,7 +92,8 @@ def test_input_on_one_side_only(rule: Body | NoBody, value: bytes, expected: Com
 def test_the_missing_field_is_named() -> None:
     """Goal: and none that is there. How: the input has the first of two."""
     rules = InputRules((Body(ContentPattern(), {"required": ["id", "name"]}),))
-    assert "lacks the field 'name'" in str(input_mismatch(b'{"id": 1}', rules, None))
+    mismatch = input_mismatch(b'{"id": 1}', rules, None)
+    assert "lacks the field 'name'" in str(mismatch) and mismatch.needs_pause
 
 
 @pytest.mark.parametrize(
@@ -104,8 +108,8 @@ def test_the_missing_field_is_named() -> None:
             Compatibility.NOT_PROVEN,
             Compatibility.NOT_PROVEN,
         ),
-        (TITLED, ITEM, Compatibility.DOES_NOT_FIT, Compatibility.DOES_NOT_FIT),
-        (ITEM, ITEM | {"description": "New."}, Compatibility.FITS, Compatibility.DOES_NOT_FIT),
+        (TITLED, ITEM, Compatibility.NOT_PROVEN, Compatibility.NOT_PROVEN),
+        (ITEM, ITEM | {"description": "New."}, Compatibility.FITS, Compatibility.NOT_PROVEN),
         ({"type": 7}, {"type": 7}, Compatibility.FITS, Compatibility.FITS),
     ],
 )

@@ -230,7 +230,7 @@ class ReplayChecker:
                 replayer = Replayer(self.transport, self.in_thread)
                 verdict = verdict or await replayer.proof(journal, code, None)
                 if journal.paused_by is None and isinstance(verdict, Mismatch) and verdict.doubt:
-                    verdict = None
+                    verdict = verdict if verdict.needs_pause else None
                 if source != code.id:
                     verdict = await self._pin(scope, False, journal, verdict)
                 return verdict is None

@@ -53,7 +53,7 @@ async def pause_misfits(
 
     async def resume(journal: Journal, verdict: Verdict) -> Verdict:
         nonlocal resumed
-        doubt = verdict.doubt if isinstance(verdict, Mismatch) else None
+        doubt = verdict.doubt if isinstance(verdict, Mismatch) and not verdict.needs_pause else None
         if journal.paused_by not in (CHECK, CHECK_OF_WAIT) or not (verdict is None or doubt):
             return verdict
         if doubt == InconclusiveReason.END or journal.paused_by == CHECK_OF_WAIT:
@@ -66,7 +66,7 @@ async def pause_misfits(
     while True:
         page = await checks.check(address, wanted, resume)
         for group in page.misfits:
-            if group.subject == "open" and group.misfit.cause.is_certain:
+            if group.subject == "open" and group.misfit.needs_pause:
                 await _pause(checks, controls, checks.deployment(deployment).id, group)
             report.add_mismatches(replace(group, ids=group.ids[:IDS_MAX]))
         if page.next is None:
@@ -81,7 +81,8 @@ async def _pause(
 
     async def pause(one: str) -> None:
         if checks.cluster_format.has(Feature.ANNOUNCED_MISFITS):
-            await checks.pause(one, deployment, f"the new code does not fit: {group.misfit}", by)
+            verb = "may" if group.misfit.doubt else "does"
+            await checks.pause(one, deployment, f"the new code {verb} not fit: {group.misfit}", by)
         else:
             await controls.control(ControlRequest(ControlAction.PAUSE, parse_id_text(one), by=by))
 
@@ -92,12 +93,12 @@ async def _pause(
 def _lines(
     found: Sequence[MismatchGroup], resumed: int, held: Sequence[str], program: str
 ) -> list[str]:
-    groups = [group for group in found if group.misfit.doubt is None]
+    groups = [group for group in found if group.misfit.needs_pause or not group.misfit.doubt]
     lines = [visible(_line(group, program)) for group in groups[:LINES_MAX]]
     if len(groups) > LINES_MAX:
         more = counted(len(groups) - LINES_MAX, "more kind")
         lines.append(f"{more} of misfit: {program} deployments check {groups[0].deployment}")
-    if doubted := [group for group in found if group.misfit.doubt is not None]:
+    if doubted := [group for group in found if group not in groups]:
         count = counted(sum(group.count for group in doubted), "invocation")
         reasons = f"{program} deployments check {doubted[0].deployment}"
         lines.append(f"not proven to fit, and not paused: {count}. For the reasons: {reasons}")
@@ -114,10 +115,12 @@ def _line(group: MismatchGroup, program: str) -> str:
     mismatch = group.misfit
     is_explained = mismatch.cause is MismatchCause.DIFFERS or not mismatch.detail
     reason = str(mismatch) if is_explained else f"{mismatch} ({mismatch.detail})"
-    if not mismatch.cause.is_certain:
+    if not mismatch.needs_pause:
         again = f"{program} deployments check {group.deployment}"
         return f"{group.handler}: {group.counted} not checked: {reason}. Try again: {again}"
     what = f"paused {group.counted}" if group.subject == "open" else f"{group.counted} cannot run"
+    if mismatch.doubt and group.subject == "open":
+        reason += ". Resume if the code reads it under an alias"
     return f"{group.handler}: {what}: {reason}. Undo the change, or: {program} {_remedy(group)}"
 
 
