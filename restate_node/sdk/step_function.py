@@ -22,6 +22,8 @@ from restate_node.types.execution.step_codes import (
     UNSERIALIZABLE_RESULT,
     StepError,
     both_ends,
+    from_users_code,
+    is_own_file,
 )
 
 REPORTED_CHARACTERS_MAX: Final = 4096
@@ -66,7 +68,7 @@ async def report_last_attempt(step: RunningStep, error: Any) -> None:
     if step.attempt.host is not None:
         is_retryable = isinstance(error, _errors().RetryableError)
         code, message = (error.status_code, error.message) if is_retryable else (500, repr(error))
-        frames = "".join(traceback.format_exception(error))
+        frames = from_users_code("".join(traceback.format_exception(error)))
         texts = message[:REPORTED_CHARACTERS_MAX], both_ends(frames, REPORTED_CHARACTERS_MAX)
         await step.attempt.host.report_error(step.context, StepError(step.name, code, *texts))
 
@@ -116,7 +118,11 @@ def _log_failure(step: RunningStep, error: Exception) -> None:
     is_meant = isinstance(error, _errors().TerminalError) or should_stop()
     level = logging.INFO if is_meant else logging.ERROR
     invocation = step.context.invocation.invocation_id
-    logger.log(level, "the step %r of %s has failed", step.name, invocation, exc_info=error)
+    frames = error.__traceback__
+    while frames and frames.tb_next and is_own_file(frames.tb_frame.f_code.co_filename):
+        frames = frames.tb_next
+    shown = type(error), error, frames
+    logger.log(level, "the step %r of %s has failed", step.name, invocation, exc_info=shown)
     if not is_meant and (sentry := sys.modules.get("sentry_sdk")) is not None:
         sentry.capture_exception(error)  # From release 3 on, it ignores the log by default.
 

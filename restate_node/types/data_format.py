@@ -96,6 +96,7 @@ class Feature(Enum):
     ANNOUNCED_MISFITS = Format.SIXTH, "pauses of changed code reach hooks (`wal.PauseIncompatible`)"
     DETACHED_RUNS = Format.SIXTH, "a schedule stops waiting for a run (`schedules.Detach`)"
     STREAM_AMENDMENTS = Format.SIXTH, "retracted, incomplete and session text (`wal.AmendStream`)"
+    STEP_STARTS = Format.SEVENTH, "a step has the time of its start (`ProposedEntry.held_ms`)"
     TRIAL_ATTEMPTS = Format.SEVENTH, "nodes relay claims for trials (`workers.wait_queue`)"
 
     def __init__(self, since: Format, _description: str) -> None:

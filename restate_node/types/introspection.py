@@ -160,7 +160,7 @@ SYS_JOURNAL = _table(
     version:u32  The version of the journal's format: 2.
     entry_json  The entry with its payload.
     entry_lite_json  The entry without its payload.
-    appended_at:time  When the entry was stored.
+    appended_at:time  When the entry was stored. For the command of a step, when the step began.
     value_start:bytes  The first 4 KiB of the payload, or of the failure's message.
     value_length:u64  The whole size of that value, in bytes.
     """,

@@ -31,7 +31,7 @@ from restate_node.types.execution.journal import (
     MessageType,
     Step,
 )
-from restate_node.types.execution.step_codes import StepError
+from restate_node.types.execution.step_codes import StepError, from_users_code
 from restate_node.types.texts.decoding import UNDECODABLE
 from restate_node.wire import service_commands, service_notifications
 from restate_node.wire.pb import service_protocol_pb2 as pb
@@ -150,7 +150,7 @@ def read_error(payload: bytes) -> AttemptFailure:
     return AttemptFailure(
         code=message.code,
         message=_cut(message.message, MESSAGE_CHARACTERS_MAX),
-        stacktrace=_cut(message.stacktrace, STACKTRACE_CHARACTERS_MAX),
+        stacktrace=from_users_code(_cut(message.stacktrace, STACKTRACE_CHARACTERS_MAX)),
         related_command_index=_optional(message, "related_command_index"),
         related_command_name=_cut(message.related_command_name, NAME_CHARACTERS_MAX) or None,
         related_command_type=_optional(message, "related_command_type"),

@@ -55,6 +55,7 @@ _FEATURE_OF_ENTRY: Final[dict[int, Feature]] = {
     MessageType.SEND_SIGNAL_COMMAND: Feature.STOPS,
     MessageType.COMPLETE_PROMISE_COMMAND: Feature.RESTARTS,  # It notes the time of the completion.
 }
+_HELD_MS: Final = attrgetter("held_ms")
 _KIND: Final = attrgetter("kind")
 _CANCELLATION: Final = signal(SignalIndex(CANCEL_SIGNAL), None)
 _KEY_MAX: Final = (1 << 64) - 1
@@ -86,6 +87,8 @@ def _applied_differently(command: Command, size_bytes: int) -> list[Feature]:
     found = [Feature.LARGE_RESULTS] if size_bytes > LARGE_BYTES else []
     if type(command) is AttemptProgressWithHook:
         found.append(Feature.PASSED_EVENTS)
+    if any(map(_HELD_MS, command.entries)):
+        found.append(Feature.STEP_STARTS)
     found += filter(None, map(_FEATURE_OF_ENTRY.get, map(_KIND, command.entries)))
     return found
 

@@ -126,4 +126,8 @@ def _advice(cause: Standing) -> list[str]:
     if not cause.failure:
         return [f"`{resume}` lets it continue."]
     then = f"Then run `{resume}`." if cause.status == "paused" else "The next attempt uses it."
-    return [f"Fix the cause, and run the service at the same address. {then}"]
+    deploy = {
+        "connect": "replace its workers with a new version",
+        "embedded": "restart the application",
+    }.get(cause.deployment_scheme, "run the service at the same address")
+    return [f"Fix the cause, and {deploy}. {then}"]

@@ -35,6 +35,8 @@ class ProposedEntry(msgspec.Struct, frozen=True, array_like=True):
     callee: Callee | None = None
     is_scoped: bool = False
     """The command names a scope, so its record has format 2."""
+    held_ms: int = 0
+    """How long before its record the command has reached the leader. Since format 7."""
 
 
 class PinnedDeployment(msgspec.Struct, frozen=True, array_like=True):

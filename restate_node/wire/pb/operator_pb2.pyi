@@ -345,7 +345,7 @@ class ExplainInvocationResponse(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., stage: _Optional[str] = ..., status: _Optional[str] = ..., waits_for: _Optional[str] = ..., chain: _Optional[_Iterable[_Union[Standing, _Mapping]]] = ..., is_deadlock: _Optional[bool] = ..., is_incomplete: _Optional[bool] = ...) -> None: ...
 
 class Standing(_message.Message):
-    __slots__ = ("id", "target", "status", "waits_for", "waits", "waits_total", "attempts", "failure", "failed_step", "next_attempt_at_ms", "starts_at_ms", "ended_at_ms", "is_cancelled", "newer_deployment", "operation", "operator", "failures_in_step", "blocker", "held_key", "limit_path", "created_at_ms")
+    __slots__ = ("id", "target", "status", "waits_for", "waits", "waits_total", "attempts", "failure", "failed_step", "next_attempt_at_ms", "starts_at_ms", "ended_at_ms", "is_cancelled", "newer_deployment", "operation", "operator", "failures_in_step", "blocker", "held_key", "limit_path", "created_at_ms", "deployment_scheme")
     ID_FIELD_NUMBER: _ClassVar[int]
     TARGET_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -367,6 +367,7 @@ class Standing(_message.Message):
     HELD_KEY_FIELD_NUMBER: _ClassVar[int]
     LIMIT_PATH_FIELD_NUMBER: _ClassVar[int]
     CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    DEPLOYMENT_SCHEME_FIELD_NUMBER: _ClassVar[int]
     id: str
     target: str
     status: str
@@ -388,7 +389,8 @@ class Standing(_message.Message):
     held_key: str
     limit_path: str
     created_at_ms: int
-    def __init__(self, id: _Optional[str] = ..., target: _Optional[str] = ..., status: _Optional[str] = ..., waits_for: _Optional[str] = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., waits_total: _Optional[int] = ..., attempts: _Optional[int] = ..., failure: _Optional[str] = ..., failed_step: _Optional[str] = ..., next_attempt_at_ms: _Optional[int] = ..., starts_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., is_cancelled: _Optional[bool] = ..., newer_deployment: _Optional[str] = ..., operation: _Optional[str] = ..., operator: _Optional[str] = ..., failures_in_step: _Optional[int] = ..., blocker: _Optional[str] = ..., held_key: _Optional[str] = ..., limit_path: _Optional[str] = ..., created_at_ms: _Optional[int] = ...) -> None: ...
+    deployment_scheme: str
+    def __init__(self, id: _Optional[str] = ..., target: _Optional[str] = ..., status: _Optional[str] = ..., waits_for: _Optional[str] = ..., waits: _Optional[_Iterable[_Union[Wait, _Mapping]]] = ..., waits_total: _Optional[int] = ..., attempts: _Optional[int] = ..., failure: _Optional[str] = ..., failed_step: _Optional[str] = ..., next_attempt_at_ms: _Optional[int] = ..., starts_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., is_cancelled: _Optional[bool] = ..., newer_deployment: _Optional[str] = ..., operation: _Optional[str] = ..., operator: _Optional[str] = ..., failures_in_step: _Optional[int] = ..., blocker: _Optional[str] = ..., held_key: _Optional[str] = ..., limit_path: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., deployment_scheme: _Optional[str] = ...) -> None: ...
 
 class Wait(_message.Message):
     __slots__ = ("kind", "name", "invocation", "due_at_ms")

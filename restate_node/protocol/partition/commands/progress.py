@@ -108,7 +108,7 @@ def _add(
     index = record.entries
     if type(record) is ExtendedRecord and entry.kind == MessageType.SET_STATE_COMMAND:
         keep_uncommitted_drafts(context, invocation, index)
-    context.put(write_entry(invocation, index, entry, context.now_ms))
+    context.put(write_entry(invocation, index, entry, max(context.now_ms - proposed.held_ms, 0)))
     record = replace(record, entries=index + 1, commands=record.commands + 1)
     record, completions = perform(context, invocation, record, entry, proposed.callee)
     for completion in completions:

@@ -134,6 +134,8 @@ class InvocationExplainer:
         latest = self._schema.value.latest_deployment(row["target_service_name"])
         if latest and not has_ended and row["pinned_deployment_id"] not in (None, latest.id):
             standing.newer_deployment = latest.id
+        if own := self._schema.value.deployment(row["pinned_deployment_id"] or "") or latest:
+            standing.deployment_scheme = own.uri.partition(":")[0]
         if not has_ended and 0 < row["journal_size"] <= ENTRIES_MAX:
             await self._add_waits(standing, row)
         return standing

@@ -50,6 +50,7 @@ from restate_node.runtime.services import (
     ResponseHead,
     ServiceError,
 )
+from restate_node.types.data_format import Feature
 from restate_node.types.execution.attempts import (
     ATTEMPT_FAILED,
     PYTHON_SDK,
@@ -160,8 +161,8 @@ class Attempt:
         self._exchange: Exchange | None = None
         self._sender: FrameSender | None = None
         self._acknowledge: list[int] = []
-        self._held: list[ProposedEntry] = []
-        """The beginnings of steps that are not reported yet."""
+        self._held: list[tuple[ProposedEntry, float]] = []
+        """The beginnings of steps that are not reported yet, and their times."""
         self._calls = 0
         self._fan_out: FanOut | None = None
         self._wakeups: WakeupSender | None = None
@@ -445,13 +446,20 @@ class Attempt:
                 return False
         if entries and not self._held:
             self._context.timeouts.set(HELD_S, self.report_held)
-        self._held += entries
+        for entry in entries:
+            self._held.append((entry, self._last_activity))
         return True
 
     def _take_held(self) -> list[ProposedEntry]:
         self._context.timeouts.cancel(self.report_held)
         held, self._held = self._held, []
-        return held
+        if not self._context.services.cluster_format.has(Feature.STEP_STARTS):
+            return [entry for entry, _ in held]
+        now_s = self._loop.time()
+        return [
+            ProposedEntry(entry.kind, entry.payload, held_ms=int((now_s - since_s) * 1000))
+            for entry, since_s in held
+        ]
 
     def report_held(self) -> None:
         if held := self._take_held():

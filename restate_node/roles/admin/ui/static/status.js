@@ -8,6 +8,10 @@ import { badge, link, moment, notice } from "./widgets.js";
 
 const RECONCILER = "release keeper";
 const CHECKS = ["replay check", "replay check of a wait"];
+const DEPLOYS = {
+  connect: "replace its workers with a new version",
+  embedded: "restart the application",
+};
 const STATUSES = {
   scheduled: ["quiet", "Scheduled"],
   pending: ["quiet", "Queued"],
@@ -61,7 +65,7 @@ export function explanation({ chain, is_deadlock }) {
   );
 }
 
-function advice({ status, failure, is_cancelled, newer_deployment, operator }) {
+function advice({ status, failure, is_cancelled, newer_deployment, deployment_scheme, operator }) {
   if (is_cancelled)
     return "It was cancelled, but its handler has not ended yet. Kill ends it at once.";
   if (!["paused", "backing-off"].includes(status)) return null;
@@ -72,7 +76,8 @@ function advice({ status, failure, is_cancelled, newer_deployment, operator }) {
   if (status === "paused" && CHECKS.includes(operator))
     return "The changed code does not fit its journal. Undo the change and resume, or kill it.";
   const next = status === "paused" ? "Then resume." : "The next attempt then continues there.";
-  return failure && `Fix the cause, and run the service at the same address. ${next}`;
+  const deploy = DEPLOYS[deployment_scheme] ?? "run the service at the same address";
+  return failure && `Fix the cause, and ${deploy}. ${next}`;
 }
 
 /** Names the operator, except for a caller without a token, whose address is among the details. */

@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { deploymentOf, serviceNamed, session } from "../session.js";
 import { card, empty, facts, heading, link, tag } from "../widgets.js";
 import { callForm } from "./call_form.js";
-import { kindOf } from "./services.js";
+import { hasWorkers, kindOf } from "./services.js";
 
 const ON_FAILURE = "on-failure";
 
@@ -75,5 +75,8 @@ function options(service) {
     "Workflow retention": service.workflow_completion_retention,
     "Inactivity timeout": service.inactivity_timeout,
     "Abort timeout": service.abort_timeout,
+    ...(hasWorkers(deploymentOf(service.deployment_id) ?? {}) && {
+      "Step timeout": "1h under embedded and connect, or the sum of these two if you have set one",
+    }),
   });
 }

@@ -27,7 +27,7 @@ const ROWS_MAX = 100;
 
 export const kindOf = ({ ty }) => (ty === "VirtualObject" ? "Virtual object" : ty);
 export const addressOf = (deployment) => deployment.uri ?? deployment.arn;
-const hasWorkers = ({ uri }) => /^(connect|embedded):/.test(uri);
+export const hasWorkers = ({ uri }) => /^(connect|embedded):/.test(uri);
 const servedBy = ({ id }) => session.services.filter((service) => service.deployment_id === id);
 
 export function servicesView() {
