@@ -1,4 +1,4 @@
-"""The examples and user-level tests of the last release pass, unchanged, with today's package.
+"""The examples and user-level tests of the last releases pass, unchanged, with today's package.
 
 `test_public_api` compares names. These tests notice a changed default.
 """
@@ -13,13 +13,13 @@ import pytest
 
 from tests.process.released import ROOT, unpack_release
 
-RELEASE = "0.6.0"
+RELEASES = ("0.5.0", "0.6.0")
 FILES = (".ci", "tests", "examples", "docs", "config", "benchmarks", "README.md", "pyproject.toml")
 SUITES = {
     "examples": "examples tests/promises/test_examples.py",
     "fixture": "tests/testing",
-    "embedded": "tests/embedding/test_embedded_*.py",
-    "workers": "tests/workers/test_real_workers.py tests/workers/test_worker_program.py",
+    "embedded": "tests/embedding/test_embedded_*.py tests/embedding/test_*_steps.py",
+    "workers": "tests/workers/test_real_workers.py tests/workers/test_worker_*.py",
     "restatectl": "tests/process/test_acting_on_many.py tests/access/test_token_commands.py",
     "manual": " ".join(
         f"tests/promises/test_{page}_page.py"
@@ -30,6 +30,7 @@ LEFT_OUT = {
     "test_an_installation_needs_no_checkout": "it builds with the release's project file",
     "test_whoever_does_not_use_it_is_left_alone": "it lists internal modules",
     "test_a_plain_script_stays_light": "it lists internal modules",
+    "test_a_start_imports_few_modules": "it counts internal modules",
     "test_the_log_tells_of_the_return": "it uses private fields, and the token of the test before",
 }
 """With the reason. It is never that a user's program has broken."""
@@ -38,9 +39,10 @@ LEFT_OUT = {
 @pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("suite", SUITES)
-def test_programs_of_the_release_still_work(tmp_path: Path, suite: str) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_programs_of_the_release_still_work(tmp_path: Path, release: str, suite: str) -> None:
     """Goal: an upgrade breaks no program. How: the release's tree from git, with our package."""
-    tree = unpack_release(tmp_path, RELEASE, FILES)
+    tree = unpack_release(tmp_path, release, FILES)
     (tree / "restate_node").symlink_to(ROOT / "restate_node")
     paths = [sorted(tree.glob(pattern)) for pattern in SUITES[suite].split()]
     assert all(paths)

@@ -123,3 +123,40 @@ async def test_the_relay_outlasts_an_outage(restate, monkeypatch: pytest.MonkeyP
     await restate.send("Outbox/all/relay")
     await asyncio.sleep(5)
     assert list(calls) == ["c"]
+
+
+AFTER_A_RESTART = """
+import os, subprocess, django.conf, django.db, restate, restate_node
+from asgiref.sync import sync_to_async
+database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres"}
+django.conf.settings.configure(DATABASES={"default": database})
+jobs, once = restate.Service("Jobs"), restate.RunOptions(max_attempts=1)
+OTHERS = "FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datname = 'postgres'"
+
+def ask():
+    django.db.connection.cursor().execute("SELECT 1")
+
+async def ask_async():
+    await sync_to_async(ask)()
+
+@jobs.handler()
+async def run(ctx):
+    for step in (ask, ask, ask_async):
+        await ctx.run_typed("ask", step, once)
+
+with restate_node.embedded(restate.app([jobs])) as node:
+    for _ in range(3):
+        node.client.service_call(run, None)
+        subprocess.run(["psql", "-Xc", f"SELECT pg_terminate_backend(pid) {OTHERS}"], check=True)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.usefixtures("postgres")
+def test_steps_of_django_outlast_a_restart_of_the_database(tmp_path: Path) -> None:
+    """Goal: not one attempt fails. How: the server ends all connections between the calls."""
+    try:
+        assert subprocess.call([sys.executable, "-c", AFTER_A_RESTART], cwd=tmp_path) == 0
+    finally:
+        asyncio.run(end_node(tmp_path / "restate-data"))
