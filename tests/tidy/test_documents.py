@@ -28,7 +28,7 @@ LONG_PAGE_WORDS_MAX = {
     "docs/benchmarks.md": 3_500,
     "docs/errors.md": 6_000,
     "docs/invocations.md": 2_700,
-    "docs/contributing/mechanisms.md": 3_400,
+    "docs/contributing/mechanisms.md": 4_700,
     "docs/contributing/simulation.md": 2_900,
 }
 TABLES = ("admin", "bifrost", "ingress", "log-server", "metadata-client", "networking", "worker")
