@@ -214,3 +214,52 @@ def test_passes_back_off_unless_a_call_has_woken() -> None:
     for _ in range(10):
         draining.end_pass(1, 0)
     assert [draining.needs_pass(1, 59), draining.needs_pass(1, 60)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("current", "other", "change"), [("v1", "v2+B", (ANY, "v2")), ("v2", "v1+A", None)]
+)
+def test_versions_without_a_common_service(current: str, other: str, change: object) -> None:
+    """Goal: a newer one becomes current, and an older one not. How: only the other has workers."""
+    schema = with_programs("v1:A v2:B")
+    schema = route(schema, application_named(schema, "shop"), ANY, current).schema
+    assert rollout(schema, {0: other, 20: other}).next_route() == change
+
+
+def test_a_service_goes_only_to_a_version_that_has_it() -> None:
+    """Goal: no fallback to code without the service. How: the workers for the new one leave."""
+    reports = {0: "v1+A v2+AB", 1: "v1+A v2LB v2+A"}
+    assert rollout(with_programs("v1:A v2:AB"), reports).next_route() is None
+
+
+def test_an_unknown_handler_does_not_overflow() -> None:
+    """Goal: old code gets no call of a handler that was dropped. How: only v1 has it."""
+    schema = offered(EMPTY, "v1", service("S", "h", "dropped")).schema
+    schema = offered(
+        schema, "v2", service("S", "h"), workers={("connect://shop/v1", "S"): 2}
+    ).schema
+    state = rollout(schema, {0: "v1+S v2+S"})
+    assert state.overflow("S", "h") and state.overflow("S", "dropped") is None
+    assert rollout(schema, {0: "v2+S"}).overflow("S", "h") is None
+
+
+@pytest.mark.parametrize(
+    ("home", "then", "moves_idle"),
+    [("v2", "v1LA v2+A", True), ("v2", "v1CA v2+A", False), ("v1", "v1+A v2LA", False)],
+)
+def test_which_invocations_move_early(home: str, then: str, moves_idle: bool) -> None:
+    """Goal: idle ones only leave an older version that has shut down, and none moves under
+    `move-after = "never"`. How: the workers of the other version go.
+    """
+    schema, other = with_programs("v1:A v2:A"), "v1" if home == "v2" else "v2"
+    schema = route(schema, application_named(schema, "shop"), ANY, home).schema
+    state = rollout(schema, {0: "v1+A v2+A", 1: then, 9: then})
+    assert state.handover(other, "A").moves_idle is moves_idle
+    assert replace(state, move_after_s=None).handover(other, "A") is None
+    assert state.handover("removed", "A") is None
+
+
+def test_a_rollback_changes_the_current_version() -> None:
+    """Goal: not only the home of one service changes. How: the newer workers leave."""
+    reports = {0: "v1+A v2+A", 1: "v1+A v2LA"}
+    assert rollout(with_programs("v1:A v2:A"), reports).next_route() == (ANY, "v1")
