@@ -19,6 +19,7 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Event
@@ -282,9 +283,12 @@ def eventually(
 
 
 def end(nodes: Sequence[NodeProcess]) -> None:
-    """Kill the nodes that are still running."""
+    """Kill the nodes that are still running. Under `make coverage`, they first write their data."""
     for node in nodes:
         if node.process is not None and node.process.poll() is None:
+            if "COVERAGE_PROCESS_CONFIG" in os.environ:
+                with suppress(subprocess.TimeoutExpired):
+                    node.terminate()
             node.kill()
 
 
