@@ -230,8 +230,8 @@ OCCASIONS = {
 CHECKERS = {
     "replaced-after-seconds": "C9",
     "trim-forgets-replica": "C9",
-    "restart-takes-callees": "B1",
-    "cancel-forgets-callers": "B2",
+    "restart-takes-callees": "O1",
+    "cancel-forgets-callers": "O2",
     "read-only-in-nodesets": "C1",
     "drained-worker-is-eligible": "C3",
     "silence-is-health": "H1",

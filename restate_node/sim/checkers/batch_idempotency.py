@@ -1,4 +1,4 @@
-"""B1: batches of restarts cause no effect twice. B2: after batches of cancellations, each
+"""O1: batches of restarts cause no effect twice. O2: after batches of cancellations, each
 compensation runs to its end. Both hold when batches match whole chains, overlap, or break off.
 """
 
@@ -34,6 +34,6 @@ def _cut_compensations(history: History) -> Iterator[str]:
 
 
 CHECKERS = (
-    Checker("B1", "batches cause no effect twice", _doubled_effects),
-    Checker("B2", "each compensation runs, whatever batches cancel", _cut_compensations),
+    Checker("O1", "batches cause no effect twice", _doubled_effects),
+    Checker("O2", "each compensation runs, whatever batches cancel", _cut_compensations),
 )

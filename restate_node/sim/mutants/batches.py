@@ -10,11 +10,11 @@ from restate_node.types.execution.batches import BatchAction
 
 @mutant(call_chains, "is_covered")
 def restart_takes_callees(inner: Original, row: object, action: BatchAction, *rest: object) -> bool:
-    """A batch restarts a callee, and also its caller, which calls it again (B1)."""
+    """A batch restarts a callee, and also its caller, which calls it again (O1)."""
     return action is not BatchAction.RESTART and inner(row, action, *rest)
 
 
 @mutant(call_chains, "_had")
 def cancel_forgets_callers(inner: Original, row: object, action: BatchAction) -> bool:
-    """A repeated batch cancels the calls by which a cancelled caller undoes its work (B2)."""
+    """A repeated batch cancels the calls by which a cancelled caller undoes its work (O2)."""
     return action is not BatchAction.CANCEL and inner(row, action)

@@ -10,10 +10,10 @@ CHARGED, UNDOING = TripCharged(1.0, "inv", "t1"), CompensationStarted(1.0, "inv"
 SETTLED = InvocationsSettled(9.0, ())
 
 GOOD: dict[str, list[list[Event]]] = {
-    "B1": [[CHARGED, CHARGED, TripCharged(2.0, "other", "t2")]],
-    "B2": [[UNDOING, TripReleased(2.0, "t1"), SETTLED], [UNDOING]],
+    "O1": [[CHARGED, CHARGED, TripCharged(2.0, "other", "t2")]],
+    "O2": [[UNDOING, TripReleased(2.0, "t1"), SETTLED], [UNDOING]],
 }
 BAD: dict[str, list[list[Event]]] = {
-    "B1": [[CHARGED, TripCharged(2.0, "other", "t1")]],
-    "B2": [[UNDOING, TripReleased(2.0, "t2"), SETTLED]],
+    "O1": [[CHARGED, TripCharged(2.0, "other", "t1")]],
+    "O2": [[UNDOING, TripReleased(2.0, "t2"), SETTLED]],
 }
