@@ -30,6 +30,7 @@ def build(directory: Path) -> int:
     """Write the site to `directory/site`. The exit code is not 0 if a link is broken."""
     shutil.rmtree(directory, ignore_errors=True)
     _copy(ROOT / "README.md", directory / "pages", set())
+    _begin_with_the_example(directory / "pages/README.md")
     config = yaml.safe_load((ROOT / "docs/site.yml").read_text("utf-8"))
     config["nav"] = [{"Home": ["README.md", "docs/README.md"]}, *_navigation()]
     (directory / "mkdocs.yml").write_text(yaml.safe_dump(config), "utf-8")
@@ -57,6 +58,12 @@ def _copy(source: Path, pages: Path, seen: set[Path]) -> None:
         code = f"````{source.suffix[1:]}\n{text}````"
         text = f"---\nsearch: {{exclude: true}}\n---\n# `{name}`\n\n{code}\n"
     target.write_text(text, "utf-8")
+
+
+def _begin_with_the_example(front_page: Path) -> None:
+    """Readers of the site have no clone yet, so its commands come second."""
+    introduction, commands, example, *rest = front_page.read_text("utf-8").split("\n## ")
+    front_page.write_text("\n## ".join((introduction, example, commands, *rest)), "utf-8")
 
 
 def _on_site(path: str) -> str:

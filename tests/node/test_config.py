@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from restate_node.node.config.files import example_files
+from restate_node.node.config.keys import known_keys
 from restate_node.node.config.loading import (
     CommandLineError,
     ConfigError,
@@ -16,13 +17,18 @@ from restate_node.node.config.loading import (
     load_config,
 )
 from restate_node.node.config.sources import read_text
+from restate_node.node.config.unused_keys import UNUSED
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import NodeLocation, Role
 from restate_node.types.options.choices import DurabilityMode, ListenMode, LogProvider
 from restate_node.types.options.settings import walk
 
 CONFIG_DIRECTORY = Path(__file__).parents[2] / "config"
-EXAMPLES = ["single-node.toml", *(f"three-nodes/node-{number}.toml" for number in (1, 2, 3))]
+EXAMPLES = [
+    "node.toml",
+    "single-node.toml",
+    *(f"three-nodes/node-{number}.toml" for number in (1, 2, 3)),
+]
 
 
 def load(text: str = "", environ: dict[str, str] | None = None, *argv: str) -> LoadedConfig:
@@ -496,3 +502,8 @@ def test_names_are_directories(name: str) -> None:
     assert "location" in text and text.isprintable()
     for name in ("Node 1 (Köln)", "Farm 👩‍🌾 ✅"):
         assert load("", {"RESTATE_NODE_NAME": name}).options.node_name == name
+
+
+def test_no_option_is_called_unused() -> None:
+    """Goal: a key that gets an effect leaves that list. How: compare the names."""
+    assert {key for keys in UNUSED.values() for key in keys}.intersection(known_keys()) == set()

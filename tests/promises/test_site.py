@@ -21,3 +21,5 @@ def test_the_site_has_the_manual_and_the_api(tmp_path: Path) -> None:
         assert f'id="{section.anchor}"' in pages[topic.partition("/")[0]], topic
     for name in (*embedding.__all__, *testing.__all__):
         assert f'.{name}" class="doc doc-heading"' in pages["api"], name
+    front = (tmp_path / "pages/README.md").read_text("utf-8")
+    assert front.index("@shop.handler") < front.index("tutorial.md") < front.index("make test")
