@@ -1,12 +1,16 @@
 """`python -m benchmarks.append`: how fast a replicated log takes records.
 
-arguments ─▶ world (bare plane | three nodes | running cluster) ─▶ cases ─▶ table, JSON, plot
+cases without a client ─▶ three nodes, of which this process is one, or their bare log plane
+cases with a client ────▶ three nodes, in turns with three of etcd and of NATS
+`--address` ────────────▶ a running cluster, for all cases
 """
 
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 from rich.console import Console
@@ -17,58 +21,86 @@ from benchmarks.appending.arguments import Arguments, parse
 from benchmarks.appending.bare import bare_world
 from benchmarks.appending.cases import SWEEP, Case, Kind, sweep_case
 from benchmarks.appending.cluster import BENCHMARK_LOG, ClusterWorld, cluster_world
+from benchmarks.appending.etcd import etcd_world
+from benchmarks.appending.nats import nats_world
 from benchmarks.appending.plot import Point, draw
-from benchmarks.appending.remote import remote_world
+from benchmarks.appending.remote import client_world, remote_world
 from benchmarks.appending.runner import Effort, run_append_case
 from benchmarks.appending.world import World, WorldFailed
 from benchmarks.calling.failover import FailOver
 from benchmarks.calling.idle import measure_idle
 from benchmarks.common.measurement import Figures
 from benchmarks.common.workplace import workplace
+from restate_node.bifrost.errors import LogError
 from restate_node.node.process_setup import prepare_process
+from restate_node.runtime.log_filter import parse_log_filter
 from restate_node.runtime.real.host.memory_limit import free_memory_bytes
 from restate_node.runtime.real.loop import run
+from restate_node.runtime.telemetry import LineFormat, configure
 from restate_node.types.ids import LogId
 from restate_node.types.messages.fabric import RpcFailure
 
 IDLE_S_MIN = 5.0
+PEERS = {"etcd": etcd_world, "nats": nats_world}
 
 
 async def measure(arguments: Arguments, directory: Path, console: Console) -> report.Report:
-    """Start the world, run the cases, take the world down."""
-    async with _world(arguments, directory) as world:
-        columns = (TextColumn("{task.description:28}"), BarColumn(), TimeRemainingColumn())
-        with Progress(*columns, console=console, transient=True) as progress:
-            return await _Session(arguments, world, progress).run()
+    """Start the worlds that the cases need, one after the other, and run the cases."""
+    result, described = report.Report(""), list[str]()
+    with_client = [case for case in arguments.cases if case.has_client and not arguments.address]
+    others = [case for case in arguments.cases if case not in with_client]
+    if with_client:
+        async with AsyncExitStack() as stack:
+            ours = client_world(directory / "client", arguments.replication, arguments.partitions)
+            worlds: list[World] = [await stack.enter_async_context(ours)]
+            for name in arguments.peers:
+                (directory / name).mkdir(exist_ok=True)
+                worlds.append(await stack.enter_async_context(PEERS[name](directory / name)))
+            await _Session(arguments, worlds, console).run(with_client, result)
+            described.append(worlds[0].description)
+    if others or arguments.plot is not None:
+        async with _world(arguments, directory) as world:
+            session = _Session(arguments, [world], console)
+            await session.run([case for case in others if case.kind is not Kind.FAILOVER], result)
+            if arguments.plot is not None:
+                result.sweep = await session.sweep()
+            # This comes last, because it moves the sequencer.
+            await session.run([case for case in others if case.kind is Kind.FAILOVER], result)
+            described.append(world.description)
+    result.description = "; ".join(described)
+    result.rows.sort(key=lambda row: arguments.cases.index(row[0]))
+    return result
 
 
 class _Session:
-    """The cases of one run against one world."""
+    """Cases on our world, and on those of its peers."""
 
-    def __init__(self, arguments: Arguments, world: World, progress: Progress) -> None:
-        self._arguments = arguments
-        self._world = world
-        self._progress = progress
+    def __init__(self, arguments: Arguments, worlds: Sequence[World], console: Console) -> None:
+        self._world, *self._peers = worlds
+        self._console = console
         self._effort = Effort(arguments.seconds, arguments.rounds, arguments.raw_seconds)
 
-    async def run(self) -> report.Report:
-        result = report.Report(self._world.description)
-        for case in sorted(self._arguments.cases, key=_when):
-            row = await self._row(case)
-            if row is not None:
+    async def run(self, cases: Sequence[Case], result: report.Report) -> None:
+        """Add their rows. Idle nodes are measured before they have worked."""
+        for case in sorted(cases, key=lambda case: case.kind is not Kind.IDLE):
+            if (row := await self._row(case)) is not None:
                 result.add(case, row)
-        result.rows.sort(key=lambda row: self._arguments.cases.index(row[0]))
-        if self._arguments.plot is not None:
-            for in_flight in SWEEP:
-                figures = await self._append(sweep_case(in_flight))
-                result.sweep.append(Point(in_flight, figures.of("records_per_s")))
-        return result
+                unit = " records/s" if case.kind is Kind.APPEND else ""
+                self._console.print(f"{case.title}: {row.rate}{unit}", highlight=False)
+
+    async def sweep(self) -> list[Point]:
+        return [
+            Point(in_flight, (await self._append(sweep_case(in_flight)))[0].of("records_per_s"))
+            for in_flight in SWEEP
+        ]
 
     async def _row(self, case: Case) -> report.Row | None:
         """None when this world cannot measure the case."""
         match case.kind:
             case Kind.APPEND:
-                return report.append_row(await self._append(case))
+                ours, *theirs = await self._append(case)
+                names = [peer.description for peer in self._peers]
+                return report.append_row(ours, dict(zip(names, theirs, strict=True)))
             case Kind.IDLE:
                 return await self._idle()
             case Kind.FAILOVER:
@@ -84,32 +116,38 @@ class _Session:
     async def _fail_over(self, case: Case) -> report.Row | None:
         if not isinstance(self._world, ClusterWorld):
             return None
-        bar = self._progress.add_task(case.title, total=self._effort.rounds)
         took: list[FailOver] = []
-        for _ in range(self._effort.rounds):
-            took.append(await self._world.fail_over())
-            self._progress.advance(bar)
-        self._progress.remove_task(bar)
+        with self._progress(case) as advance:
+            for _ in range(self._effort.rounds):
+                took.append(await self._world.fail_over())
+                advance(1 / self._effort.rounds)
         return report.failover_row(took)
 
-    async def _append(self, case: Case) -> Figures:
-        bar = self._progress.add_task(case.title, total=self._effort.rounds)
-        figures = await run_append_case(
-            self._world, case, self._effort, lambda: self._progress.advance(bar)
-        )
-        self._progress.remove_task(bar)
-        return figures
+    async def _append(self, case: Case) -> list[Figures]:
+        with self._progress(case) as advance:
+            return await run_append_case([self._world, *self._peers], case, self._effort, advance)
 
-
-def _when(case: Case) -> int:
-    """Idle nodes are measured before they have worked, and are killed last."""
-    return [Kind.IDLE, Kind.APPEND, Kind.FAILOVER].index(case.kind)
+    @contextmanager
+    def _progress(self, case: Case) -> Iterator[Callable[[float], None]]:
+        """A bar on a terminal, and the function that advances it by a share."""
+        columns = (TextColumn("{task.description:28}"), BarColumn(), TimeRemainingColumn())
+        is_hidden = not self._console.is_terminal
+        with Progress(
+            *columns, console=self._console, transient=True, refresh_per_second=2, disable=is_hidden
+        ) as progress:
+            yield partial(progress.advance, progress.add_task(case.title, total=1))
 
 
 def _world(arguments: Arguments, directory: Path) -> AbstractAsyncContextManager[World]:
     if arguments.address is not None:
         log = BENCHMARK_LOG if arguments.log is None else LogId(arguments.log)
-        return remote_world(arguments.address, arguments.cluster_name, log, arguments.replication)
+        return remote_world(
+            arguments.address,
+            arguments.cluster_name,
+            log,
+            arguments.replication,
+            arguments.credentials,
+        )
     if arguments.bare:
         return bare_world(directory, arguments.replication)
     return cluster_world(directory, arguments.replication, arguments.partitions)
@@ -119,12 +157,13 @@ def main() -> int:
     """Entry point; returns the exit code."""
     arguments = parse()
     prepare_process(free_memory_bytes())  # this process is one of the nodes
+    configure(LineFormat.COMPACT, parse_log_filter("error")[0], colours=False, output=sys.stderr)
     try:
         with workplace("append", arguments.directory, keep=arguments.keep) as directory:
             result = run(measure(arguments, directory, Console(stderr=True)))
     except KeyboardInterrupt:
         return 130
-    except (WorldFailed, RpcFailure, OSError) as error:
+    except (WorldFailed, LogError, RpcFailure, OSError, EOFError) as error:
         print(f"append benchmark: {str(error) or 'the cluster took too long'}", file=sys.stderr)
         return 1
     if arguments.json:
@@ -132,7 +171,9 @@ def main() -> int:
     else:
         report.print_table(report.as_table(result))
     if arguments.plot is not None:
-        arguments.plot.write_text(draw(result.sweep, result.description), encoding="utf-8")
+        arguments.plot.write_text(
+            draw(result.sweep, result.description.rpartition("; ")[2]), encoding="utf-8"
+        )
     return 0
 
 

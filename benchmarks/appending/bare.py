@@ -10,8 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from benchmarks.appending.bare_plane import BarePlane
-from benchmarks.appending.load import Submit
+from benchmarks.appending.bare_plane import BareLog, BarePlane
 from benchmarks.common import processes
 
 READY_WITHIN_S = 20.0
@@ -24,7 +23,11 @@ class BareWorld:
     description: str
     directory: Path
     process_ids: list[int]
-    submit: Submit
+    log: BareLog
+
+    async def logs(self, count: int) -> list[BareLog]:
+        assert count == 1, "cases with more logs have a client"
+        return [self.log]
 
 
 @asynccontextmanager
@@ -43,7 +46,7 @@ async def bare_world(directory: Path, replication: int) -> AsyncIterator[BareWor
             f"bare log plane, 3 log servers, {replication} durable copies",
             directory,
             [os.getpid(), *(child.pid for child in children)],
-            plane.appender(replication).submit,
+            plane.log(replication),
         )
     finally:
         await plane.stop()

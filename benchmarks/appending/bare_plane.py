@@ -11,11 +11,16 @@ The difference between this and a real cluster is what the rest of a node costs.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from typing import Final
 
+from benchmarks.appending.bifrost_log import READ_BYTES_MAX
+from benchmarks.appending.load import Submit
 from restate_node.bifrost.appender import Appender, OpenSegment
+from restate_node.bifrost.loglet import Loglet
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.cluster.metadata_cache import MetadataCache
 from restate_node.fabric.fabric import Fabric
@@ -39,7 +44,7 @@ from restate_node.types.ids import (
     loglet_id,
 )
 from restate_node.types.log.chains import ReplicatedParams
-from restate_node.types.log.offsets import OLDEST_LSN
+from restate_node.types.log.offsets import OLDEST_LSN, LogletOffset
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 
@@ -69,6 +74,24 @@ def members(ports: list[int]) -> NodesConfiguration:
     return NodesConfiguration(Version(1), "bare-plane", nodes, cluster_fingerprint=1)
 
 
+@dataclass(frozen=True, slots=True)
+class BareLog:
+    """Implements `world.Log`. It has one loglet, so LSNs are offsets."""
+
+    loglet: Loglet
+    submit: Submit
+
+    async def read(self, first: int) -> AsyncIterator[bytes]:
+        offset, tail = LogletOffset(first), self.loglet.known_tail.value.offset
+        while offset < tail:
+            records = await self.loglet.read(offset, tail, READ_BYTES_MAX)
+            yield b"".join(run.body for run in records.runs)
+            offset = records.next_offset
+
+    async def trim(self, before: int) -> None:
+        await self.loglet.trim(LogletOffset(before - 1))
+
+
 class BarePlane:
     """One process of it."""
 
@@ -93,8 +116,8 @@ class BarePlane:
         self.tasks.spawn(TaskKind.CONTROL_PLANE, "port", self._front.run())
         await self._front.started.wait()
 
-    def appender(self, replication: int) -> Appender:
-        """Appends to the one log, whose sequencer is this process."""
+    def log(self, replication: int) -> BareLog:
+        """The one log, whose sequencer is this process."""
         segment = SegmentIndex(0)
         params = ReplicatedParams(
             loglet_id(LOG, segment),
@@ -118,7 +141,7 @@ class BarePlane:
 
         appender = Appender(LOG, reopen, self._rng, Backoff(0.1, 1.0))
         self.tasks.spawn(TaskKind.BIFROST, "appender", appender.run())
-        return appender
+        return BareLog(provider.loglet(params), appender.submit)
 
     async def stop(self) -> None:
         """Stop the tasks, close connections and the database."""

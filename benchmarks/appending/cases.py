@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 
 
 class Kind(Enum):
@@ -25,11 +26,21 @@ class Case:
     """Batches under way, each submitted when one before it was acknowledged."""
     batch_records: int = 1
     record_bytes: int = 128
+    has_client: bool = False
+    """The appends come from a process that is no node, one request for each."""
+    logs: int = 1
+    per_s: int = 0
+    """A fixed rate of appends; 0 for a closed loop."""
+    is_sustained: bool = False
+    """One long round, with trims."""
 
     @property
     def in_flight_bytes(self) -> int:
         return self.in_flight * self.batch_records * self.record_bytes
 
+
+_client = partial(Case, has_client=True)
+_many_logs = partial(_client, logs=24, in_flight=256, record_bytes=1024)
 
 CASES = (
     Case("single", "append, 1 in flight"),
@@ -39,6 +50,13 @@ CASES = (
     Case("large", "16 KiB records", in_flight=64, record_bytes=16 * 1024),
     Case("idle", "idle node", Kind.IDLE),
     Case("failover", "leader killed → next append", Kind.FAILOVER),
+    _client("client-single", "client, 1 in flight"),
+    _client("client-64", "client, 64 in flight", in_flight=64),
+    _client("client-1024", "client, 1024 in flight", in_flight=1024),
+    _client("client-large", "client, 16 KiB records", in_flight=64, record_bytes=16 * 1024),
+    _client("fixed", "client, 1 KiB, fixed rate", in_flight=1024, record_bytes=1024, per_s=2000),
+    _many_logs("logs", "client, 1 KiB, 24 logs"),
+    _many_logs("sustained", "client, 24 logs, sustained", is_sustained=True),
 )
 
 SWEEP = (1, 4, 16, 64, 256, 1024, 4096)
@@ -54,7 +72,11 @@ def find(name: str) -> Case:
 
 
 def adapted(
-    case: Case, size: int | None = None, in_flight: int | None = None, batch: int | None = None
+    case: Case,
+    size: int | None = None,
+    in_flight: int | None = None,
+    batch: int | None = None,
+    rate: int | None = None,
 ) -> Case:
     """The case with what the command line overrides."""
     if case.kind is not Kind.APPEND:
@@ -64,6 +86,7 @@ def adapted(
         record_bytes=size or case.record_bytes,
         in_flight=in_flight or case.in_flight,
         batch_records=batch or case.batch_records,
+        per_s=rate or case.per_s,
     )
 
 

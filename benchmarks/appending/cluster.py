@@ -1,4 +1,4 @@
-"""The world without options: three real nodes, of which this process is one.
+"""The world of the cases without a client: three real nodes, of which this process is one.
 
     this process   all roles, the sequencer of the benchmark's log, and the callers
     two children   `restate-node --config node-N.toml`
@@ -21,6 +21,7 @@ from time import perf_counter
 from typing import TextIO
 
 from benchmarks.appending.bare_plane import refuse
+from benchmarks.appending.bifrost_log import BifrostLog
 from benchmarks.appending.cluster_files import HOST, PARTITIONS, Place, places, write_configuration
 from benchmarks.appending.load import Submit, make_batches
 from benchmarks.appending.world import WorldFailed
@@ -90,6 +91,10 @@ class ClusterWorld:
     def submit(self) -> Submit:
         assert self._appender is not None, "the world is open"
         return self._appender.submit
+
+    async def logs(self, count: int) -> list[BifrostLog]:
+        assert count == 1, "cases with more logs have a client"
+        return [BifrostLog(self._bifrost, BENCHMARK_LOG, self.submit)]
 
     # ------------------------------------------------------------ life
 

@@ -1,21 +1,23 @@
-"""Throughput over concurrency as a hand-made SVG: two logarithmic axes, one line, its values."""
+"""Plots as SVG: throughput over concurrency on logarithmic axes, and figures over time."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import ceil, floor, log10
 from xml.sax.saxutils import escape
 
 WIDTH, HEIGHT = 760, 460
 LEFT, RIGHT, TOP, BOTTOM = 90, 30, 60, 60
+PANEL_HEIGHT, PANEL_GAP = 100, 56
+COLOURS = ("#0969da", "#bc4c00")
 
 STYLE = """
   text { font: 13px system-ui, sans-serif; fill: #24292f }
   .title { font-size: 16px; font-weight: 600 }
   .note { fill: #57606a }
   .grid { stroke: #d0d7de; stroke-width: 1 }
-  .line { fill: none; stroke: #0969da; stroke-width: 2.5 }
+  .line { fill: none; stroke-width: 2.5 }
   .dot { fill: #0969da }
 """
 
@@ -61,16 +63,62 @@ def draw(
     across = _Axis.over([point.in_flight for point in drawn], LEFT, WIDTH - RIGHT)
     up = _Axis.over([point.records_per_s for point in drawn], HEIGHT - BOTTOM, TOP)
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img">',
-        f"<style>{STYLE}</style>",
-        f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#ffffff"/>',
         _text(LEFT, 26, f"{counted} per second over {in_flight} in flight", "title"),
         _text(LEFT, 46, note, "note"),
         *_grid(across, up, in_flight),
         *_line(drawn, across, up),
-        "</svg>",
     ]
-    return "\n".join(parts) + "\n"
+    return _document(HEIGHT, parts)
+
+
+def draw_over_time(
+    title: str, minutes: float, servers: Mapping[str, Sequence[Mapping[str, float]]]
+) -> str:
+    """A panel for each figure, with a line for each of one or two servers. A server has its
+    figures for equal intervals.
+    """
+    parts, top = [_text(LEFT, 26, title, "title")], TOP + 24
+    for number, server in enumerate(servers):
+        x = LEFT + 220 * number
+        parts += _polyline([(x, 42), (x + 24, 42)], COLOURS[number]), _text(x + 30, 46, server)
+    for name in next(iter(servers.values()))[0]:
+        lines = [[interval[name] for interval in intervals] for intervals in servers.values()]
+        parts += _text(LEFT, top - 8, name), *_panel(top, minutes, lines)
+        top += PANEL_HEIGHT + PANEL_GAP
+    return _document(top - PANEL_GAP // 2, parts)
+
+
+def _panel(top: float, minutes: float, lines: Sequence[Sequence[float]]) -> list[str]:
+    highest = max(map(max, lines)) or 1
+    step = 10 ** floor(log10(highest))
+    highest = ceil(highest / step) * step
+    parts, bottom, width = list[str](), top + PANEL_HEIGHT, WIDTH - LEFT - RIGHT
+    for share in (0, 0.5, 1):
+        x, y = LEFT + share * width, bottom - share * PANEL_HEIGHT
+        parts.append(_rule(LEFT, y, LEFT + width, y))
+        parts.append(_text(LEFT - 8, y + 4, f"{share * highest:,g}", "note", "end"))
+        parts.append(_text(x, bottom + 18, f"{share * minutes:g} min", "note", "middle"))
+    for values, colour in zip(lines, COLOURS, strict=False):
+        places = [
+            (LEFT + width * number / len(values), bottom - PANEL_HEIGHT * value / highest)
+            for number, value in enumerate(values, start=1)
+        ]
+        parts.append(_polyline(places, colour))
+    return parts
+
+
+def _document(height: int, parts: Sequence[str]) -> str:
+    head = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" role="img">',
+        f"<style>{STYLE}</style>",
+        f'<rect width="{WIDTH}" height="{height}" fill="#ffffff"/>',
+    ]
+    return "\n".join([*head, *parts, "</svg>"]) + "\n"
+
+
+def _polyline(places: Sequence[tuple[float, float]], colour: str) -> str:
+    path = " ".join(f"{x:.1f},{y:.1f}" for x, y in places)
+    return f'<polyline class="line" stroke="{colour}" points="{path}"/>'
 
 
 def _grid(across: _Axis, up: _Axis, in_flight: str) -> list[str]:
@@ -90,8 +138,7 @@ def _grid(across: _Axis, up: _Axis, in_flight: str) -> list[str]:
 
 def _line(points: Sequence[Point], across: _Axis, up: _Axis) -> list[str]:
     places = [(across.at(point.in_flight), up.at(point.records_per_s)) for point in points]
-    path = " ".join(f"{x:.1f},{y:.1f}" for x, y in places)
-    parts = [f'<polyline class="line" points="{path}"/>']
+    parts = [_polyline(places, COLOURS[0])]
     for (x, y), point in zip(places, points, strict=True):
         parts.append(f'<circle class="dot" cx="{x:.1f}" cy="{y:.1f}" r="4"/>')
         parts.append(_text(x, y - 10, f"{point.records_per_s:,.0f}", anchor="middle"))

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
-from rich.console import Console
+from rich.console import Console, Group
 from rich.table import Table
 
 from benchmarks.appending.cases import Case
 from benchmarks.appending.plot import Point
 from benchmarks.calling.failover import FailOver
 from benchmarks.common.host import host_facts
+from benchmarks.common.markdown import ratios
 from benchmarks.common.measurement import Figures
 
 PLAIN_WIDTH = 160
-DISK_COLUMNS = ("disk MB/s", "disk p99 ms", "share of disk")
+COLUMNS = ("records/s", "MB/s", "p50 ms", "p99 ms", "cores", "written")
+DISK_COLUMNS = ("raw fdatasync", "disk MB/s", "disk p99 ms", "share of disk")
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +29,21 @@ class Row:
     megabytes: str = ""
     p50: str = ""
     p99: str = ""
-    ratio: str = ""
     processor: str = ""
     values: dict[str, object] = field(default_factory=dict[str, object])
     written: str = ""
     disk: tuple[str, ...] = ()
     """The cells of `DISK_COLUMNS`."""
+    peers: dict[str, Row] = field(default_factory=dict[str, "Row"])
+    """The same case on other systems, by their names."""
+    ratio: str = ""
+    """In the row of a peer: our rate divided by its rate."""
+    intervals: tuple[float, ...] = ()
+
+    @property
+    def cells(self) -> tuple[str, ...]:
+        """Those of `COLUMNS`."""
+        return self.rate, self.megabytes, self.p50, self.p99, self.processor, self.written
 
 
 @dataclass(slots=True)
@@ -47,27 +58,39 @@ class Report:
         self.rows.append((case, row))
 
 
-def append_row(figures: Figures) -> Row:
-    """Rate and latency, and both as multiples of the raw sync beside them."""
-    single = figures.in_flight == 1
-    ratio = figures.of("latency_per_raw_sync" if single else "records_per_raw_sync")
+def append_row(figures: Figures, peers: Mapping[str, Figures] | None = None) -> Row:
+    """Rate and latency, beside those of the disk and of other systems."""
+    others = {
+        name: replace(append_row(theirs), ratio=ratios(_rates(figures), _rates(theirs)))
+        for name, theirs in (peers or {}).items()
+    }
     return Row(
         f"{figures.of('records_per_s'):,.0f}",
         f"{figures.of('megabytes_per_s'):.1f}",
         f"{figures.of('p50_ms'):.2f}",
         f"{figures.of('p99_ms'):.2f}",
-        f"{ratio:.1f} × latency" if single else f"{ratio:.1f} × rate",
-        f"{figures.of('cpu_cores'):.2f}",
-        figures.as_json(),
+        f"{cores:.2f}" if (cores := figures.of("cpu_cores")) else "",
+        figures.as_json() | {"peers": {name: row.values for name, row in others.items()}},
         f"{written:.1f} ×" if (written := figures.of("write_amplification")) else "",
         _disk_cells(figures),
+        others,
+        intervals=figures.rounds[0].interval_rates,
     )
+
+
+def _rates(figures: Figures) -> list[float]:
+    return [one.records_per_s for one in figures.rounds]
 
 
 def _disk_cells(figures: Figures) -> tuple[str, ...]:
     if not (limit := figures.of("disk_megabytes_per_s")):
         return ()
-    return f"{limit:.1f}", f"{figures.of('disk_p99_ms'):.2f}", f"{figures.of('disk_share'):.2f}"
+    if figures.in_flight == 1:
+        raw = f"{figures.of('latency_per_raw_sync'):.1f} × latency"
+    else:
+        raw = f"{figures.of('records_per_raw_sync'):.1f} × rate"
+    p99_ms, share = figures.of("disk_p99_ms"), figures.of("disk_share")
+    return raw, f"{limit:.1f}", f"{p99_ms:.2f}", f"{share:.2f}"
 
 
 def idle_row(resident_mb: float, processor_percent: float) -> Row:
@@ -100,7 +123,7 @@ def failover_row(found: Sequence[FailOver]) -> Row:
     )
 
 
-def print_table(table: Table, console: Console | None = None) -> None:
+def print_table(table: Table | Group, console: Console | None = None) -> None:
     """As wide as it needs to be when the output is no terminal."""
     plain = console or Console()
     if not plain.is_terminal:
@@ -108,16 +131,34 @@ def print_table(table: Table, console: Console | None = None) -> None:
     plain.print(table)
 
 
-def as_table(report: Report) -> Table:
-    """One line per case."""
-    table = Table(title=report.description, caption=" · ".join(host_facts().values()))
-    table.add_column("case", no_wrap=True)
-    ours = ("records/s", "MB/s", "p50 ms", "p99 ms", "raw fdatasync", "cores", "written")
-    for name in (*ours, *DISK_COLUMNS):
-        table.add_column(name, justify="right")
+def as_table(report: Report) -> Group:
+    """A line for each case, and the comparisons that the run has. Each table fits 100 columns."""
+    peers = next((row.peers for _, row in report.rows if row.peers), dict[str, Row]())
+    cases = _table(report.description, "case", *COLUMNS)
+    disk = _table("beside plain writes to the same disk", "case", *DISK_COLUMNS)
+    compared = _table("our rate as a multiple of theirs", "case", *peers)
+    course = _table("sustained", "system", "records/s in each sixth", "last / first")
     for case, row in report.rows:
-        cells = (row.rate, row.megabytes, row.p50, row.p99, row.ratio, row.processor, row.written)
-        table.add_row(case.title, *cells, *row.disk)
+        cases.add_row(case.title, *row.cells)
+        for name, peer in row.peers.items():
+            cases.add_row(f"  {name}", *peer.cells)
+        if row.disk:
+            disk.add_row(case.title, *row.disk)
+        if row.peers and not case.per_s:
+            compared.add_row(case.title, *(peer.ratio for peer in row.peers.values()))
+        if case.is_sustained:
+            for name, one in {"restate-node": row, **row.peers}.items():
+                rates = "  ".join(f"{rate:,.0f}" for rate in one.intervals)
+                course.add_row(name, rates, f"{one.intervals[-1] / max(1, one.intervals[0]):.2f}")
+    cases.caption = " · ".join(host_facts().values())
+    return Group(cases, *(table for table in (disk, compared, course) if table.row_count))
+
+
+def _table(title: str, first: str, *columns: str) -> Table:
+    table = Table(title=title)
+    table.add_column(first, no_wrap=True)
+    for name in columns:
+        table.add_column(name, justify="right")
     return table
 
 

@@ -25,7 +25,7 @@ WINDOW_BYTES: Final = 1 << 30
 FRAME_BYTES_MAX: Final = 16_384
 INITIAL_WINDOW_SIZE: Final = 4
 _SETTING: Final = struct.Struct(">HI")
-_HEAD: Final = struct.Struct(">IBI")
+FRAME_HEAD: Final = struct.Struct(">IBI")
 
 
 @asynccontextmanager
@@ -42,14 +42,14 @@ async def duplex_service(port: int) -> AsyncIterator[str]:
             transport.close()
 
 
-def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
+def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return FRAME_HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
 def _head(stream: int, content_type: str) -> bytes:
     """In HPACK: the status 200, and a literal `content-type`."""
     block = b"\x88\x0f\x10" + bytes([len(content_type)]) + content_type.encode()
-    return _frame(HEADERS, END_HEADERS, stream, block)
+    return frame(HEADERS, END_HEADERS, stream, block)
 
 
 class _Connection(asyncio.Protocol):
@@ -70,16 +70,16 @@ class _Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._transports.append(self._transport)
         settings = _SETTING.pack(INITIAL_WINDOW_SIZE, WINDOW_BYTES)
-        self._transport.write(_frame(SETTINGS, 0, 0, settings))
+        self._transport.write(frame(SETTINGS, 0, 0, settings))
         self._open_window(WINDOW_BYTES)
 
     def data_received(self, data: bytes) -> None:
         data, start = self._unread + data, self._skipped
-        while start + _HEAD.size <= len(data):
-            sized, flags, stream = _HEAD.unpack_from(data, start)
-            if (end := start + _HEAD.size + (sized >> 8)) > len(data):
+        while start + FRAME_HEAD.size <= len(data):
+            sized, flags, stream = FRAME_HEAD.unpack_from(data, start)
+            if (end := start + FRAME_HEAD.size + (sized >> 8)) > len(data):
                 break
-            self._take(sized & 0xFF, flags, stream, data[start + _HEAD.size : end])
+            self._take(sized & 0xFF, flags, stream, data[start + FRAME_HEAD.size : end])
             start, self._skipped = end, 0
         self._unread = data if self._skipped else data[start:]
         self._send()
@@ -89,7 +89,7 @@ class _Connection(asyncio.Protocol):
             self._continue(stream, payload, bool(flags & END_STREAM))
         elif kind == HEADERS and flags & END_STREAM:
             self._unsent.append(_head(stream, "application/vnd.restate.endpointmanifest.v3+json"))
-            self._unsent.append(_frame(DATA, END_STREAM, stream, MANIFEST))
+            self._unsent.append(frame(DATA, END_STREAM, stream, MANIFEST))
         elif kind == HEADERS:
             self._attempts[stream] = Attempt()
             self._used_by_stream[stream] = 0
@@ -104,9 +104,9 @@ class _Connection(asyncio.Protocol):
         elif kind == SETTINGS and not flags & ACK:
             settings = dict(_SETTING.iter_unpack(payload))
             self._first_stream_window = settings.get(INITIAL_WINDOW_SIZE, self._first_stream_window)
-            self._transport.write(_frame(SETTINGS, ACK, 0, b""))
+            self._transport.write(frame(SETTINGS, ACK, 0, b""))
         elif kind == PING and not flags & ACK:
-            self._transport.write(_frame(PING, ACK, 0, payload))
+            self._transport.write(frame(PING, ACK, 0, payload))
 
     def _continue(self, stream: int, data: bytes, is_last: bool) -> None:
         self._received_bytes += len(data)
@@ -117,12 +117,12 @@ class _Connection(asyncio.Protocol):
             for start in range(0, len(out), FRAME_BYTES_MAX):
                 end = start + FRAME_BYTES_MAX
                 flags = END_STREAM if attempt.has_ended and end >= len(out) else 0
-                self._unsent.append(_frame(DATA, flags, stream, out[start:end]))
+                self._unsent.append(frame(DATA, flags, stream, out[start:end]))
             if attempt.has_ended:
                 del self._attempts[stream]
 
     def _open_window(self, size_bytes: int) -> None:
-        self._transport.write(_frame(WINDOW_UPDATE, 0, 0, size_bytes.to_bytes(4)))
+        self._transport.write(frame(WINDOW_UPDATE, 0, 0, size_bytes.to_bytes(4)))
 
     def _send(self) -> None:
         frames: list[bytes] = []
@@ -130,9 +130,9 @@ class _Connection(asyncio.Protocol):
             frames.append(self._unsent.popleft())
         self._transport.write(b"".join(frames))
 
-    def _spend_windows(self, frame: bytes) -> bool:
+    def _spend_windows(self, unsent: bytes) -> bool:
         """False if the frame must wait for a window."""
-        sized, flags, stream = _HEAD.unpack_from(frame)
+        sized, flags, stream = FRAME_HEAD.unpack_from(unsent)
         size_bytes = sized >> 8 if sized & 0xFF == DATA else 0
         used_bytes = self._used_by_stream.get(stream, 0) + size_bytes
         if size_bytes > self._window or used_bytes > self._first_stream_window:

@@ -103,11 +103,17 @@ async def _fill(store: KeyValueStore, partition: Partition, history: History, it
         some = [
             rng.randint(keys.start, keys.end) for _ in range(min(ITEMS_PER_WRITE, items - done))
         ]
-        rows = [row for key in some for row in history(key, rng)]
-        invocations = [row for row in rows if row.key.startswith(INVOCATION)]
-        change = opened.index.change(invocations, lambda _: None, opened.applied)
-        await _write(store, [*rows, *change.mutations])
-        opened.index.written(change)
+        await write_indexed(store, opened, [row for key in some for row in history(key, rng)])
+
+
+async def write_indexed(
+    store: KeyValueStore, opened: PartitionStore, rows: Sequence[Mutation]
+) -> None:
+    """Write rows, and add the invocations among them to the index. Those must be new."""
+    invocations = [row for row in rows if row.key.startswith(INVOCATION)]
+    change = opened.index.change(invocations, lambda _: None, opened.applied)
+    await _write(store, [*rows, *change.mutations])
+    opened.index.written(change)
 
 
 class Queue(NamedTuple):

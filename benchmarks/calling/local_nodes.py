@@ -36,6 +36,7 @@ class LocalNodes:
         partitions: int,
         command: Sequence[str] = OUR_SERVER,
         tables: str = "",
+        replication: int = REPLICATION,
     ) -> None:
         """`tables` are added to the configuration of each node."""
         directory.mkdir(parents=True, exist_ok=True)
@@ -44,7 +45,7 @@ class LocalNodes:
         self._directory = directory
         self._files = [
             write_configuration(
-                directory, place, self.places, min(REPLICATION, count), partitions, tables
+                directory, place, self.places, min(replication, count), partitions, tables
             )
             for place in self.places
         ]

@@ -49,14 +49,15 @@ Handling: TypeAlias = Generator[int, None, None]
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """What a caller posts. In the path, `{key}` is one of `KEYS` keys, and `{new}` a new one."""
+    """What a caller posts. In the path, `{key}` is one of `keys` keys, and `{new}` a new one."""
 
     title: str
     path: str
     body: bytes = b""
+    keys: int = KEYS
 
     def next_path(self) -> str:
-        return self.path.format(key=randrange(KEYS), new=getrandbits(64))
+        return self.path.format(key=randrange(self.keys), new=getrandbits(64))
 
 
 _RUN: Final = f"/{SERVICE}/run"

@@ -43,6 +43,11 @@ class Round:
     disk_megabytes_per_s: float = 0.0
     """What plain synced writes of all copies reached right before; 0 when unknown."""
     disk_p99_ms: float = 0.0
+    client_cores: float = 0.0
+    """CPU time of a client in its own process."""
+    records_read_back: int = 0
+    interval_rates: tuple[float, ...] = ()
+    """Records per second, in equal parts of the round."""
 
     @property
     def disk_share(self) -> float:
@@ -103,6 +108,10 @@ class Figures:
             **medians,
             "failures": self.failures,
             "rounds_records_per_s": [round(one.records_per_s) for one in self.rounds],
+            "intervals_records_per_s": [
+                list(map(round, one.interval_rates)) for one in self.rounds
+            ],
+            "records_read_back": sum(one.records_read_back for one in self.rounds),
         }
 
 
@@ -116,6 +125,7 @@ _JSON_DIGITS = {
     "records_per_raw_sync": 2,
     "latency_per_raw_sync": 2,
     "cpu_cores": 2,
+    "client_cores": 2,
     "write_amplification": 1,
     "disk_megabytes_per_s": 2,
     "disk_p99_ms": 3,

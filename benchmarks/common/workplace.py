@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 
@@ -26,3 +27,13 @@ def workplace(name: str, wanted: Path | None, *, keep: bool) -> Iterator[Path]:
             print(f"data kept in {directory}", file=sys.stderr)
         else:
             shutil.rmtree(directory, ignore_errors=True)
+
+
+def disk_bytes(directory: Path) -> int:
+    """The space that the files below a directory take, while others change them."""
+    blocks = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                blocks += Path(parent, name).lstat().st_blocks
+    return blocks * 512

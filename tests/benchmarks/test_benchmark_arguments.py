@@ -45,6 +45,11 @@ def test_flags_override_a_case() -> None:
     [
         (["--case", "fast"], "unknown case 'fast'; use one of single, 64"),
         (["--bare", "--address", "http://127.0.0.1:5122/"], "leave out --address"),
+        (["--bare", "--case", "logs"], "needs whole nodes"),
+        (["--vs", "nats", "--case", "64"], "needs cases with a client"),
+        (["--vs", "nats", "--replication", "1"], "compares equal clusters"),
+        (["--vs", "etcd", "--size", "100000"], "at most 40,000 bytes"),
+        (["--tls-cert", "client.pem"], "give both"),
         (["--seconds", "0"], "0 is not between 0 and 3600"),
         (["--rounds", "0"], "0 is not between 1 and 1000000"),
         (["--size", "many"], "invalid _count value: 'many'"),

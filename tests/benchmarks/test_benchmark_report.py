@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from collections import defaultdict
 from xml.etree import ElementTree
 
 import pytest
@@ -40,12 +41,13 @@ def measured() -> Report:
 
 
 def test_table_shows_figures_beside_the_limit_of_the_disk() -> None:
-    """Goal: a reader sees case, figures, ratio and limit on one line. How: render, look."""
+    """Goal: a reader sees case, figures, ratio and limit in 100 columns. How: render, look."""
     output = io.StringIO()
     print_table(as_table(measured()), Console(file=output))
-    lines = {
-        line.split("│")[1].strip(): line for line in output.getvalue().splitlines() if "│" in line
-    }
+    lines = defaultdict(str)
+    for line in output.getvalue().splitlines():
+        assert len(line) <= 100
+        lines[line.partition("│")[2].partition("│")[0].strip()] += line
     for part in ("50,000", "1.25", "7.50", "5.0 × latency", "1.50", "16.0", "3.75", "0.40"):
         assert part in lines["append, 1 in flight"]
     assert "50.0 × rate" in lines["append, 1024 in flight"]

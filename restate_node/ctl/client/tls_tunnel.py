@@ -65,7 +65,8 @@ class TlsTunnel:
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect with TLS. Raises OSError, also for a certificate that is not accepted."""
-        context = _context(self._tls)
+        context = client_context(self._tls)
+        context.set_alpn_protocols(["h2"])
         reader, writer = await open_connection(self._host, int(self._port), context)
         self._resources.callback(writer.transport.abort)
         if context.verify_mode is ssl.CERT_REQUIRED and not context.check_hostname:
@@ -76,9 +77,9 @@ class TlsTunnel:
         return reader, writer
 
 
-def _context(tls: Credentials) -> ssl.SSLContext:
+def client_context(tls: Credentials) -> ssl.SSLContext:
+    """The context for connections to nodes. Raises OSError."""
     context = with_usual_trust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
-    context.set_alpn_protocols(["h2"])
     context.check_hostname = tls.ca is None and not tls.is_anybody_trusted
     if tls.is_anybody_trusted:
         context.verify_mode = ssl.CERT_NONE
