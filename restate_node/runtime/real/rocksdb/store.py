@@ -280,7 +280,7 @@ class RocksStore:
 
     def estimate_rows(self, family: str) -> int:
         """About how many rows a compaction of the family reads. Raises StoreError."""
-        self._opened()
+        self._check_open()
         return self._families[family].rows.property_int_value("rocksdb.estimate-num-keys") or 0
 
     def batch(self) -> RocksBatch:
@@ -357,10 +357,12 @@ class RocksStore:
 
     def property_of_database(self, name: str) -> str:
         """A property of RocksDB. Raises StoreError."""
+        self._check_open()
         return self._opened().property_value(f"rocksdb.{name}") or ""
 
     def property_by_column(self, name: str) -> dict[str, str]:
-        """A property of RocksDB, for each column family."""
+        """A property of RocksDB, for each column family. Raises StoreError."""
+        self._check_open()
         columns = self._options.families if self._options.write_ahead_log else (DEFAULT_COLUMN,)
         values = (home.rows.property_value(f"rocksdb.{name}") or "" for home in self._columns())
         return dict(zip(columns, values, strict=False))
@@ -383,7 +385,7 @@ class RocksStore:
 
     async def compact_range(self, family: str, start: bytes, end: bytes) -> None:
         """Merge the files that overlap the range. Cancellation leaves it running."""
-        self._opened()
+        self._check_open()
         home = self._families[family]
         await self._in_thread(lambda: self._compact([home], home.prefix + start, home.prefix + end))
         self._poll_blobs()
@@ -439,8 +441,7 @@ class RocksStore:
             await asyncio.to_thread(mark.promise, number)
 
     async def _in_thread(self, work: Callable[[], None]) -> None:
-        if self._closing is not None:
-            raise StoreError(f"{self._path.name}: the store is closed: reopen it")
+        self._check_open()
         # Shielded: `close` must know of threads that outlive their caller.
         await asyncio.shield(self._start_thread(work))
 
@@ -572,6 +573,10 @@ class RocksStore:
             database.put(FAMILIES_KEY, "\n".join(options.families).encode(), self._write_options)
 
     # ------------------------------------------------------------ small parts
+
+    def _check_open(self) -> None:
+        if self._closing is not None:  # A thread may be dropping the handles.
+            raise StoreError(f"{self._path.name}: the store is closed: reopen it")
 
     def _opened(self) -> Rdict:
         if self._database is None:

@@ -504,3 +504,14 @@ async def test_a_close_flushes_without_the_interpreter_lock(tmp_path: Path) -> N
 
 def sorted_bytes(directory: Path) -> int:
     return sum(file.stat().st_size for file in directory.glob("*.sst"))
+
+
+async def test_a_closing_store_gives_no_properties(tmp_path: Path) -> None:
+    """Goal: a scrape does not use handles that another thread drops."""
+    store = RocksStore(tmp_path, LOG, StoreMemory())
+    closing = asyncio.create_task(store.close())
+    await asyncio.sleep(0)
+    for read in (store.property_by_column, store.property_of_database):
+        with pytest.raises(StoreError, match="closed"):
+            read("estimate-num-keys")
+    await closing
