@@ -17,12 +17,15 @@ class Caller:
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
 
-    async def post(self, path: str, body: bytes = b"", key: str = "") -> tuple[int, bytes]:
+    async def post(
+        self, path: str, body: bytes = b"", key: str = "", *, accept: str = ""
+    ) -> tuple[int, bytes]:
         """Status and body of the answer. `key` is an idempotency key."""
         if self._writer is None or self._reader is None:
             self._reader, self._writer = await asyncio.open_connection(self._host, self._port)
         kind = "content-type: application/json\r\n" if body else ""
         kind += f"idempotency-key: {key}\r\n" if key else ""
+        kind += f"accept: {accept}\r\n" if accept else ""
         head = f"POST {path} HTTP/1.1\r\nhost: {HOST}\r\n{kind}content-length: {len(body)}\r\n\r\n"
         self._writer.write(head.encode() + body)
         answer = (await self._reader.readuntil(b"\r\n\r\n")).lower()
