@@ -15,6 +15,9 @@ counts of failed attempts, moved and restarted invocations, events, and an expor
 
 `stored/format-5-killed.tar.gz` was written by 3a192dc7, by a node with connected workers. It also
 holds versions, stranded and stopped invocations, and streams.
+
+`stored/format-6-killed.tar.gz` was written by aaa0e3f1, in the same way. It also holds leases,
+crashes, a pinned version, amended streams, and a schedule with a detached run.
 """
 
 from __future__ import annotations
@@ -201,3 +204,19 @@ def test_everything_of_format_5_is_there(tmp_path: Path, without: str) -> None:
                 assert row.get(column) == former[column], name
         deployments = {row["id"] for row in query(node, "SELECT id FROM sys_deployment")}
         assert deployments >= {version["deployment"] for version in expected["versions"]}
+
+
+@pytest.mark.parametrize("without", ["", pytest.param("data/one/db", marks=pytest.mark.slow)])
+def test_everything_of_format_6_is_there(tmp_path: Path, without: str) -> None:
+    """Goal: the same for release 0.6.0. How: as above."""
+    held = "worker.disable-scheduler = true"
+    with started("format-6-killed", tmp_path, held, without=without, node_name="one") as node:
+        expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))
+        rows = {row["id"]: row for row in query(node, "SELECT * FROM sys_invocation")}
+        assert rows.keys() >= set(expected["invocations"])
+        for name, former in expected["rows"].items():
+            row = rows[expected["ids"][name]]
+            assert {column: row.get(column) for column in former} == former, name
+        versions = json.loads(http(f"{node.admin}/workers")[1])["versions"]
+        for former in expected["versions"]:
+            assert any(former.items() <= version.items() for version in versions), former
