@@ -18,6 +18,8 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import restate
+from hypercorn.asyncio import serve
+from hypercorn.config import Config
 
 CALLERS = 24
 PAUSE_S = 1.0
@@ -85,4 +87,7 @@ def register_and_call() -> None:
 
 if __name__ == "__main__":
     Thread(target=register_and_call, daemon=True).start()
-    asyncio.run(restate.serve(restate.app([counter]), host="0.0.0.0", port=9080))
+    config = Config.from_mapping(
+        bind="0.0.0.0:9080", keep_alive_max_requests=1 << 30, keep_alive_timeout=1 << 30
+    )
+    asyncio.run(serve(restate.app([counter]), config))

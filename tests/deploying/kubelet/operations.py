@@ -24,7 +24,7 @@ from pathlib import Path
 from threading import Event
 
 MANIFESTS = Path(__file__).parents[3] / "config/kubernetes"
-WITHIN_S = 900
+WITHIN_S = 400
 WAIT_S_MAX = 8
 CONTAINER = "/spec/template/spec/containers/0"
 ON_ONE_MACHINE = [
@@ -61,6 +61,15 @@ class Cluster:
 
     def ctl(self, words: str) -> str:
         return self.kubectl(f"exec restate-0 -- restatectl {words}")
+
+    def remedies(self) -> dict[str, str]:
+        """The commands that `doctor` advises, by finding. Other programs fill the disk, too."""
+        said = self.kubectl("exec -i restate-0 -- sh", "restatectl doctor --json || true")
+        return {
+            one["code"]: one["remedy"]["command"].removeprefix("restatectl ")
+            for one in json.loads(said)["findings"]
+            if one["severity"] != "note" and one["code"] != "disk-filling"
+        }
 
     def apply(self, manifests: Path = MANIFESTS, tag: str = "test") -> None:
         copy = shutil.copytree(manifests, self._directory / tag)
@@ -103,7 +112,7 @@ class Cluster:
         """Run it, and print its line. Returns whether it has cost callers nothing."""
         before = len(self.calls())
         operation(self)
-        self.ctl("doctor --wait 5m")
+        until(lambda: not self.remedies())
         ended = self.calls()
         keys = {call["key"] for call in ended}
         until(lambda: {call["key"] for call in self.calls()[len(ended) :]} >= keys)
@@ -136,14 +145,9 @@ def rollout(cluster: Cluster) -> None:
 
 def lost_claim(cluster: Cluster) -> None:
     """Run the command that `doctor` prints, once."""
-
-    def advice() -> list[str]:
-        said = cluster.kubectl("exec -i restate-0 -- sh", "restatectl doctor || true")
-        return re.findall("run `restatectl (replicated-loglet repair .*?)`", said)
-
     cluster.kubectl("delete pvc data-restate-1 --wait=false")
     cluster.kubectl("delete pod restate-1")
-    cluster.ctl(until(advice)[0])
+    cluster.ctl(until(lambda: cluster.remedies().get("log-data-lost")))
     cluster.wait_ready(3)
 
 
