@@ -9,6 +9,7 @@ import pytest
 
 from restate_node.node.readiness_monitor import ReadinessMonitor
 from restate_node.protocol.diagnosis.evaluation import judge
+from restate_node.roles.worker.replica import replay
 from restate_node.runtime.tasks import TaskKind
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.nodes import Role
@@ -181,5 +182,32 @@ def test_a_node_keeps_the_roles_that_it_owes(copies: int) -> None:
         assert world.nodes["node-1"].cache.nodes.value.by_name("node-3").roles == set(Role)
         await start(world, "node-3", roles=tuple(owed))
         await all_ready(world)
+
+    run(scenario)
+
+
+def test_a_replica_also_catches_up_with_what_was_written_meanwhile(monkeypatch) -> None:
+    """Goal: a ready node can lead at once. How: it reads three times as fast as a client writes."""
+    apply_run = replay.LogApplier._apply_run
+
+    async def slowly(applier, records) -> None:
+        await asyncio.sleep(0 if applier.has_caught_up.is_set() else 0.033 * records.batch.count)
+        await apply_run(applier, records)
+
+    monkeypatch.setattr(replay.LogApplier, "_apply_run", slowly)
+    monkeypatch.setattr(replay, "READ_BYTES_MAX", 1)
+
+    async def scenario(world: NodeWorld) -> None:
+        await cluster(world, default_num_partitions=1)
+        name = next(name for name in NAMES[1:] if world.nodes[name].partitions.statuses())
+        world.kill(name)
+        await asyncio.sleep(3)
+        for _ in range(300):
+            await write_key(world, "key")
+        await start(world, name)
+        while obstacle(world, name):
+            last = await write_key(world, "key")
+            await asyncio.sleep(0.1)
+        assert last > 430, "the 100 records of the first round take a further one"
 
     run(scenario)

@@ -60,6 +60,8 @@ FLUSH_BYTES: Final = 16 * 1024 * 1024
 GOLDEN_RATIO: Final = 1.618034
 """The fractional parts of its multiples are spread evenly, for any number of them."""
 FIND_TAIL_PAUSE_S: Final = 0.5
+LAST_ROUND_S_MAX: Final = 0.5
+"""About how long callers wait if a replica leads as soon as it has caught up."""
 
 
 class LogApplier:
@@ -95,7 +97,9 @@ class LogApplier:
         self._full_slices = 0
         """It counts over several runs, because the reader need not wait between them."""
         self.target_tail: Watch[Lsn | None] = Watch(None)
-        """The tail of the log soon after the start; None until it was found."""
+        """The tail of the log when the last round of catching up began; None before the first."""
+        self._round_began_s = 0.0
+        self._round_records = 0
         self._asked = Watch(None)
         self.has_caught_up = asyncio.Event()
         self.applied_at_ms: int | None = None
@@ -171,8 +175,20 @@ class LogApplier:
                 return began_s
 
     def _note_progress(self) -> None:
-        if self.status is ReplayStatus.ACTIVE:
+        """The log has grown during a long round of catching up, so another round follows. But only
+        while the rounds get shorter: under overload, a replica would never count as caught up.
+        """
+        if self.status is not ReplayStatus.ACTIVE:
+            return
+        is_long = self._now_s() - self._round_began_s > LAST_ROUND_S_MAX
+        if is_long and 0 < self._reader.tail - 1 - self._store.applied < self._round_records:
+            self._begin_round(self._reader.tail)
+        else:
             self.has_caught_up.set()
+
+    def _begin_round(self, tail: Lsn) -> None:
+        self._round_began_s, self._round_records = self._now_s(), tail - 1 - self._store.applied
+        self.target_tail.set(tail)
 
     async def _write(self) -> None:
         """Write the store's buffer. That is the longest step, so it needs most of a turn."""
@@ -238,7 +254,7 @@ class LogApplier:
                 continue
             if self._began_at >= found.tail.lsn:
                 raise StoreAheadOfLog(self._began_at, found.tail.lsn)
-            self.target_tail.set(found.tail.lsn)
+            self._begin_round(found.tail.lsn)
             self._note_progress()
 
     async def target_found(self) -> None:
