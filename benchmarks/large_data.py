@@ -56,6 +56,7 @@ class Steps:
     def __init__(self, node: LocalNodes, home: Path) -> None:
         self._node = node
         self._place = node.places[0]
+        self._ingress = f"http://127.0.0.1:{self._place.ingress_port}"
         self._home = home
         self.rows: list[dict[str, str]] = []
 
@@ -124,8 +125,7 @@ class Steps:
 
     async def _calls(self, keys: int, in_flight: int, seconds: float) -> str:
         workload = replace(WORKLOADS["object"], keys=keys)
-        ingress = f"http://127.0.0.1:{self._place.ingress_port}"
-        found = await call_for(seconds, workload, ingress, in_flight, self._node.process_ids)
+        found = await call_for(seconds, workload, self._ingress, in_flight, self._node.process_ids)
         rate, p50, used = map(figure, (found.calls_per_s, found.p50_ms, found.processor_ms))
         return f"{rate}/s, p50 {p50} ms, {used} CPU ms each"
 
@@ -145,11 +145,14 @@ class Steps:
         return ""
 
     async def _expiry(self) -> str:
-        calls = 0
+        """Meanwhile, another call runs every few seconds."""
+        calls, longest_ms = 0, 0.0
         while left := (await self._query(f"SELECT count(*) AS calls {_RETAINED}"))[0]["calls"]:
             calls = calls or left
+            found = await call_for(0, WORKLOADS["object"], self._ingress, 1)
+            longest_ms = max(longest_ms, found.p99_ms)
             await asyncio.sleep(POLL_S)
-        return f"{calls:,} calls; then {self._files()}"
+        return f"{calls:,} calls; others took up to {figure(longest_ms)} ms; then {self._files()}"
 
     async def _query(self, query: str) -> list[dict[str, Any]]:
         return json.loads(await self._post("/query", json.dumps({"query": query}).encode()))["rows"]

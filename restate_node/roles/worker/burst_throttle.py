@@ -3,12 +3,13 @@
     a surge waits for room ─▶ writes a portion ─▶ the next portion follows when
                                                     ├ this one is applied, or
                                                     ├ the loop is idle, or
-                                                    └ `PORTION_S_MAX` have passed
+                                                    └ `PORTION_S_MAX` have passed without progress
 
 A new call waits until the records before it are applied, and all partitions share one loop. So the
 due timers of all partitions share one `BurstThrottle`, and each large fan-out has its own. While a
 slow log leaves the loop idle, further portions delay no call. The timeout keeps a partition
-without a working log from stopping the others.
+without a working log from stopping the others. A portion whose rows are not cached takes longer,
+and uses little CPU time. While it makes progress, it neither times out nor is the loop idle.
 
 Small portions take up to twice the CPU time for each item. So they grow, unless clients send
 requests beside a surge. And each timer that is set makes room for one that is due. Otherwise a
@@ -80,7 +81,8 @@ class BurstThrottle:
         self._owner: PartitionId | None = None
         """The partition whose portion is on its way."""
         self._portion_units = 0
-        self._began_s = -inf
+        self._active_s = -inf
+        """When the last portion began, or made progress."""
 
     @property
     def units(self) -> int:
@@ -104,6 +106,10 @@ class BurstThrottle:
         finally:
             self._portions.waiting_surges -= 1
 
+    def progressed(self) -> None:
+        """A part of a portion is applied."""
+        self._active_s = asyncio.get_running_loop().time()
+
     def applied(self, partition: PartitionId) -> None:
         """What the partition has written is applied. A term that ends need not call this."""
         if partition == self._owner:
@@ -120,19 +126,19 @@ class BurstThrottle:
 
     def _state(self) -> _State:
         now_s = asyncio.get_running_loop().time()
-        if now_s > self._began_s + OVER_AFTER_S:
+        if now_s > self._active_s + OVER_AFTER_S:
             return _State.OVER
-        if self._owner is None or now_s >= self._began_s + PORTION_S_MAX:
+        if self._owner is None or now_s >= self._active_s + PORTION_S_MAX:
             return _State.DUE
         return _State.HAS_ROOM if self._units >= SMALL_UNITS else _State.WAITING
 
     async def _is_loop_idle(self) -> bool:
-        used_s = self._portions.loop_cpu_s()
+        used_s, active_s = self._portions.loop_cpu_s(), self._active_s
         await asyncio.sleep(POLL_S)
-        return self._portions.loop_cpu_s() - used_s < BUSY_S_MIN
+        return active_s == self._active_s and self._portions.loop_cpu_s() - used_s < BUSY_S_MIN
 
     def _begin_portion(self, partition: PartitionId) -> None:
-        self._owner, self._began_s = partition, asyncio.get_running_loop().time()
-        units_max = SMALL_UNITS if self._began_s < self._portions.small_until_s else LARGE_UNITS
+        self._owner, self._active_s = partition, asyncio.get_running_loop().time()
+        units_max = SMALL_UNITS if self._active_s < self._portions.small_until_s else LARGE_UNITS
         self._portion_units = min(self._portion_units + SMALL_UNITS, units_max)
         self.add(self._portion_units)

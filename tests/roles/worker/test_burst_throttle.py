@@ -52,6 +52,20 @@ def test_the_next_portion_waits(busy_s: float, applied_by: PartitionId, waits_s:
     simulate(1, main)
 
 
+def test_a_slow_portion_is_not_overtaken() -> None:
+    """Goal: portions do not pile up while their rows come from the disk. How: no CPU time."""
+
+    async def main(loop: SimLoop) -> None:
+        throttle = BurstBudget().of_timers
+        await portion(throttle, P0)
+        for number in range(100):
+            loop.call_later((number + 0.5) * POLL_S, throttle.progressed)
+        await portion(throttle, P1)
+        assert loop.time() == pytest.approx(101 * POLL_S, abs=POLL_S / 4)
+
+    simulate(1, main)
+
+
 def test_surges_take_turns_and_may_leave_the_line() -> None:
     """Goal: no partition starves. How: three surges, and the term of one ends."""
 

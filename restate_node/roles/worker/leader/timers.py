@@ -18,6 +18,7 @@ For the timer of a schedule, the leader proposes its next step instead
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from typing import Final
 
 from restate_node.protocol.partition.rows.timer_table import Timer, first_timers, read_timer
@@ -64,8 +65,8 @@ class TimerService:
         self._term = term
         self._clock = clock
         self._proposed: set[bytes] = set()
-        self._portion_end: bytes | None = None
-        """The last timer of the portion that is on its way."""
+        self._portion = deque[bytes]()
+        """The timers of a surge that are on their way, in the order of the log."""
         self._wake = asyncio.Event()
         self._next_ms: int | None = None
         self._is_late = False
@@ -91,11 +92,19 @@ class TimerService:
 
     def applied(self) -> None:
         """Records were applied; timers among them are gone."""
-        if self._proposed:
+        if self._portion:
+            self._follow_portion()
+        if self._proposed and not self._portion:  # Each scan reads the whole portion again.
             self._wake.set()
-        if self._portion_end and read_timer(self._store, self._portion_end) is None:
-            self._portion_end = None
+
+    def _follow_portion(self) -> None:
+        if read_timer(self._store, self._portion[-1]) is None:
+            self._portion.clear()
             self._throttle.applied(self._store.partition)
+            return
+        while read_timer(self._store, self._portion[0]) is None:
+            self._proposed.discard(self._portion.popleft())
+            self._throttle.progressed()
 
     async def run(self) -> None:
         """Fire timers until cancelled. Cancellation-safe: unproposed ones stay in the table."""
@@ -132,7 +141,7 @@ class TimerService:
             if throttle.units <= 0 or self._is_held.value or self._term.is_full:
                 break
             self._propose(timer)
-            self._portion_end = timer.key
+            self._portion.append(timer.key)
             throttle.use(_UNITS.get(timer.kind, CALL_UNITS))
             if (steps := steps + (timer.kind is TimerKind.SCHEDULE)) == STEPS_MAX:
                 await asyncio.sleep(0)
