@@ -218,7 +218,7 @@ class KeyValueStore(Protocol):
     ) -> list[tuple[bytes, bytes]]:
         """Rows of `[start, end)` in key order (last first when `reverse`), up to either limit, at
         least one row. With `keys_only` values are not read, and empty. Without `cached`, what is
-        read does not displace other rows from the cache.
+        read does not displace other rows from the cache, and a slow scan ends early.
         """
         ...
 

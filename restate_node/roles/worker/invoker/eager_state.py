@@ -29,7 +29,8 @@ from restate_node.protocol.partition.rows.value_table import size_of
 from restate_node.roles.worker.invoker.context import RunContext
 from restate_node.runtime.memory_budget import Reservation
 
-PAGE_ROWS_MAX: Final = 512
+PAGE_ROWS_MAX: Final = 128
+"""Each long entry may need a read of the disk."""
 READ_BYTES_PER_TURN_MAX: Final = 1024 * 1024
 """After a larger page, the loop gets a turn."""
 

@@ -11,19 +11,22 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass, field
-from time import thread_time
+from time import monotonic, thread_time
 from traceback import clear_frames
 from typing import Final
 
 from rocksdict import ColumnFamily, Rdict, RdictIter, ReadOptions
 
 from restate_node.runtime.real.rocksdb.empty_ranges import EmptyRanges
+from restate_node.runtime.real.rocksdb.options import LOG_BLOB_BYTES_MIN
 
 SLOW_SCAN_S: Final = 0.0005
 """A scan that takes longer may have read many deleted rows: `EmptyRanges` learns of it, and of
 each later scan from there.
 """
 DELETIONS_PER_SWEEP: Final = 512
+UNCACHED_SCAN_S: Final = 0.003
+"""Each row in a blob file may need a read of the disk, so rows and bytes do not bound the time."""
 
 
 @dataclass(slots=True)
@@ -96,14 +99,16 @@ class ColumnFamilyScanner:
 class _BoundedIterator:
     """An iterator together with the options and bounds that its C side points into."""
 
-    __slots__ = ("_end", "_options", "rows", "start")
+    __slots__ = ("_end", "_options", "due_s", "rows", "start")
 
     def __init__(self, family: ColumnFamilyScanner, start: bytes, end: bytes, cached: bool) -> None:
         self.start = start
         self._end = end
         self._options = ReadOptions()
         self._options.set_iterate_upper_bound(end)
+        self.due_s = 0.0
         if not cached:
+            self.due_s = monotonic() + UNCACHED_SCAN_S
             self._options.fill_cache(False)  # pyright: ignore[reportCallIssue] - a wrong stub
         self.rows: RdictIter | None = family.rows.iter(self._options)
 
@@ -143,6 +148,8 @@ def _rows(
             break
         found.append((key[prefix_length:], value))
         if len(found) >= rows_max or size_bytes >= bytes_max:  # the next may be a large one
+            break
+        if iterator.due_s and len(value) >= LOG_BLOB_BYTES_MIN and monotonic() > iterator.due_s:
             break
         advance()
     # An iterator that hits corruption just becomes invalid. Only its status has the error.

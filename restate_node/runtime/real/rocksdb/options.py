@@ -36,13 +36,18 @@ from rocksdict import (
 )
 
 from restate_node.runtime.ports import StoreOptions
+from restate_node.runtime.real.host.open_files import open_files_max
 
 ARENA_BLOCK_BYTES_MAX = 256 * 1024
 ARENA_BLOCKS_PER_BUFFER = 64
 WRITE_BUFFERS_MAX = 4
 WAL_BUFFERS_MAX = 4
 """A log file lives as long as its least flushed family; above this, RocksDB flushes that one."""
-OPEN_FILES_MAX = 128
+OPEN_FILES_MAX = 1024
+OPEN_FILES_PART = 128
+"""A store keeps at most this part of the process's files open. To open a blob file again costs two
+reads of the disk.
+"""
 LOG_FILES_BEFORE_COMPACTION = 12
 MANIFEST_PREALLOCATION_BYTES = 64 * 1024
 MANIFEST_BYTES_MAX = 4 * 1024 * 1024
@@ -173,7 +178,7 @@ def _bound_memory(tuned: Options, options: StoreOptions, memory: StoreMemory) ->
 
 def _bound_files(tuned: Options, options: StoreOptions) -> None:
     tuned.set_max_total_wal_size(WAL_BUFFERS_MAX * options.write_buffer_bytes)
-    tuned.set_max_open_files(OPEN_FILES_MAX)
+    tuned.set_max_open_files(min(OPEN_FILES_MAX, open_files_max() // OPEN_FILES_PART))
     tuned.set_table_cache_num_shard_bits(0)  # In 64 shards, any third file could displace another.
     tuned.set_max_file_opening_threads(1)  # By default, each opening starts 15 threads.
     tuned.set_max_background_jobs(2)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from restate_node.runtime.ports import StoreCorrupted, StoreOptions
-from restate_node.runtime.real.rocksdb import blobs
+from restate_node.runtime.real.rocksdb import blobs, column_family
 from restate_node.runtime.real.rocksdb.blobs import BlobUsage
 from restate_node.runtime.real.rocksdb.options import LOG_BLOB_BYTES_MIN, StoreMemory
 from restate_node.runtime.real.rocksdb.store import RocksStore
@@ -174,4 +174,16 @@ async def test_a_damaged_blob_file_is_reported(tmp_path: Path, options, damage: 
         content(store)
     with pytest.raises(StoreCorrupted):
         store.scan("data", b"", b"\xff", rows_max=1, reverse=True)
+    await store.close()
+
+
+async def test_a_slow_uncached_scan_ends_early(tmp_path: Path, monkeypatch) -> None:
+    """Goal: a scrubber does not hold the loop, and misses no row. How: each row takes too long."""
+    monkeypatch.setattr(column_family, "UNCACHED_SCAN_S", -1)
+    store, start = RocksStore(tmp_path, NO_LOG, StoreMemory()), b""
+    rows = await flushed(store, rows_of(0, 3))
+    for row in rows.items():
+        assert store.scan("data", start, b"\xff", rows_max=9, cached=False) == [row]
+        start = row[0] + b"\x00"
+    assert content(store) == rows
     await store.close()
