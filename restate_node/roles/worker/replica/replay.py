@@ -3,7 +3,7 @@
     reader ─▶ run of records ─▶ slices ─▶ Transaction ─▶ store ─▶ effects
                                   └─ `turn_budget` says when other tasks run between them
 
-    find_target    where the log ended when this began: behind it the replica is catching up
+    find_target    where the log ends: behind that the replica is catching up
     keep_flushed   makes the store durable, by time and by bytes
 
 The three are tasks of one life of a processor. A slice is bounded in records, bytes and time, so no
@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 import structlog
@@ -99,7 +100,7 @@ class LogApplier:
         self.target_tail: Watch[Lsn | None] = Watch(None)
         """The tail of the log when the last round of catching up began; None before the first."""
         self._round_began_s = 0.0
-        self._round_records = 0
+        self._at_target = asyncio.Event()
         self._asked = Watch(None)
         self.has_caught_up = asyncio.Event()
         self.applied_at_ms: int | None = None
@@ -109,11 +110,9 @@ class LogApplier:
     @property
     def status(self) -> ReplayStatus:
         """The progress of the replay."""
-        target = self.target_tail.value
-        if target is None:
+        if self.target_tail.value is None:
             return ReplayStatus.STARTING
-        caught_up = self._store.applied + 1 >= target
-        return ReplayStatus.ACTIVE if caught_up else ReplayStatus.CATCHING_UP
+        return ReplayStatus.ACTIVE if self.has_caught_up.is_set() else ReplayStatus.CATCHING_UP
 
     @property
     def known_tail(self) -> Lsn | None:
@@ -175,20 +174,11 @@ class LogApplier:
                 return began_s
 
     def _note_progress(self) -> None:
-        """The log has grown during a long round of catching up, so another round follows. But only
-        while the rounds get shorter: under overload, a replica would never count as caught up.
-        """
-        if self.status is not ReplayStatus.ACTIVE:
-            return
-        is_long = self._now_s() - self._round_began_s > LAST_ROUND_S_MAX
-        if is_long and 0 < self._reader.tail - 1 - self._store.applied < self._round_records:
-            self._begin_round(self._reader.tail)
-        else:
-            self.has_caught_up.set()
-
-    def _begin_round(self, tail: Lsn) -> None:
-        self._round_began_s, self._round_records = self._now_s(), tail - 1 - self._store.applied
-        self.target_tail.set(tail)
+        target = self.target_tail.value
+        if target is not None and self._store.applied + 1 >= target:
+            self._at_target.set()
+            if self._now_s() - self._round_began_s <= LAST_ROUND_S_MAX:
+                self.has_caught_up.set()
 
     async def _write(self) -> None:
         """Write the store's buffer. That is the longest step, so it needs most of a turn."""
@@ -242,8 +232,26 @@ class LogApplier:
     # ------------------------------------------------------------ beside
 
     async def find_target(self) -> None:
-        """Find the tail once, however long it takes; raises StoreAheadOfLog."""
-        while self.target_tail.value is None:
+        """Returns when the replica has caught up; raises StoreAheadOfLog.
+
+        The log grows during a long round of catching up, so another round follows. But only while
+        the rounds get shorter: under overload, a replica would never count as caught up.
+        """
+        last_records = inf
+        while not self.has_caught_up.is_set():
+            tail = await self._find_tail()
+            if (round_records := tail - 1 - self._store.applied) >= last_records:
+                break
+            last_records, self._round_began_s = round_records, self._now_s()
+            self._at_target.clear()
+            self.target_tail.set(tail)
+            self._note_progress()
+            await self._at_target.wait()
+        self.has_caught_up.set()
+
+    async def _find_tail(self) -> Lsn:
+        """Retry however long it takes; raises StoreAheadOfLog."""
+        while True:
             asked = self._asked.revision
             try:
                 found = await self._context.log.find_tail(self._partition.log_id)
@@ -254,11 +262,10 @@ class LogApplier:
                 continue
             if self._began_at >= found.tail.lsn:
                 raise StoreAheadOfLog(self._began_at, found.tail.lsn)
-            self._begin_round(found.tail.lsn)
-            self._note_progress()
+            return found.tail.lsn
 
     async def target_found(self) -> None:
-        """Wait for `find_target`, and end its pause: the caller may just have created the log."""
+        """Wait for the first target, without a pause: the caller may just have created the log."""
         self._asked.touch()
         await self.target_tail.until(lambda tail: tail is not None)
 
