@@ -81,7 +81,7 @@ class FindingCode(Enum):
     )
     ROLE_MISSING = (
         "No node has a role that calls need.",
-        "Add it to `roles` of a node, and restart that node; see [Roles](roles.md).",
+        "Add it to `roles` of a node, and restart that node; see [Roles](node-roles.md).",
     )
     DISK_FULL = (
         "A node takes no new work, because its disk is full.",

@@ -106,6 +106,10 @@ def member(number: int, **changes: object) -> Change:
     return change
 
 
+def without(role: Role) -> list[Change]:
+    return [member(number, roles=frozenset(Role) - {role}) for number in ALL]
+
+
 def silent(*numbers: int, is_refused: bool = True) -> Change:
     names = [f"n{number}" for number in numbers]
     silences = tuple(f.UnresponsiveNode(name, "a reason", is_refused) for name in names)
@@ -221,16 +225,8 @@ TABLE: list[tuple[list[Change], str, str]] = [
         "warning member-does-not-vote, note one-more-failure",
         "remove-node N3",
     ),
-    (
-        [member(n, roles=frozenset(Role) - {Role.HTTP_INGRESS}) for n in ALL],
-        "warning role-missing",
-        "clients cannot call",
-    ),
-    (
-        [member(n, roles=frozenset(Role) - {Role.ADMIN}) for n in ALL],
-        "warning role-missing",
-        "no leader is appointed",
-    ),
+    (without(Role.HTTP_INGRESS), "warning role-missing", "clients cannot call"),
+    (without(Role.ADMIN), "warning role-missing", "no leader is appointed"),
     (
         [silent(3), N1_TAKES_OVER, node(1, replacements_in_ms={3: 240_000})],
         "warning node-down",

@@ -205,7 +205,8 @@ class Controller:
 
     def expected_back(self) -> dict[PlainNodeId, float]:
         """The worker nodes that are down, and for how many more seconds they keep replicas."""
-        delay_s = self._options.value.replica_replacement_delay_ms / 1000
+        options: WorkerOptions = self._options.value
+        delay_s = options.replica_replacement_delay_ms / 1000
         return self._absences.shorter_than(delay_s, self._clock.monotonic())
 
     def awaited(self) -> dict[PlainNodeId, float]:
