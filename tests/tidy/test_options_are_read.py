@@ -45,7 +45,7 @@ LIVE_READERS = {
         "worker.trim-delay-interval",
         "worker.replica-replacement-delay",
     ),
-    "roles/admin/controller/driver.py": ("worker.replica-replacement-delay",),
+    "protocol/controller/absences.py": ("worker.replica-replacement-delay",),
     "roles/worker/snapshots/snapshotter.py": ("worker.snapshots.",),
     "testing/machines.py": ("worker.replica-replacement-delay",),  # It only sets a default.
     # Each reload runs them, or builds them again.

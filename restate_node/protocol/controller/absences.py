@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from restate_node.types.ids import PlainNodeId
+from restate_node.types.options.worker import WorkerOptions
 
 GRACE_S: Final = 10.0
 """Enough for the restart of a process, and for the nodes of a cluster that start together."""
@@ -32,6 +33,10 @@ class Absences:
     def note(self, down: Iterable[PlainNodeId], now: float) -> None:
         """Record all worker nodes that are down now."""
         self._since = {node: self._since.get(node, now) for node in down}
+
+    def expected_back(self, options: WorkerOptions, now: float) -> dict[PlainNodeId, float]:
+        """The nodes within the replacement delay, each with the time that is left."""
+        return self.shorter_than(options.replica_replacement_delay_ms / 1000, now)
 
     def shorter_than(self, limit_s: float, now: float) -> dict[PlainNodeId, float]:
         """The nodes that have been down for less than that, each with the time that is left."""

@@ -205,9 +205,7 @@ class Controller:
 
     def expected_back(self) -> dict[PlainNodeId, float]:
         """The worker nodes that are down, and for how many more seconds they keep replicas."""
-        options: WorkerOptions = self._options.value
-        delay_s = options.replica_replacement_delay_ms / 1000
-        return self._absences.shorter_than(delay_s, self._clock.monotonic())
+        return self._absences.expected_back(self._options.value, self._clock.monotonic())
 
     def awaited(self) -> dict[PlainNodeId, float]:
         """Those of `expected_back` that have replicas. Only the controller knows any."""
