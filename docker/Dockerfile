@@ -43,8 +43,10 @@ USER 1000:1000
 EXPOSE 8080 9070 5122
 # The socket takes plaintext also when the port requires TLS. Containers may share a volume, so this
 # asks the kernel for the socket of their own node. Without one, there is the port.
+# A new node that waits for `restatectl provision` passes, since scripts run that once it is healthy.
 HEALTHCHECK --interval=5s --timeout=4s --start-period=10m --retries=3 \
     CMD socket=$(grep -o "/.*/${RESTATE_NODE_NAME:+$RESTATE_NODE_NAME/}fabric.sock$" /proc/net/unix \
             | grep -m 1 -v '/member-[0-9]*/fabric.sock'); \
-        curl -sS -m 3 --fail-with-body ${socket:+--unix-socket "$socket"} http://127.0.0.1:5122/ready || exit 1
+        said=$(curl -sS -m 3 --fail-with-body ${socket:+--unix-socket "$socket"} http://127.0.0.1:5122/ready) \
+            || { echo "$said"; [ "$said" = "awaiting provisioning" ]; }
 ENTRYPOINT ["restate-node"]

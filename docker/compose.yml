@@ -36,6 +36,13 @@ x-node: &node
       [ -z "${HOST_IP:-}" ] || export RESTATE_INGRESS__ADVERTISED_ADDRESS="http://${HOST_IP:-}:$$PUBLISHED_PORT"
       exec restate-node "$$@"
     - restate-node
+  # Unlike the check of the image, this one also waits until the cluster is provisioned.
+  healthcheck:
+    test: >-
+      curl -sS -m 3 --fail-with-body --unix-socket /restate-data/$$RESTATE_NODE_NAME/fabric.sock
+      http://localhost/ready || exit 1
+    interval: 5s
+    start_period: 10m
   # Each node writes below a directory with its own name.
   volumes:
     - restate-data:/restate-data

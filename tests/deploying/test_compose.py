@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 from typing import Any
 
+import pytest
 import yaml
 
 from restate_node.node.config.loading import load_config
 from restate_node.types.options.choices import AuthMode
 from restate_node.types.options.validation import is_loopback
+from tests.process.node_processes import NodeProcess, end, eventually, run
 from tests.tidy.sources import ROOT
 
 
@@ -52,3 +56,37 @@ def test_workers_are_added_to_a_running_cluster() -> None:
         assert f"--file {options.auth.tokens_file}" in (ROOT / "docker/README.md").read_text()
         addresses.append(f"http://{name}:{options.workers.bind_port}")
     assert len(addresses) == 3 and f"--connect={','.join(addresses)}" in added["shop"]["command"]
+
+
+@pytest.mark.process
+@pytest.mark.needs("curl")
+def test_the_image_checks_its_own_node(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Goal: also in a shared volume, and before `restatectl provision`. How: run its command for
+    two nodes, of which one is frozen.
+    """
+    dockerfile = (ROOT / "docker/Dockerfile").read_text()
+    check = re.search(r"CMD (.*)\nENTRYPOINT", dockerfile, re.DOTALL)[1]
+    directory, names = tmp_path_factory.mktemp("n"), [f"{x}{os.getpid()}" for x in "ab"]
+    nodes = [NodeProcess(directory, name, ["auto-provision = false"]) for name in names]
+
+    def is_healthy(node: NodeProcess) -> bool:
+        command = check.replace("5122", str(node.fabric_port))
+        return run(["/bin/sh", "-c", command], variables={"RESTATE_NODE_NAME": node.name}).code == 0
+
+    try:
+        for node in nodes:
+            node.start()
+        eventually(lambda: all(map(is_healthy, nodes)), 30, "both are healthy", nodes)
+        nodes[1].running.send_signal(signal.SIGSTOP)
+        assert [*map(is_healthy, nodes)] == [True, False]
+    finally:
+        end(nodes)
+
+
+def test_each_container_has_its_own_check_and_ingress_address() -> None:
+    """Goal: the host reaches the address of a stream. How: read the file."""
+    *nodes, _ = services("compose.yml").values()
+    for node in nodes:
+        assert "/$$RESTATE_NODE_NAME/fabric.sock" in node["healthcheck"]["test"]
+        assert "hostname -I" in node["entrypoint"][2]
+        assert f"{node['environment']['PUBLISHED_PORT']}:8080" in node["ports"]

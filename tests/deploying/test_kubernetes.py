@@ -241,6 +241,7 @@ def test_three_pods(tmp_path: Path) -> None:
         for pod in pods:
             pod.wait_for("startupProbe")
             assert pod.passes("livenessProbe") and not pod.passes("readinessProbe")
+            assert http(f"http://{HOST}:{pod.ports['node']}/ready") == (503, b"")
         pods[0].ctl("provision", "--yes")
         start_worker(stack, tmp_path, pods[1])
         for pod in pods:

@@ -72,9 +72,7 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
         return HttpReply(status, "application/json", handlers.health_json())
 
     async def ready() -> HttpReply:
-        is_stopping = node.tasks.is_stopping or (node.running is not None and not node.ready.value)
-        reason = "this node is stopping" if is_stopping else node.host_not_ready.value
-        reason = reason or cut_off(node)
+        reason = _why_not_ready(node)
         return HttpReply(503 if reason else 200, TEXT, f"{reason or 'ready'}\n".encode())
 
     async def metrics() -> HttpReply:
@@ -82,6 +80,14 @@ def pages(node: Node, handlers: NodeCtl, watchdog: LoopWatchdog) -> dict[str, Pa
         return await render()
 
     return {"/health": health, "/ready": ready, "/metrics": metrics}
+
+
+def _why_not_ready(node: Node) -> str | None:
+    if node.tasks.is_stopping or (node.running is not None and not node.ready.value):
+        return "this node is stopping"
+    if node.belongs_to_cluster() is False and not node.options.auto_provision:
+        return "awaiting provisioning"  # The health check of the image looks for this text.
+    return node.host_not_ready.value or cut_off(node)
 
 
 def methods(node: Node, handlers: NodeCtl, audit: ControlAudit) -> Lazy[Sequence[AnyHandler]]:

@@ -16,7 +16,7 @@ import typer
 
 from restate_node.ctl.arguments import DryRun
 from restate_node.ctl.command import Session, command, part
-from restate_node.ctl.errors import CallFailed, CtlError
+from restate_node.ctl.errors import UNKNOWN_HOST, CallFailed, CtlError
 from restate_node.ctl.node_lists import check_role, known_nodes, parse_node
 from restate_node.ctl.output.columns import Column, Columns
 from restate_node.ctl.output.progress import ProgressBar, bar_line
@@ -165,6 +165,8 @@ def _not_started(node: Node, failure: CallFailed) -> str:
     name = plain_text(node.id)
     if failure.status == "UNIMPLEMENTED":
         return f"{name} does not know repairs: it is of another release ({failure.address})"
+    if failure.reason == UNKNOWN_HOST:  # It may well run.
+        return str(failure)
     if failure.unreachable and node.storage_state is StorageState.DATA_LOSS:
         return f"{name} does not answer: start it, with `{OPTION}` if it stops again ({failure})"
     if failure.unreachable:
