@@ -307,6 +307,8 @@ class MemoryMetadata:
 class Worker:
     """One node with the worker role, across its restarts."""
 
+    lacks_space = False
+
     def __init__(self, world: World, number: int) -> None:
         self.world = world
         self.host = f"node-{number}"
@@ -352,6 +354,7 @@ class Worker:
             RecordLimit(
                 self.world.record_bytes_max, ClusterFormat(lambda: self.world.cluster_format)
             ),
+            lacks_space=lambda: self.lacks_space,
         )
         self.manager = PartitionManager(context, self.router, self.world.table)
         self.manager.start()

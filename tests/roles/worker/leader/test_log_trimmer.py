@@ -61,9 +61,10 @@ def test_a_cluster_without_a_repository_trims_nothing(mode: DurabilityMode | Non
     run(main, options=options(mode))
 
 
-def test_a_cluster_trims_to_its_snapshot() -> None:
-    """Goal: balanced means archived and durable somewhere. How: publish, write on, wait; also
-    with one replica down."""
+@pytest.mark.parametrize("lacks_space", [False, True])
+def test_a_cluster_trims_to_its_snapshot(lacks_space: bool) -> None:
+    """Goal: balanced means archived and durable somewhere. A replica that is down delays that by
+    five minutes, if there is space. How: publish, write on, wait."""
 
     async def main(world: World) -> None:
         world.add_bucket()
@@ -73,6 +74,9 @@ def test_a_cluster_trims_to_its_snapshot() -> None:
         two.kill()
         snapshot = await one.snapshot()
         await write(one, 10)
+        one.lacks_space = lacks_space
+        await asyncio.sleep(300)
+        assert bool(world.log.trimmed) == lacks_space
         await asyncio.sleep(300)
         assert world.log.trimmed == snapshot.min_applied_lsn
 
