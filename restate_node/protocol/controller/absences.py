@@ -22,6 +22,8 @@ from restate_node.types.options.worker import WorkerOptions
 
 GRACE_S: Final = 10.0
 """Enough for the restart of a process, and for the nodes of a cluster that start together."""
+STABLE_S: Final = 60.0
+"""Absences add up unless the node lives this long between them: a crash loop is one absence."""
 
 
 class Absences:
@@ -29,10 +31,18 @@ class Absences:
 
     def __init__(self) -> None:
         self._since: dict[PlainNodeId, float] = {}
+        self._returned: dict[PlainNodeId, tuple[float, float]] = {}
+        """When each has come back, and after how many seconds."""
 
     def note(self, down: Iterable[PlainNodeId], now: float) -> None:
         """Record all worker nodes that are down now."""
-        self._since = {node: self._since.get(node, now) for node in down}
+        recent = {
+            n: now - away_s for n, (at, away_s) in self._returned.items() if now - at < STABLE_S
+        }
+        before, known = self._since, recent | self._since
+        self._since = {node: known.get(node, now) for node in down}
+        for node in before.keys() - self._since.keys():
+            self._returned[node] = now, now - before[node]
 
     def expected_back(self, options: WorkerOptions, now: float) -> dict[PlainNodeId, float]:
         """The nodes within the replacement delay, each with the time that is left."""
