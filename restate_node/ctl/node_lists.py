@@ -26,15 +26,20 @@ def parse_node(text: str) -> PlainNodeId:
 
 
 def resolve_nodes(texts: Iterable[str], nodes: NodesConfiguration) -> tuple[PlainNodeId, ...]:
-    """`parse_nodes` for ids and names. An id counts first. Raises UsageError."""
+    """`parse_nodes` for ids and names. Raises UsageError."""
     parts = [part.strip() for text in texts for part in text.split(",")]
     return tuple(dict.fromkeys(_resolve(part, nodes) for part in parts))
 
 
 def _resolve(text: str, nodes: NodesConfiguration) -> PlainNodeId:
+    node = nodes.by_name(text)
     with suppress(ValueError):
-        return parse_plain_node_id(text)
-    if (node := nodes.by_name(text)) is None:
+        number = parse_plain_node_id(text)
+        if node is not None and node.id != number:
+            ids = f"{node.id} or N{node.id} for that one, or else {number} or N{number}"
+            raise UsageError(f"{text!r} is an id, and also the name of N{node.id}: write {ids}")
+        return number
+    if node is None:
         names = ", ".join(one.name for one in nodes.all_nodes())
         raise UsageError(
             f"invalid node {text!r}: it is unknown or removed; the cluster has {names}"
