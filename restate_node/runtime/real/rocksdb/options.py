@@ -15,8 +15,8 @@ What the two kinds of store need differs:
                                which are written once, and deleted whole after trims. They are not
                                compressed: the fsync is the price
     without                    overwritten in place (partition state), and flushed in small pieces.
-                               So the levels begin small. What stays for long is compressed with
-                               zstd, and the rest with LZ4
+                               So the levels begin small. The newest sorted files are compressed
+                               with LZ4, and all else with zstd
 """
 
 from __future__ import annotations
@@ -60,6 +60,8 @@ LOG_BLOB_BYTES_MIN = 128
 """The blobs of a log lie in the order in which they are read. Each takes 44 bytes more."""
 FIRST_LEVEL_BYTES = 2 * 1024 * 1024
 LEVEL_GROWTH = 4
+FLUSHES_BEFORE_COMPACTION = 8
+"""Or fewer, if together they are as large as the first level."""
 DIRECT_WRITE_BYTES = 512 * 1024
 """An fsync is several disk requests in a row, and each waits behind a write of a running flush. So
 this size determines the tail latency of appends. Smaller writes only make flushes slower.
@@ -136,8 +138,7 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode
             else DBRecoveryMode.point_in_time()
         )
     else:
-        tuned.set_compression_type(DBCompressionType.lz4())
-        tuned.set_bottommost_compression_type(DBCompressionType.zstd())
+        tuned.set_compression_per_level([DBCompressionType.lz4(), DBCompressionType.zstd()])
         tuned.set_blob_compression_type(DBCompressionType.zstd())
         _compact_in_small_levels(tuned)
         # Each new call looks for rows that do not exist. The filter saves a search of the memtable.
@@ -207,6 +208,7 @@ def _compact_in_small_levels(tuned: Options) -> None:
     Universal compaction writes a third less. But it needs room for a second copy of a store, and
     keeps deleted rows for longer.
     """
+    tuned.set_level_zero_file_num_compaction_trigger(FLUSHES_BEFORE_COMPACTION)
     tuned.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES)
     tuned.set_max_bytes_for_level_multiplier(LEVEL_GROWTH)
     tuned.set_target_file_size_base(2 * FIRST_LEVEL_BYTES)
