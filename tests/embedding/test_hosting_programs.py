@@ -109,11 +109,15 @@ asyncio.run(main())
     "uvicorn": f"{ASGI}import uvicorn; uvicorn.run(application, port=0)",
 }
 ENDS = """
-with contextlib.suppress(KeyboardInterrupt), block as node:
-    node.client.service_send(run, None)
-    until("begun")
-    ENDING
-print("after the block:", os.path.exists("go"), flush=True)
+async def main():
+    with contextlib.suppress(asyncio.CancelledError):
+        async with block as node:
+            await node.client.service_send(run, None)
+            await asyncio.to_thread(until, "begun")
+            ENDING
+    print("after the block:", os.path.exists("go"), flush=True)
+
+asyncio.run(main())
 """
 
 
@@ -153,7 +157,7 @@ async def test_two_interrupts_end_a_program(
 @slow
 @pytest.mark.parametrize(
     ("ending", "waits"),
-    [("pass", True), ("raise KeyboardInterrupt", False), ("signal.signal(15, print)", False)],
+    [("pass", True), ("raise asyncio.CancelledError", False), ("signal.signal(15, print)", False)],
 )
 async def test_a_block_waits_longer_without_a_signal(
     directory: Path, ending: str, waits: bool

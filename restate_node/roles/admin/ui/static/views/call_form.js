@@ -130,11 +130,12 @@ export function callForm(service, handler) {
         ),
         failure(sending.error),
         sent && outcome(sent),
-        h(
-          "div",
-          h("small", "The same call in a terminal"),
-          snippet(curl(call(), isEncoded && format)),
-        ),
+        hasIngressPort() &&
+          h(
+            "div",
+            h("small", "The same call in a terminal"),
+            snippet(curl(call(), isEncoded && format)),
+          ),
         schemas(handler),
       ),
     );
@@ -142,6 +143,9 @@ export function callForm(service, handler) {
 
   return { load, render, hasDraft: () => !sent && form.body !== template };
 }
+
+/** An embedded node has none, unless its program asks for one. */
+const hasIngressPort = () => !/:0\/?$/.test(session.version.ingress_endpoint ?? "");
 
 function contentTypeOf({ input_description: description }) {
   if (description === "none") return null;
