@@ -34,6 +34,8 @@ class AttemptOwner(Protocol):
 
     is_ending: bool
     cancel_timeout_s: float | None
+    mixed_handlers: set[str]
+    """Those in which a `def` step has followed an async one."""
 
     def abandon_threads(self, execution: Execution) -> None:
         """Nothing waits for its threads any more."""
@@ -53,6 +55,7 @@ class Attempt:
 
     has_task = True
     _cancellations = 0
+    _has_async_step = False
 
     def __init__(self, stream: LinkStream, execution: Execution, owner: AttemptOwner) -> None:
         self.stream = stream
@@ -99,15 +102,17 @@ class Attempt:
 
     async def run_step(self, call: StepCall) -> bytes:
         execution, stream = self.execution, self.stream
+        if call.is_async:
+            self._has_async_step = True
+        elif self._has_async_step:
+            self._owner.mixed_handlers.add(execution.handler)
         while not stream.is_over:
             if call.position in execution.steps:
                 await self._join(step := execution.steps[call.position], call)
             elif self._owner.is_ending and not self._owner.has_time_for(execution.handler):
                 await self._hand_back_soon()
                 continue
-            elif execution.is_trial and not (
-                call.is_async or execution.steps or execution.jobs or execution.has_other_waits
-            ):
+            elif execution.is_trial and self._ends_trial(call):
                 execution.hand_back()
                 break
             else:
@@ -179,6 +184,15 @@ class Attempt:
         return self.execution.is_released if step is None else step.is_unwanted
 
     # ------------------------------------------------------------ inside
+
+    def _ends_trial(self, call: StepCall) -> bool:
+        """So does an async step that may lead to a `def` step. Its result would tie each call of
+        the backlog to this version.
+        """
+        execution = self.execution
+        if execution.steps or execution.jobs or execution.has_other_waits:
+            return False
+        return not call.is_async or execution.handler in self._owner.mixed_handlers
 
     async def _outlast(self, steps: list[StepTask]) -> None:
         """After a kill the handler goes on at once: its `finally` may be what ends a thread."""

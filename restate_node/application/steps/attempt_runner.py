@@ -95,6 +95,7 @@ class AttemptRunner:
         self._threads = StepThreadPool(self._limit)
         self.abandoned = AbandonedThreads(self._threads, on_slots)
         self.cancel_timeout_s = handlers.cancel_timeout_s
+        self.mixed_handlers: set[str] = set()
         self._backpressure = None if self._limit else Backpressure(self._threads, on_slots)
         self.runner = StepRunner(tasks, self._follow)
         self._in_slots: dict[Execution, None] = {}
