@@ -5,7 +5,7 @@ jobs, and end in the middle of them. So it inherits `VARIABLE`, which names what
 
     a fork                  sets it in the child
     spawn, forkserver       send it ahead of the import of the main module
-    subprocess              gets it in its environment
+    subprocess, uvloop      put it into the environment
 
 The parent's own environment cannot carry it: the children of a reloader or a web server must serve.
 """
@@ -21,20 +21,24 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, wraps
 from typing import Any, Final
+from weakref import WeakKeyDictionary, WeakSet
 from zlib import crc32
 
 from restate_node.application.steps.attempt import CURRENT
+from restate_node.application.steps.step import CURRENT_STEP, StepTask
 from restate_node.import_hook import after_import
 
 VARIABLE: Final = "_RESTATE_NODE_PARENT_SERVES"
 _SPAWN: Final = "multiprocessing.spawn"
 _POOLS: Final = ("multiprocessing.pool", "concurrent.futures.process")
 """Their threads replace the processes of a pool, without the context of the step."""
-_ARGUMENTS_BEFORE_ENV: Final = 11
+_ARGUMENTS_BEFORE_ENV: Final = 10
 
 _served: Final = set[str]()
+_subprocesses: Final = WeakKeyDictionary[StepTask, WeakSet[Any]]()
 
 
 def mark_children(destination: object) -> None:
@@ -45,6 +49,15 @@ def mark_children(destination: object) -> None:
 
 def is_child_of_step(destination: object) -> bool:
     return _name_of(destination) in os.environ.get(VARIABLE, "").split()
+
+
+def terminate_subprocesses() -> None:
+    """This process exits now. Those of its unfinished steps would run beside the retries."""
+    with suppress(RuntimeError):  # A thread has just started another.
+        for step, children in list(_subprocesses.items()):
+            for child in list(children) if step.is_running else ():
+                with suppress(OSError):
+                    child.terminate()
 
 
 def is_fork_server() -> bool:
@@ -107,7 +120,8 @@ def _is_in_step() -> bool:
 def _install() -> None:
     reset_in_forks(_is_in_step, _begin_fork)
     after_import(_SPAWN, _mark_spawned)
-    _mark_subprocesses(subprocess.Popen)
+    _mark_subprocesses(subprocess.Popen, "__init__", _ARGUMENTS_BEFORE_ENV)
+    after_import("uvloop", _mark_uvloop)
 
 
 def _begin_fork() -> None:
@@ -135,14 +149,22 @@ def _mark_spawned() -> None:
     spawn.get_preparation_data = get_preparation_data
 
 
-def _mark_subprocesses(popen: Any) -> None:
-    plain = popen.__init__
+def _mark_uvloop() -> None:
+    for method in ("subprocess_exec", "subprocess_shell"):
+        _mark_subprocesses(sys.modules["uvloop"].Loop, method)
+
+
+def _mark_subprocesses(owner: object, method: str, arguments_max: int = sys.maxsize) -> None:
+    plain = getattr(owner, method)
 
     @wraps(plain)
-    def start(*arguments: Any, **named: Any) -> None:
-        if CURRENT.get() is not None and len(arguments) <= _ARGUMENTS_BEFORE_ENV:
+    def start(self: object, *arguments: Any, **named: Any) -> Any:
+        if CURRENT.get() is not None and len(arguments) <= arguments_max:
             given = named.get("env")
             named["env"] = {**(os.environ if given is None else given), VARIABLE: _marks()}
-        plain(*arguments, **named)
+        result = plain(self, *arguments, **named)
+        if (step := CURRENT_STEP.get()) is not None and hasattr(self, "terminate"):
+            _subprocesses.setdefault(step, WeakSet()).add(self)
+        return result
 
-    popen.__init__ = start
+    setattr(owner, method, start)
