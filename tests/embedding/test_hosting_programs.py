@@ -16,7 +16,7 @@ pytestmark = pytest.mark.process
 slow = pytest.mark.slow
 
 CHILDREN = """
-import multiprocessing, os, signal, subprocess, sys, restate, restate_node
+import asyncio, multiprocessing, os, signal, subprocess, sys, uvloop, restate, restate_node
 jobs = restate.Service("Jobs")
 
 @jobs.handler()
@@ -27,7 +27,12 @@ def check(parent):
     assert {node.client.service_call(pid, None) for _ in range(6)} == {parent}
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
+async def start_on_loop():
+    return await (await asyncio.create_subprocess_exec(sys.executable, __file__, "child")).wait()
+
 def start_children():
+    if sys.argv[1] == "uvloop":
+        return uvloop.run(start_on_loop())
     if sys.argv[1] == "subprocess":
         return subprocess.call([sys.executable, __file__, "child"])
     context = multiprocessing.get_context(sys.argv[1])
@@ -83,9 +88,13 @@ WSGI = """
 node = block.start()
 
 def application(environment, respond):
-    if environment["PATH_INFO"] == "/send":
+    if environment["PATH_INFO"] != "/":
         node.client.service_send(run, None, idempotency_key="k")
+        threading.Event().wait(0.3)
+    if environment["PATH_INFO"] == "/send":
         until("begun")
+    if environment["PATH_INFO"] == "/result":
+        node.client.service_call(run, None, idempotency_key="k")
     respond("200 OK", [])
     return [json.dumps(os.getpid()).encode()]
 """
@@ -108,6 +117,12 @@ asyncio.run(main())
     "start": "block.start().client.service_call(run, None)",
     "uvicorn": f"{ASGI}import uvicorn; uvicorn.run(application, port=0)",
 }
+CONVERTS = """
+import subprocess
+
+def work():
+    subprocess.run("trap 'touch ended; kill $!' TERM; sleep 60 & touch begun; wait", shell=True)
+"""
 ENDS = """
 async def main():
     with contextlib.suppress(asyncio.CancelledError):
@@ -129,7 +144,10 @@ def program(directory: Path, text: str, options: str = "") -> Path:
 
 @pytest.mark.parametrize(
     "method",
-    ["fork", *(pytest.param(one, marks=slow) for one in ("spawn", "forkserver", "subprocess"))],
+    [
+        "fork",
+        *(pytest.param(one, marks=slow) for one in ("spawn", "forkserver", "subprocess", "uvloop")),
+    ],
 )
 async def test_a_child_of_a_step_only_calls(directory: Path, method: str) -> None:
     """Goal: it takes no job, and SIGTERM ends it. How: it imports or inherits a started node."""
@@ -171,6 +189,16 @@ async def test_a_block_waits_longer_without_a_signal(
         assert line.split()[-1].decode() == str(waits)
 
 
+@slow
+async def test_a_subprocess_ends_with_its_step(directory: Path) -> None:
+    """Goal: it does not run beside the retry. How: only its parent gets SIGTERM."""
+    home = program(directory, JOB + CONVERTS + FORMS["blocking"], "stop_timeout_s=0")
+    async with running("main.py", cwd=home) as process:
+        await until((home / "begun").exists, END_S_MAX)
+        process.terminate()
+        await until((home / "ended").exists, END_S_MAX)
+
+
 async def pid_at(port: int, path: str = "/") -> int:
     async with asyncio.timeout(20):  # gunicorn would end a waiting worker after 30 s.
         return await fetch(port, "GET", path)
@@ -207,3 +235,18 @@ async def test_the_site_comes_first(directory: Path) -> None:
         await until(lambda: fetch(port, "GET", "/"), END_S_MAX)
         first = await pid_at(port, "/send")
         assert await pid_at(port) not in (None, first)
+
+
+@slow
+async def test_the_job_of_the_last_request_runs_once(directory: Path) -> None:
+    """Goal: it waits for the next worker. How: the view goes on for a moment after its send."""
+    (port,), home = free_ports(1), program(directory, JOB + WSGI)
+    command = "-m", "gunicorn", f"--bind={HOST}:{port}", "--max-requests=2", "main"
+    async with running(*command, cwd=home):
+        await until(lambda: fetch(port, "GET", "/"), END_S_MAX)
+        first = await pid_at(port, "/enqueue")
+        assert await pid_at(port) not in (None, first)
+        await until((home / "begun").exists, END_S_MAX)
+        (home / "go").touch()
+        await pid_at(port, "/result")
+    assert (home / "begun").read_text() == "."

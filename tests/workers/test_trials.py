@@ -5,12 +5,20 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
+from datetime import timedelta
+
+import restate
 
 from restate_node.types.workers.link import LIMITS, TRIALS
 from tests.waiting import until
 from tests.workers.step_lab import ONCE, in_lab
 
 PATH = "/invoke/Job/run"
+
+
+async def set_limits(lab, limits: dict[str, int]) -> None:
+    (worker,) = lab.workers.values()
+    await worker.run(worker.link.ask("POST", LIMITS, (), json.dumps(limits).encode()))
 
 
 @in_lab
@@ -26,17 +34,33 @@ async def test_each_waiting_call_gets_one_trial(lab):
             await lab.step(ctx, key, 0)
             await ctx.run_typed("render", lambda: rendered.append(key))
 
-    async def set_limits(limits: dict[str, int]) -> None:
-        (worker,) = lab.workers.values()
-        await worker.run(worker.link.ask("POST", LIMITS, (), json.dumps(limits).encode()))
-
     await lab.open(handler, ("node-1",), size=3, invocation_retry_policy=ONCE)
     await lab.call("miss")
-    await set_limits({PATH: 0, PATH + TRIALS: 2})
+    await set_limits(lab, {PATH: 0, PATH + TRIALS: 2})
     misses = asyncio.gather(*(lab.call(f"miss{number}") for number in range(12)))
     await until(lambda: len(attempts) == 13)
     await asyncio.wait_for(asyncio.gather(*(lab.call(f"hit{number}") for number in range(12))), 1)
     assert set(attempts.values()) == {1} and rendered == list(lab.starts) == ["miss"]
-    await set_limits({PATH: 1})
+    await set_limits(lab, {PATH: 1})
     await misses
     assert len(rendered) == len(set(rendered)) == 13
+
+
+@in_lab
+async def test_a_trial_starts_no_timer_and_stores_no_state(lab):
+    """Goal: a call does not time out in the backlog. How: the trial's entries would not replay."""
+    seen = []
+
+    async def handler(ctx):
+        seen.append(now := asyncio.get_running_loop().time())
+        ctx.set("began", now)
+        late = ctx.sleep(timedelta(hours=1), name=str(now))
+        return (await restate.select(done=ctx.run_typed("render", lambda: None), late=late))[0]
+
+    await lab.open(handler, ("node-1",), invocation_retry_policy=ONCE)
+    await set_limits(lab, {PATH: 0, PATH + TRIALS: 2})
+    calling = asyncio.ensure_future(lab.call("key"))
+    await asyncio.sleep(5)
+    assert len(seen) == 1
+    await set_limits(lab, {PATH: 1})
+    assert await calling == "done" and len(seen) == 2

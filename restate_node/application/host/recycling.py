@@ -1,8 +1,9 @@
 """Delays gunicorn's `--max-requests` while steps run.
 
 gunicorn replaces a worker only after its exit. One that waited for a step would serve no pages
-meanwhile. So the worker goes on serving until a request finds no running step. A step that is left
-at its exit all the same ends with the process: see `graceful_shutdown`.
+meanwhile. So the worker goes on serving until a request finds no running step. The jobs of that
+request wait for the next worker. A step that is left at its exit all the same ends with the
+process: see `graceful_shutdown`.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from typing import Any, ClassVar, Final
 
 DELAY_S_MAX: Final = 3600.0
 """The default timeout of a step. A worker that is never idle must still be replaced."""
+LAST_REQUESTS_S: Final = 5.0
+"""A request that takes longer may be polling for the end of a job."""
 
 
 class RequestLimit(int):
@@ -25,6 +28,11 @@ class RequestLimit(int):
 
     is_reached: ClassVar[bool] = False
     """This process is being replaced."""
+    _reached_s: ClassVar[float] = 0.0
+
+    @classmethod
+    def expects_exit(cls) -> bool:
+        return cls.is_reached and time.monotonic() - cls._reached_s < LAST_REQUESTS_S
 
     def __new__(cls, requests: int, is_busy: Callable[[], bool]) -> RequestLimit:
         return super().__new__(cls, requests)
@@ -39,6 +47,7 @@ class RequestLimit(int):
         self._due_s = self._due_s or time.monotonic()
         if not self._is_busy() or time.monotonic() - self._due_s > DELAY_S_MAX:
             RequestLimit.is_reached = True
+            RequestLimit._reached_s = RequestLimit._reached_s or time.monotonic()
         return RequestLimit.is_reached
 
     def __add__(self, jitter: int) -> RequestLimit:

@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.steps.execution import Execution
 from restate_node.application.steps.output import StepOutput
 from restate_node.application.steps.step import CURRENT_STEP, StepTask
@@ -45,6 +46,10 @@ class AttemptOwner(Protocol):
 
     def has_time_for(self, handler: str) -> bool:
         """Whether a further step would end before the process does."""
+        ...
+
+    def leaves_steps_to_successor(self) -> bool:
+        """Whether a process that gunicorn replaces should begin no step now."""
         ...
 
     def submit(self, handler: str, job: Job) -> None: ...
@@ -111,6 +116,11 @@ class Attempt:
                 await self._join(step := execution.steps[call.position], call)
             elif self._owner.is_ending and not self._owner.has_time_for(execution.handler):
                 await self._hand_back_soon()
+                continue
+            elif RequestLimit.is_reached and self._owner.leaves_steps_to_successor():
+                await (
+                    self._hand_back_soon() if self._owner.is_ending else asyncio.sleep(STOP_POLL_S)
+                )
                 continue
             elif execution.is_trial and self._ends_trial(call):
                 execution.hand_back()
@@ -190,7 +200,7 @@ class Attempt:
         the backlog to this version.
         """
         execution = self.execution
-        if execution.steps or execution.jobs or execution.has_other_waits:
+        if execution.steps or execution.jobs:
             return False
         return not call.is_async or execution.handler in self._owner.mixed_handlers
 

@@ -20,6 +20,7 @@ from restate_node.application.errors import (
     OutcomeUnknownError,
 )
 from restate_node.application.host.log_forwarding import logger
+from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.host.tracing import continue_trace, own_error_scope
 from restate_node.application.steps.abandoned_threads import GRACE_S, AbandonedThreads
 from restate_node.application.steps.attempt import CURRENT, Attempt
@@ -101,6 +102,8 @@ class AttemptRunner:
         self._in_slots: dict[Execution, None] = {}
         self._calls: dict[asyncio.Timeout, Execution] = {}
         """The open ones of `api.node.client`, by what can end their wait."""
+        self._other_calls = 0
+        """Those from outside of attempts."""
         self._changes = Waiters()
         self._longest_steps_s: dict[str, float] = {}
         self.is_ending = handlers.offer.is_leaving
@@ -174,6 +177,10 @@ class AttemptRunner:
         )
         return self._now_s() + needed_s < self._end_s
 
+    def leaves_steps_to_successor(self) -> bool:
+        """See `AttemptOwner`. But its last requests may wait for these very steps."""
+        return self.is_ending or (not self._other_calls and RequestLimit.expects_exit())
+
     @asynccontextmanager
     async def calling(self) -> AsyncGenerator[None]:
         """Wait for the result of a call within the block. The node does not know that an attempt
@@ -181,7 +188,11 @@ class AttemptRunner:
         """
         attempt = CURRENT.get()
         if attempt is None or attempt.execution not in self._in_slots:
-            yield
+            self._other_calls += 1
+            try:
+                yield
+            finally:
+                self._other_calls -= 1
             return
         asks_from_thread = attempt.execution.has_thread
         if self._limit and len({attempt.execution, *self._calls.values()}) >= self._limit:

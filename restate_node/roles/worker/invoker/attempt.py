@@ -92,8 +92,17 @@ _PLAIN: Final = frozenset(
 )
 """The most frequent entries. Every handler may have them, and they name no target."""
 _HELD: Final = (MessageType.RUN_COMMAND,)
-_HELD_IN_TRIAL: Final = (*_HELD, MessageType.GET_EAGER_STATE_COMMAND)
-"""A stored entry would tie the whole backlog to this version."""
+_HELD_IN_TRIAL: Final = (
+    *_HELD,
+    MessageType.GET_EAGER_STATE_COMMAND,
+    MessageType.GET_EAGER_STATE_KEYS_COMMAND,
+    MessageType.SET_STATE_COMMAND,
+    MessageType.CLEAR_STATE_COMMAND,
+    MessageType.SLEEP_COMMAND,
+)
+"""A trial that is handed back drops them. Stored, they would tie the whole backlog to this version,
+and start its timers.
+"""
 _PAYLOAD: Final = attrgetter("payload")
 
 
