@@ -29,7 +29,7 @@ def refusal(
         return None
     return (
         f"{plain_text(node.id)} cannot drop a role that the cluster still relies on: start it with "
-        f"its former roles, and release it. {'. '.join(needed)}. See `restatectl docs node-roles`"
+        f"its former roles, and drain it. {'. '.join(needed)}. See `restatectl docs node-roles`"
     )
 
 

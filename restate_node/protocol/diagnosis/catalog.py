@@ -187,7 +187,7 @@ class FindingCode(Enum):
     )
     ON_HOLD = (
         "No handler runs, because an operator has put the cluster on hold, or has restored it.",
-        "Look at what would run, kill or move what should not, and release the cluster.",
+        "Look at what would run, kill or move what should not, and end the hold.",
     )
     DEPLOYMENT_FAILS = (
         "Requests do not reach the handlers of a deployment.",
@@ -199,13 +199,13 @@ class FindingCode(Enum):
         "is a warning, or a note for an old version: workers may be starting, or the cluster is "
         "about to move the invocations.",
         "Start [a worker](workers.md). If one runs, its log says why it cannot connect. The "
-        "attempts use up no retries. If a release has dropped their handler, release it again, or "
+        "attempts use up no retries. If a version has dropped their handler, deploy it again, or "
         "delete its schedules and cancel its calls.",
     )
     VERSION_CRASH_LOOPS = (
         "A version has lost its last worker three times in a row, without a shutdown and within a "
         "minute of its connection.",
-        "Read the log of its workers. Fix or undo the release, or pin a version that works.",
+        "Read the log of its workers. Fix or undo the deploy, or pin a version that works.",
     )
     THREADS_ABANDONED = (
         "Threads of `def` steps still run, although their invocations have ended. A worker "

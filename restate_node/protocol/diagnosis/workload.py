@@ -131,7 +131,7 @@ def crash_loops(cluster: ClusterAnalysis) -> Iterator[Finding]:
             [address],
             f"{address} is in a crash loop: its calls go to another version, or wait.",
             [f"its last worker has crashed {crashes} times in a row"],
-            Remediation("Fix or undo the release. To see the versions, run", "restatectl workers"),
+            Remediation("Fix or undo the deploy. To see the versions, run", "restatectl workers"),
         )
 
 
