@@ -36,7 +36,7 @@ PROGRAM: Final = "nats-server"
 SYNCS_SINCE: Final = (2, 10)
 """Earlier versions cannot sync each message, and their rows say so."""
 READ_MESSAGES_MAX: Final = 1000
-CREATE_WITHIN_S: Final = 2.0
+RETRY_AFTER_S: Final = 1.0
 _ACKS, _ANSWERS, _RECORDS = b"1", b"2", b"3"
 """The ids of the subscriptions."""
 
@@ -79,8 +79,15 @@ class _Client(PeerConnection):
         return answer
 
     async def pull(self, consumer: str, count: int) -> list[bytes]:
-        self._publish(f"$JS.API.CONSUMER.MSG.NEXT.{consumer}".encode(), b"%d" % count, _RECORDS)
-        return [await self._records.get() for _ in range(count)]
+        """The next messages. A server drops requests until it has learnt of a new consumer."""
+        subject, found = f"$JS.API.CONSUMER.MSG.NEXT.{consumer}".encode(), list[bytes]()
+        while len(found) < count:
+            self._publish(subject, b"%d" % (count - len(found)), _RECORDS)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_AFTER_S):
+                    while len(found) < count:
+                        found.append(await self._records.get())
+        return found
 
     def _publish(self, subject: bytes, body: bytes, inbox: bytes) -> bytes:
         self._requests += 1
@@ -106,7 +113,7 @@ class _Client(PeerConnection):
         if on_committed := self._appends.pop(subject, None):
             ack = _decode_ack(body)
             on_committed(AppendFailed(str(ack.error), maybe_written=True) if ack.error else ack.seq)
-        elif inbox == _RECORDS:
+        elif inbox == _RECORDS and body:  # An empty message is a status.
             self._records.put_nowait(body)
         elif answered := self._asked.pop(subject, None):
             answered.set_result(body)
@@ -161,7 +168,7 @@ class NatsWorld:
         """Create it unless it exists. A cluster without a leader does not answer."""
         while True:
             with suppress(TimeoutError, WorldFailed):
-                async with asyncio.timeout(CREATE_WITHIN_S):
+                async with asyncio.timeout(RETRY_AFTER_S):
                     stream = await self._clients[0].ask(
                         f"STREAM.CREATE.{name}", name=name, num_replicas=NODES, storage="file"
                     )
