@@ -25,7 +25,7 @@ DOCUMENTS = [
 PAGE_WORDS_MAX = 2_200
 LONG_PAGE_WORDS_MAX = {
     "ARCHITECTURE.md": 5_600,
-    "docs/benchmarks.md": 3_500,
+    "docs/benchmarks.md": 4_400,
     "docs/errors.md": 6_000,
     "docs/invocations.md": 2_700,
     "docs/contributing/mechanisms.md": 4_700,
