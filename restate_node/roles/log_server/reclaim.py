@@ -34,6 +34,7 @@ ROWS_PER_RECORD: Final = 4
 """A merge may read so many rows for each trimmed record,"""
 ROWS_PER_S: Final = 1_000
 """and so many for each second that it has waited."""
+WAIT_S_MAX: Final = 1800.0
 _LAST_KEY: Final = b"\xff" * 16
 
 
@@ -72,19 +73,20 @@ class SpaceReclaimer:
             await self._noted.wait()
             try:
                 await self._wait_until_it_pays(store)
+                records = self._records
                 # The write-ahead log also holds the records, until all column families are flushed.
                 # The other family is small, and would stay in memory for a long time.
                 await store.flush()
                 await store.compact_range(DATA, b"", _LAST_KEY)
+                self._records -= records
             except StoreError as error:
                 logger.info("disk space of trimmed records not freed yet", reason=str(error))
 
     async def _wait_until_it_pays(self, store: CompactableStore) -> None:
         waited_s = 0.0
-        while True:
+        while waited_s < WAIT_S_MAX:
             await asyncio.sleep(PAUSE_S)
             waited_s += PAUSE_S
             self._noted.clear()
             if store.estimate_rows(DATA) <= self._records * ROWS_PER_RECORD + waited_s * ROWS_PER_S:
-                self._records = 0
                 return

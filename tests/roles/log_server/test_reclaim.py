@@ -70,6 +70,7 @@ def test_trims_of_the_same_moment_are_merged_once() -> None:
         (1_000_000, [125_000, 125_000], 10),
         (1_000_000, [125_000], 500),
         (1_000_000, [1], 1000),
+        (20_000_000, [0], 1800),
     ],
 )
 def test_a_merge_waits_until_it_pays(rows: int, trims: list[int], waits_s: int) -> None:
@@ -89,11 +90,12 @@ def test_a_merge_waits_until_it_pays(rows: int, trims: list[int], waits_s: int) 
 
 
 def test_a_store_that_refuses_is_asked_again_after_the_next_trim() -> None:
-    """Goal: the task survives. How: refuse, then not."""
+    """Goal: the task survives, and the first trim still counts. How: refuse, then not."""
 
     async def main(reclaim: SpaceReclaimer, store: Merging) -> None:
-        for store.refuses in (True, False):
-            reclaim.note(DeleteRange(DATA, b"a0", b"a1"))
+        store.rows = 1_000_000
+        for store.refuses, records in ((True, 1_000_000), (False, 1)):
+            reclaim.note(DeleteRange(DATA, b"a0", b"a1"), records)
             await asyncio.sleep(PAUSE_S * 2)
         assert len(store.merged) == 1
 

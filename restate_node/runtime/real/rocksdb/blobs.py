@@ -12,6 +12,9 @@ RocksDB's own collector moves a fixed share of all blobs in every compaction, wh
 blob files save. So it is off, until the waste is as large as the data. A collection then writes
 less than it frees.
 
+A quiet partition would be collected again and again, for the number of its files. So after such a
+collection its flushes make no blob files, and the compaction of several flushes makes one.
+
 Driven by `store`, after flushes and compactions.
 """
 
@@ -34,6 +37,7 @@ STEP_BYTES: Final = 128 * 1024 * 1024
 
 _IS_ENABLED: Final = "enable_blob_garbage_collection"
 _OLDEST_SHARE: Final = "blob_garbage_collection_age_cutoff"
+_FIRST_LEVEL: Final = "blob_file_starting_level"
 _PROPERTIES: Final = (
     "num-blob-files",
     "live-blob-file-size",
@@ -63,6 +67,11 @@ class BlobUsage(NamedTuple):
         return waste_bytes / max(data_bytes, WASTE_BYTES_MIN)
 
     @property
+    def has_small_files(self) -> bool:
+        """Whether their number is the greater part of the waste."""
+        return self.files * FILE_WASTE_BYTES > self.deleted_bytes
+
+    @property
     def step_files(self) -> int:
         """The files of one step. It writes all sorted files, too, so it takes at least as much."""
         step_bytes = max(STEP_BYTES, self.sorted_bytes)
@@ -72,8 +81,9 @@ class BlobUsage(NamedTuple):
 class BlobCollector:
     """Frees the blob files of a store, on a thread of its own: that may take minutes."""
 
-    def __init__(self, store: str) -> None:
+    def __init__(self, store: str, *, is_flushed_often: bool = False) -> None:
         self._store = store
+        self._is_flushed_often = is_flushed_often
         self._thread: threading.Thread | None = None
         self._is_stopping = False
 
@@ -111,6 +121,8 @@ class BlobCollector:
         everything = CompactOptions()
         everything.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         use = BlobUsage.of(rows)
+        if self._is_flushed_often:
+            rows.set_options({_FIRST_LEVEL: "1" if use.has_small_files else "0"})
         files_left = use.files
         while files_left > 0 and use.waste_share > 1 / 2 and not self._is_stopping:
             oldest_share = min(1.0, (use.step_files + 0.5) / use.files)  # RocksDB rounds down

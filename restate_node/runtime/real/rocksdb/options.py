@@ -21,6 +21,7 @@ What the two kinds of store need differs:
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 
@@ -31,6 +32,7 @@ from rocksdict import (
     DBCompressionType,
     DBRecoveryMode,
     Options,
+    Rdict,
     WriteBufferManager,
     WriteOptions,
 )
@@ -62,6 +64,7 @@ FIRST_LEVEL_BYTES = 2 * 1024 * 1024
 LEVEL_GROWTH = 4
 FLUSHES_BEFORE_COMPACTION = 8
 """Or fewer, if together they are as large as the first level."""
+COMPACTED_WITHIN_S = 24 * 3600
 DIRECT_WRITE_BYTES = 512 * 1024
 """An fsync is several disk requests in a row, and each waits behind a write of a running flush. So
 this size determines the tail latency of appends. Smaller writes only make flushes slower.
@@ -145,6 +148,15 @@ def _tuned(options: StoreOptions, memory: StoreMemory, recovery: WalRecoveryMode
         tuned.set_memtable_whole_key_filtering(True)
         tuned.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE)
     return tuned
+
+
+def compact_by_age(database: Rdict) -> None:
+    """The tombstone of a long row is short. By size alone, it might never reach the row's level.
+
+    The binding can set this only on an open database. Despite its name, it deletes no live row.
+    """
+    with suppress(Exception):  # The next write reports a failing disk.
+        database.set_options({"ttl": str(COMPACTED_WITHIN_S)})
 
 
 def write_options(*, logged: bool) -> WriteOptions:

@@ -95,6 +95,7 @@ from restate_node.runtime.real.rocksdb.group_commit import GroupCommit
 from restate_node.runtime.real.rocksdb.options import (
     StoreMemory,
     WalRecoveryMode,
+    compact_by_age,
     rocksdb_options,
     write_options,
 )
@@ -225,7 +226,7 @@ class RocksStore:
         self._mark: SyncWatermark | None = None
         self._marking: asyncio.TimerHandle | None = None
         self._noting = threading.Lock()
-        self._blobs = BlobCollector(self._path.name)
+        self._blobs = BlobCollector(self._path.name, is_flushed_often=not options.write_ahead_log)
         self._group_commit = self._begin()
 
     def _begin(self) -> GroupCommit:
@@ -524,6 +525,7 @@ class RocksStore:
         else:
             tuned = rocksdb_options(options, memory)
             self._database = Rdict(str(self._path), tuned, {DEFAULT_COLUMN: tuned})
+            compact_by_age(self._database)
             self._families = {
                 name: self._family(bytes((position,)), DEFAULT_COLUMN)
                 for position, name in enumerate(options.families)

@@ -15,7 +15,7 @@ from restate_node.roles.log_server import log_store, reclaim
 from restate_node.roles.log_server.log_store import DATA, DeleteRange, run_key
 from restate_node.roles.worker.replica import partition_store
 from restate_node.runtime.ports import StoreCorrupted
-from restate_node.runtime.real.rocksdb import options
+from restate_node.runtime.real.rocksdb import blobs, options
 from restate_node.runtime.real.rocksdb.options import StoreMemory
 from restate_node.runtime.real.rocksdb.store import RocksStore
 from tests.runtime.real.rocksdb.test_blobs import blob_files, content, flip, flushed
@@ -68,6 +68,35 @@ async def test_small_flushes_do_not_rewrite_a_partition(
         await flushed(store, {rng.randbytes(16): rng.randbytes(size_bytes) for _ in range(100)})
         await until(lambda: is_compacted(store))
     assert 0 < written(store, "compact") < share_max * written(store, "flush")
+    await store.close()
+
+
+async def test_a_quiet_partition_is_seldom_collected(tmp_path: Path, monkeypatch) -> None:
+    """Goal: its blobs are not written again for each few flushes. How: one long row in each."""
+    monkeypatch.setattr(blobs, "WASTE_BYTES_MIN", 8 * blobs.FILE_WASTE_BYTES)
+    store, rng = RocksStore(tmp_path, PARTITION, StoreMemory()), Random(1)
+    for size_bytes in (1_000_000, *[2000] * 40):
+        await flushed(store, {rng.randbytes(16): rng.randbytes(size_bytes), b"applied": b""})
+        await until(lambda: is_compacted(store) and not store._blobs.is_running)
+    assert written(store, "compact") < 2_000_000
+    await store.close()
+
+
+async def test_a_few_tombstones_free_their_blobs_in_time(tmp_path: Path, monkeypatch) -> None:
+    """Goal: they need no further rows to push them down. How: a second in place of a day."""
+    monkeypatch.setattr(options, "COMPACTED_WITHIN_S", 1)
+    monkeypatch.setattr(options, "FLUSHES_BEFORE_COMPACTION", 1000)
+    store = RocksStore(tmp_path, PARTITION, StoreMemory())
+    await flushed(store, {b"long": Random(1).randbytes(5000), b"kept": b"1"})
+    await store.compact()
+    assert blob_files(tmp_path)
+
+    async def is_freed() -> bool:
+        await flushed(store, {b"long": b""})
+        return await asyncio.sleep(0.3, not blob_files(tmp_path))
+
+    await until(is_freed)
+    assert content(store) == {b"long": b"", b"kept": b"1"}
     await store.close()
 
 
