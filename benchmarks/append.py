@@ -7,6 +7,7 @@ cases with a client ────▶ three nodes, in turns with three of etcd and
 
 from __future__ import annotations
 
+import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
@@ -156,6 +157,7 @@ def _world(arguments: Arguments, directory: Path) -> AbstractAsyncContextManager
 def main() -> int:
     """Entry point; returns the exit code."""
     arguments = parse()
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # It cleans up.
     prepare_process(free_memory_bytes())  # this process is one of the nodes
     configure(LineFormat.COMPACT, parse_log_filter("error")[0], colours=False, output=sys.stderr)
     try:

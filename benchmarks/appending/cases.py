@@ -81,8 +81,11 @@ def adapted(
     """The case with what the command line overrides."""
     if case.kind is not Kind.APPEND:
         return case
+    given = {"bytes": size, "in flight": in_flight, "a batch": batch, "a second": rate}
+    changes = [f"{number} {unit}" for unit, number in given.items() if number]
     return replace(
         case,
+        title=f"{case.name} with {', '.join(changes)}" if changes else case.title,
         record_bytes=size or case.record_bytes,
         in_flight=in_flight or case.in_flight,
         batch_records=batch or case.batch_records,

@@ -25,7 +25,7 @@ from benchmarks.appending.world import WorldFailed
 from benchmarks.calling.local_nodes import LocalNodes
 from restate_node.bifrost.appender import OnCommitted
 from restate_node.bifrost.chain_writer import ChainWriter
-from restate_node.bifrost.errors import AppendFailed
+from restate_node.bifrost.errors import AppendFailed, LogUnavailable
 from restate_node.bifrost.log import Bifrost
 from restate_node.bifrost.replicated.provider import ReplicatedProvider
 from restate_node.cluster.metadata_cache import MetadataCache
@@ -43,7 +43,7 @@ from restate_node.types.backoff import Backoff
 from restate_node.types.cluster.metadata import GetMetadata, MetadataKind, MetadataObject
 from restate_node.types.ids import LogId, loglet_id
 from restate_node.types.log.chains import ReplicatedParams, ReplicatedSegment, Segment
-from restate_node.types.log.offsets import to_lsn
+from restate_node.types.log.offsets import Lsn, to_lsn
 from restate_node.types.log.records import RecordBatch, pack
 from restate_node.types.log.replication import ReplicationProperty
 from restate_node.types.messages.fabric import Ping, Pong, RpcFailure
@@ -53,6 +53,7 @@ from restate_node.types.options.metadata_client import MetadataClientOptions
 
 APPEND_TIMEOUT_S = 10.0
 ATTEMPTS_MAX = 100
+SEAL_RETRIES_MAX = 10
 PAUSE_S = 0.1
 _KINDS = (MetadataKind.NODES_CONFIGURATION, MetadataKind.LOGS, MetadataKind.PARTITION_TABLE)
 _SEALED_BY = {"source": "append benchmark"}
@@ -73,6 +74,7 @@ class RemoteWorld:
         self._first = log
         self._replication = replication
         self._logs: dict[LogId, BifrostLog] = {}
+        self._servers: list[Node] = []
         self._tasks = TaskCenter()
         self._cache = cache = MetadataCache(cluster_name)
         clock, rng, context = RealClock(), Random(os.urandom(16)), client_context(access)
@@ -106,19 +108,34 @@ class RemoteWorld:
             raise WorldFailed(
                 "no log server answers at its advertised address: see restatectl status"
             )
+        self._servers = alive
         await asyncio.gather(*(self._open(log, alive) for log in ids))
         return [self._logs[log] for log in ids]
 
     async def trim(self) -> None:
-        """Delete all records of the logs that this world has used."""
+        """Delete all records of the logs that this world has used.
+
+        A sealed log keeps its last segment, unless that is empty. No leader would move it off a
+        node that retires.
+        """
         if self._logs:
             await self._chains.refresh()
         for log in self._logs.values():
-            await log.trim(await self._bifrost.seal(log.id, None, _SEALED_BY))
+            await self._add_segment(log.id, self._servers)
+            await log.trim(self._tail(log.id).base_lsn)
+            await self._seal(log.id)
 
     async def close(self) -> None:
         await self._tasks.stop(timeout_s=2.0)
         self._fabric.close("the benchmark is over")
+
+    async def _seal(self, log: LogId) -> Lsn:
+        """Retry as a leader does: the first answers about the tail may not know of the seal."""
+        for _ in range(SEAL_RETRIES_MAX):
+            with suppress(LogUnavailable):
+                return await self._bifrost.seal(log, None, _SEALED_BY)
+            await asyncio.sleep(PAUSE_S)
+        return await self._bifrost.seal(log, None, _SEALED_BY)
 
     async def _answers(self, node: Node) -> bool:
         with suppress(RpcFailure):
@@ -151,7 +168,7 @@ class RemoteWorld:
         if chain is None:
             await self._chains.edit(AddLog(log, params))
         else:
-            base = await self._bifrost.seal(log, None, _SEALED_BY)
+            base = await self._seal(log)
             await self._chains.edit(ExtendLog(log, self._tail(log).index, base, params))
 
     def _tail(self, log: LogId) -> Segment:

@@ -155,7 +155,7 @@ def test_a_secured_cluster_is_left_without_records(tmp_path: Path, monkeypatch) 
             assert "that of a partition" in benchmark(*arguments, "--log", "1").stderr
             described = ctl("logs", "describe", "1000000", "--extra", "--json")
             [chain] = json.loads(described.stdout)["logs"]
-            _, end = chain["segments"]  # The segments of earlier runs are gone.
+            [end] = chain["segments"]  # Only the seal: a segment would block a retirement.
             assert chain["trim_point"] == end["from_lsn"] - 1 > 64
         finally:
             processes.stop([node])
