@@ -71,7 +71,8 @@ FIRST_KEY: Final = b""
 LAST_KEY: Final = b"\xff" * 8
 """Above every key, since no kind begins with that byte."""
 
-SCAN_ROWS_MAX: Final = 1024
+SCAN_ROWS_MAX: Final = 128
+"""Each long row may need a read of the disk, also if the reader stops before it."""
 
 KIND_BYTES: Final = 2
 DEDUP: Final = b"de"
