@@ -49,11 +49,14 @@ async def test_each_waiting_call_gets_one_trial(lab):
 @in_lab
 async def test_a_trial_starts_no_timer_and_stores_no_state(lab):
     """Goal: a call does not time out in the backlog. How: the trial's entries would not replay."""
-    seen = []
+    seen, sent = [], []
 
     async def handler(ctx):
+        if ctx.key() == "sent":
+            return sent.append(ctx.request().body)
         seen.append(now := asyncio.get_running_loop().time())
         ctx.set("began", now)
+        ctx.generic_send("Job", "run", str(now).encode(), key="sent")
         late = ctx.sleep(timedelta(hours=1), name=str(now))
         return (await restate.select(done=ctx.run_typed("render", lambda: None), late=late))[0]
 
@@ -64,3 +67,4 @@ async def test_a_trial_starts_no_timer_and_stores_no_state(lab):
     assert len(seen) == 1
     await set_limits(lab, {PATH: 1})
     assert await calling == "done" and len(seen) == 2
+    await until(lambda: sent == [str(seen[1]).encode()])

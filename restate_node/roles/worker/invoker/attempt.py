@@ -99,6 +99,7 @@ _HELD_IN_TRIAL: Final = (
     MessageType.SET_STATE_COMMAND,
     MessageType.CLEAR_STATE_COMMAND,
     MessageType.SLEEP_COMMAND,
+    MessageType.ONE_WAY_CALL_COMMAND,
 )
 """A trial that is handed back drops them. Stored, they would tie the whole backlog to this version,
 and start its timers.
@@ -466,7 +467,7 @@ class Attempt:
             return [entry for entry, _ in held]
         now_s = self._loop.time()
         return [
-            ProposedEntry(entry.kind, entry.payload, held_ms=int((now_s - since_s) * 1000))
+            msgspec.structs.replace(entry, held_ms=int((now_s - since_s) * 1000))
             for entry, since_s in held
         ]
 
