@@ -48,6 +48,8 @@ def decode_manifest(data: bytes, kind: type[Manifest], name: str) -> Manifest:
         if (reason := objection(msgspec.json.decode(data, type=_Versioned).format)) is not None:
             raise BackupError(f"{name} has {reason}")
         envelope = msgspec.json.decode(data, type=_Envelope)
+        if envelope.format != Feature.BACKUPS.since:
+            raise CorruptBackup(f"{name} is damaged: no manifest has format {envelope.format}")
         if sha256(envelope.content).hexdigest() != envelope.sha256:
             raise CorruptBackup(f"{name} is damaged: it does not have its SHA-256")
         return msgspec.json.decode(envelope.content, type=kind)
