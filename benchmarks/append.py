@@ -157,6 +157,7 @@ def _world(arguments: Arguments, directory: Path) -> AbstractAsyncContextManager
 def main() -> int:
     """Entry point; returns the exit code."""
     arguments = parse()
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # It cleans up.
     prepare_process(free_memory_bytes())  # this process is one of the nodes
     configure(LineFormat.COMPACT, parse_log_filter("error")[0], colours=False, output=sys.stderr)
