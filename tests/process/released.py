@@ -53,4 +53,7 @@ def unpack_release(
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         archive.extractall(directory)
+    entry_point = directory / "restate_node/__main__.py"
+    if "restate_node" in paths and not entry_point.exists():  # Today's script imports it.
+        entry_point.write_text("from restate_node.node.__main__ import main\n")
     return directory
