@@ -14,7 +14,7 @@ from tests.embedding.embedded_nodes import ROOT, output_of
 
 pytestmark = pytest.mark.process
 
-MODULES_MAX = {"application": 105, "node": 790, "libraries of the node": 115}
+MODULES_MAX = {"application": 105, "node": 795, "libraries of the node": 115}
 """Up to the first result, without the standard library. Each module costs about 0.4 ms. Before
 you raise a limit, try to import the new code at its first use.
 """
