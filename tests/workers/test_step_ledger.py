@@ -167,9 +167,10 @@ async def test_no_step_runs_twice(tmp_path):
     assert undone and all("/undo" in line for line in late)
 
 
-async def test_nodes_and_workers_are_upgraded_under_load(tmp_path):
+@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0"])
+async def test_nodes_and_workers_are_upgraded_under_load(tmp_path, earlier):
     """Goal: each accepted job succeeds, and afterwards a restart repeats no step. How: nodes and
-    workers of 0.5.0 are replaced one by one, first the nodes.
+    workers of that release are replaced one by one, first the nodes.
     """
     sent = []
     is_over = False
@@ -187,7 +188,7 @@ async def test_nodes_and_workers_are_upgraded_under_load(tmp_path):
             await asyncio.to_thread(node.start().wait_ready)
         await site.progress(30)
 
-    release = unpack_release(tmp_path / "release", "0.5.0")
+    release = unpack_release(tmp_path / "release", earlier)
     (home := tmp_path / "site").mkdir()
     async with LedgerSite(home, 3, release).running(2) as site:
         async with asyncio.TaskGroup() as group:
