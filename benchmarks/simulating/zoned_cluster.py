@@ -37,6 +37,8 @@ ZONES: Final = 3
 REPLICATION: Final = ReplicationProperty.parse("{zone: 2}")
 POLL_S: Final = 0.25
 PATIENCE_S: Final = 180.0
+REPLACEMENT_DELAY_MS: Final = 5000
+"""With the default, a loss would also count five idle minutes."""
 QUIET_S: Final = 3.0
 """A cluster has settled when it is whole, and has written no metadata for so long."""
 IDLE_S: Final = 10.0
@@ -105,7 +107,7 @@ class ZonedCluster:
             roles=roles,
             location=NodeLocation.parse(f"region.zone{number % ZONES}"),
             default_replication=REPLICATION,
-            worker=usual.worker,
+            worker=replace(usual.worker, replica_replacement_delay_ms=REPLACEMENT_DELAY_MS),
             log_server=usual.log_server,
         )
 
