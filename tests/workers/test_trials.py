@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 from collections import Counter
 from datetime import timedelta
 
 import restate
 
+from restate_node.roles.worker.invoker.attempt import Attempt
 from restate_node.types.workers.link import LIMITS, TRIALS
 from tests.waiting import until
 from tests.workers.step_lab import ONCE, in_lab
@@ -68,3 +70,20 @@ async def test_a_trial_starts_no_timer_and_stores_no_state(lab):
     await set_limits(lab, {PATH: 1})
     assert await calling == "done" and len(seen) == 2
     await until(lambda: sent == [str(seen[1]).encode()])
+
+
+@in_lab
+async def test_an_ended_attempt_needs_no_garbage_collection(lab):
+    """Goal: those of a backlog are old, so a cycle would keep them for long. How: count them."""
+
+    async def handler(ctx):
+        await ctx.run_typed("render", lambda: None)
+
+    def attempts() -> int:
+        return sum(type(one) is Attempt for one in gc.get_objects())
+
+    await lab.open(handler, ("node-1",))
+    before = attempts()
+    await asyncio.gather(*(lab.call(f"key{number}") for number in range(5)))
+    await asyncio.sleep(5)
+    assert attempts() <= before

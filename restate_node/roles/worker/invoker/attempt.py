@@ -260,6 +260,7 @@ class Attempt:
                 self._wakeups.close()
             if self._preemption is not None:
                 self._preemption.close()
+                self._preemption = None  # The cycle would wait for a full garbage collection.
             self._deadlines.close()
             if self._held:
                 self._take_held()
