@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from inspect import isawaitable
+from pathlib import Path
 
 WAIT_S_MAX = 30.0
 POLL_S = 0.01
@@ -21,3 +22,10 @@ async def until(condition: Callable[[], object], within_s: float = WAIT_S_MAX) -
         while not (await found if isawaitable(found := condition()) else found):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
     return loop.time() - began_s
+
+
+def whole_lines(file: Path, start: int = 0) -> list[str]:
+    """Of a file that another process appends to. A write that crosses a page becomes visible in two
+    parts, and a kill between them leaves only the first.
+    """
+    return file.read_bytes()[start:].rpartition(b"\n")[0].decode(errors="replace").splitlines()

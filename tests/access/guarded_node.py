@@ -15,6 +15,7 @@ from restate_node.runtime.real.services.transport import RealServiceTransport
 from restate_node.runtime.services import EndpointAddress, HttpVersion, RequestHead, fetch
 from restate_node.types.cluster.access import AccessRole, TokenEntry, hash_of, tokens_text
 from tests.process.node_processes import NodeProcess, end, eventually
+from tests.waiting import whole_lines
 
 WITHIN_S = 60.0
 mirror = restate.Service("Mirror")
@@ -70,7 +71,7 @@ def running(directory: Path, *lines: str) -> Iterator[NodeProcess]:
 
 def logged(node: NodeProcess, *words: str) -> list[str]:
     """The lines of the log that contain all these words."""
-    lines = node.log.read_text(encoding="utf-8").splitlines()
+    lines = whole_lines(node.log)
     return [line for line in lines if all(word in line for word in words)]
 
 

@@ -27,6 +27,7 @@ from tests.ports import free_ports
 from tests.prerequisites import require
 from tests.process.node_processes import HOST, eventually, guarded, http, run
 from tests.tidy.sources import ROOT
+from tests.waiting import whole_lines
 
 FOLDER = ROOT / "config/kubernetes"
 SECRET = "a secret of some length"
@@ -254,9 +255,7 @@ def test_three_pods(tmp_path: Path) -> None:
         assert not pods[0].passes("livenessProbe") and pods[1].passes("readinessProbe")
         pods[0].start(pods)
         pods[0].wait_for("readinessProbe")
-    lines = [
-        json.loads(line) for pod in pods for line in (pod.root / "log").read_text().splitlines()
-    ]
+    lines = [json.loads(line) for pod in pods for line in whole_lines(pod.root / "log")]
     assert [line for line in lines if line["level"] == "error"] == []
 
 

@@ -14,6 +14,7 @@ from tests.deploying.test_kubernetes import SECRET, start
 from tests.ports import free_ports
 from tests.process.node_processes import HOST, Outcome, eventually, http, run
 from tests.tidy.sources import ROOT
+from tests.waiting import whole_lines
 
 PAGE = (ROOT / "docs/production.md").read_text(encoding="utf-8")
 
@@ -67,5 +68,5 @@ def test_the_configuration_for_production(tmp_path: Path) -> None:
         assert "options-differ" not in [finding["code"] for finding in diagnosis["findings"]]
         assert http(f"http://{HOST}:{ports[2][1]}/services")[0] == 401
         assert ctl("status").out.count("Member") == 3
-    events = [json.loads(line)["event"] for log in logs for line in log.read_text().splitlines()]
+    events = [json.loads(line)["event"] for log in logs for line in whole_lines(log)]
     assert [event for event in events if "configuration key" in event or "is open" in event] == []

@@ -29,6 +29,7 @@ from typing import Any, Final, TypeVar
 from tests.ports import HOST, free_ports
 from tests.process.endpoint import counter_endpoint
 from tests.process.forked_ctl import run_forked
+from tests.waiting import whole_lines
 
 T = TypeVar("T")
 
@@ -159,7 +160,7 @@ class NodeProcess:
 
     def _is_ready(self) -> bool:
         assert self.running.poll() is None, f"{self.name} ended:\n{self.last_lines()}"
-        return self.log.read_text("utf-8", "replace").count(" ready node=") >= self.starts
+        return sum(" ready node=" in line for line in whole_lines(self.log)) >= self.starts
 
     @property
     def running(self) -> subprocess.Popen[bytes]:

@@ -28,6 +28,7 @@ from restate_node.wire.pb import service_protocol_pb2 as pb
 from tests.process import watched_node
 from tests.process.node_processes import NodeProcess, end, eventually, http
 from tests.process.sdk_services import serve_here
+from tests.waiting import whole_lines
 
 pytestmark = pytest.mark.process
 
@@ -309,5 +310,5 @@ def check_free(node: NodeProcess, work: Callable[[], object]) -> None:
         work()
         if stalls(node) == before:
             return
-    blocked = [line for line in node.log.read_text().splitlines() if "by=work" in line]
+    blocked = [line for line in whole_lines(node.log) if "by=work" in line]
     pytest.fail("\n".join(["the loop was held each time:", *blocked[-10:]]))

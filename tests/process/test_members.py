@@ -27,6 +27,7 @@ from tests.process.node_processes import (
     run,
 )
 from tests.runtime.authority import Authority
+from tests.waiting import whole_lines
 
 pytestmark = pytest.mark.process
 
@@ -47,7 +48,7 @@ def set_members(node: NodeProcess, count: int) -> NodeProcess:
 
 def pids(node: NodeProcess, member: int) -> list[int]:
     """Of all processes of this member that have served."""
-    lines = [line for line in node.log.read_text().splitlines() if f"member={member}" in line]
+    lines = [line for line in whole_lines(node.log) if f"member={member}" in line]
     return [
         int(found[1]) for line in lines if (found := re.search(r"member serves pid=(\d+)", line))
     ]

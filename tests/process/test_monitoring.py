@@ -24,6 +24,7 @@ from restate_node.types.monitoring import metrics
 from tests.diagnosis.doctor_calls import diagnose
 from tests.process.node_processes import HOST, NodeProcess, end, eventually, http
 from tests.process.sdk_services import serve_here
+from tests.waiting import whole_lines
 
 pytestmark = pytest.mark.process
 
@@ -180,6 +181,6 @@ def test_an_unreachable_receiver_makes_one_log_line(tmp_path: Path, scheme: str)
             assert {call(node)[0] for _ in range(20)} == {200}
             eventually(lambda: "traces-lost" in str(diagnose(node)), 30, "a finding", [node])
             assert node.terminate().code == 0
-    lines = node.log.read_text().splitlines()
+    lines = whole_lines(node.log)
     (line,) = (one for one in lines if " INFO " not in one and "event loop" not in one)
     assert "refused" in line

@@ -15,6 +15,7 @@ from tests.process.released import unpack_release
 from tests.process.test_blob_files import check_values, start_and_fill
 from tests.process.test_three_nodes import PARTITIONS, identity, leaders, trio
 from tests.runtime.contracts.s3_servers import BUCKET, SERVERS, s3_server
+from tests.waiting import whole_lines
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -92,7 +93,7 @@ def test_a_large_round_beside_the_previous_release(tmp_path: Path) -> None:
         eventually(lambda: uploader.ctl_json("backup", "list")["newest"] > before, 90, "a round")
         drilled = uploader.ctl_json("backup", "drill")
         assert drilled["ok"] and drilled["replayed_records"] >= 200, drilled
-        taken = [line for line in uploader.log.read_text().splitlines() if "takes over" in line]
+        taken = [line for line in whole_lines(uploader.log) if "takes over" in line]
         assert len(taken) == 1 and identity(nodes, older)[0] in taken[0], taken
     finally:
         end(nodes)

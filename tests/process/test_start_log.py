@@ -10,6 +10,7 @@ import pytest
 from restate_node import __version__
 from tests.process.node_processes import NodeProcess, end, eventually, run
 from tests.process.test_three_nodes import trio
+from tests.waiting import whole_lines
 
 pytestmark = pytest.mark.process
 
@@ -21,7 +22,7 @@ def start(nodes: list[NodeProcess]) -> list[list[str]]:
     """Start the nodes and return the log of each up to its "serving" line."""
 
     def until_serving(node: NodeProcess) -> list[str]:
-        lines = node.log.read_text("utf-8").splitlines()
+        lines = whole_lines(node.log)
         return next((lines[: at + 1] for at, line in enumerate(lines) if "serving" in line), [])
 
     for node in nodes:

@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.node_processes import PROGRAMS, NodeProcess
+from tests.waiting import whole_lines
 from tests.workers.walled_machines import NETWORK, Machine, build_bridge
 
 NAMESPACES = ("unshare", "-rnpf", "--kill-child", "--mount-proc")
@@ -115,5 +116,5 @@ class HostedNode(NodeProcess):
 
     def has_logged(self, *words: str) -> bool:
         """Whether one line has them all."""
-        lines = self.log.read_text().splitlines()
+        lines = whole_lines(self.log)
         return any(all(word in line for word in words) for line in lines)

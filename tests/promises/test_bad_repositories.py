@@ -26,6 +26,7 @@ from tests.process.node_processes import (
 )
 from tests.promises.operations_cluster import OperatedCluster
 from tests.promises.two_workers import lose_store, repository
+from tests.waiting import whole_lines
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -181,5 +182,5 @@ def spoil(file: Path, whole: bytes, damage: str) -> None:
 
 def parked(node: NodeProcess, said: int) -> bool:
     """The node's last words are about a snapshot that it does not take."""
-    lines = node.log.read_bytes()[said:].decode().splitlines()
+    lines = whole_lines(node.log, said)
     return any("no snapshot beyond LSN" in line and "retry_in_s" in line for line in lines)

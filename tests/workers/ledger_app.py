@@ -19,7 +19,7 @@ jobs = restate.VirtualObject("Jobs")
 def read_ledger(file: Path) -> dict[str, list[tuple[str, int]]]:
     """The events of each step, in order, each with its process."""
     steps = defaultdict(list)
-    for line in file.read_text().splitlines():
+    for line in file.read_text().split("\n")[:-1]:  # The last one may be incomplete.
         step, event, pid = line.split()
         steps[step].append((event, int(pid)))
     return steps

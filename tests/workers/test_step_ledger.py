@@ -18,7 +18,7 @@ from restate_node.types.workers.link import SILENT_S_MAX
 from tests.ports import HOST, free_ports
 from tests.process.node_processes import NodeProcess, end, guarded
 from tests.process.released import unpack_release
-from tests.waiting import until
+from tests.waiting import until, whole_lines
 from tests.workers import ledger_app
 from tests.workers.ledger_app import read_ledger, repeated_steps
 
@@ -159,7 +159,7 @@ async def test_no_step_runs_twice(tmp_path):
         await site.progress(10)
         is_over = True
     assert repeated_steps(site.ledger, killed=[site.workers[0].pid]) == {}
-    lines = site.ledger.read_text().splitlines()
+    lines = whole_lines(site.ledger)
     undone = [
         (index, line.split("/")[0]) for index, line in enumerate(lines) if "/undo begin" in line
     ]
