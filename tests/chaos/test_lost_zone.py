@@ -59,7 +59,7 @@ def test_a_zone_is_lost_and_replaced(cluster: Cluster) -> None:
     remedy = _finding_about(cluster, ZONES[0])["remedy"]
     assert "start new nodes" in remedy["action"]
     assert remedy["command"] == f"restatectl nodes retire {' '.join(ids)}"
-    assert f"zone {ZONES[0]} is down" in cluster.restatectl("status").stdout
+    cluster.wait("the status names the zone", lambda: _status_without(cluster, ZONES[0]))
 
     _start_all(cluster, [cluster.add_node(ZONES[0]) for _ in lost])
     _follow(cluster, remedy["command"])
@@ -78,6 +78,12 @@ def test_a_zone_is_lost_and_replaced(cluster: Cluster) -> None:
 def _first_silent(cluster: Cluster) -> str | None:
     silent = (node.name for node in cluster.joined if http(f"{node.address}health")[0] == 0)
     return next(silent, None)
+
+
+def _status_without(cluster: Cluster, zone: str) -> str | None:
+    """On a saturated machine, `status` does not wait for the diagnosis."""
+    status = cluster.restatectl("status").stdout
+    return None if f"zone {zone} is down" in status else f"it says {status}"
 
 
 def _start_all(cluster: Cluster, nodes: list[Node]) -> None:
