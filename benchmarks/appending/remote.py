@@ -109,6 +109,9 @@ class RemoteWorld:
                 "no log server answers at its advertised address: see restatectl status"
             )
         self._servers = alive
+        if len(alive) < self._replication:
+            self._replication = len(alive)
+            self.description += f", replication lowered to {len(alive)}"
         await asyncio.gather(*(self._open(log, alive) for log in ids))
         return [self._logs[log] for log in ids]
 
@@ -162,7 +165,7 @@ class RemoteWorld:
         params = ReplicatedParams(
             loglet_id(log, next_index(chain)),
             servers[(log - self._first) % len(servers)].current_generation,
-            ReplicationProperty.of_nodes(min(self._replication, len(servers))),
+            ReplicationProperty.of_nodes(self._replication),
             tuple(server.id for server in servers),
         )
         if chain is None:
