@@ -40,12 +40,13 @@ POLL_S: Final = 2.0
 HOT_KEYS: Final = 100
 _RETAINED: Final = f"FROM sys_invocation WHERE target_service_name = '{RETAINED_SERVICE}'"
 _KEYS: Final = "SELECT DISTINCT service_name, service_key, scope FROM state WHERE service_name ="
+_RARE: Final = "service_key > '77777' AND service_key < '77778'"
 LISTS: Final = {
     "counts by status": "SELECT status, count(*) FROM sys_invocation GROUP BY status",
     "newest invocations": f"SELECT * {_RETAINED} ORDER BY created_at DESC, id LIMIT 50",
     "keys of a service": f"{_KEYS} '{OBJECT}' LIMIT 100",
     "one key": f"{_KEYS} '{OBJECT}' AND service_key = '777'",
-    "keys with a rare prefix": f"{_KEYS} '{OBJECT}' AND strpos(service_key, '77777') = 1 LIMIT 100",
+    "keys with a rare prefix": f"{_KEYS} '{OBJECT}' AND {_RARE} LIMIT 100",
     "keys of a service without state": f"{_KEYS} '{RETAINED_SERVICE}' LIMIT 100",
 }
 

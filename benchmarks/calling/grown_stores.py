@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence
+from itertools import starmap
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -27,7 +28,13 @@ from restate_node.protocol.partition.rows.outbox_table import (
     write_message,
 )
 from restate_node.protocol.partition.rows.queue_table import first_waiting, write_inbox
-from restate_node.protocol.partition.rows.tables import Mutation, StateOwner, TableReader
+from restate_node.protocol.partition.rows.tables import (
+    STATE,
+    Mutation,
+    StateOwner,
+    TableReader,
+    owner_prefix_in,
+)
 from restate_node.protocol.partition.rows.timer_table import (
     Timer,
     TimerKind,
@@ -109,10 +116,12 @@ async def _fill(store: KeyValueStore, partition: Partition, history: History, it
 async def write_indexed(
     store: KeyValueStore, opened: PartitionStore, rows: Sequence[Mutation]
 ) -> None:
-    """Write rows, and add the invocations among them to the index. Those must be new."""
+    """Write rows, and index the invocations and objects among them. Those must be new."""
     invocations = [row for row in rows if row.key.startswith(INVOCATION)]
     change = opened.index.change(invocations, lambda _: None, opened.applied)
-    await _write(store, [*rows, *change.mutations])
+    objects = {owner_prefix_in(row.key): True for row in rows if row.key.startswith(STATE)}
+    listed = starmap(Mutation, opened.objects.change(objects, opened.applied).items())
+    await _write(store, [*rows, *change.mutations, *listed])
     opened.index.written(change)
 
 

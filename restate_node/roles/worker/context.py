@@ -120,6 +120,8 @@ class WorkerContext:
     """Held while a processor opens its store."""
     indexing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor completes the index of its store."""
+    indexing_objects: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """The same for the index of objects, which takes longer and matters less."""
     scrubbing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a processor reads its whole store."""
     comparing: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -7,19 +7,24 @@ Records that are applied in one turn stay together afterwards: their calls share
 appends and syncs. So long turns save CPU time. But all partitions have one budget, so that
 many of them do not keep the loop from its heartbeats.
 
-Driven by `replay` for records, and by `manager` for the pages of queries.
+Driven by `replay` for records, and by `manager` for the pages of queries. The invoker has a second
+budget, for the state and the journals that its attempts begin with. A thread would not help with
+those: the binding of RocksDB holds the interpreter lock while a scan waits for the disk.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeVar
 
 PARTITIONS_TURN_S_MAX: Final = 0.010
 
+Result = TypeVar("Result")
+
 
 class LoopBudget:
-    """One per worker node."""
+    """Shared by all partitions of a node."""
 
     def __init__(self) -> None:
         self._spent_s = 0.0
@@ -38,6 +43,16 @@ class LoopBudget:
     def spend(self, seconds: float) -> None:
         """Count the time that a step took."""
         self._spent_s += seconds
+
+    async def run(self, step: Callable[[], Result], now_s: Callable[[], float]) -> Result:
+        """Run a step of unknown length when some budget is left. Nothing runs between its end and
+        the caller.
+        """
+        if self._spent_s > PARTITIONS_TURN_S_MAX:
+            await self.room_for(0)
+        began_s, result = now_s(), step()
+        self._spent_s += now_s() - began_s
+        return result
 
     def _wake(self) -> None:
         """Wake the waiting tasks. The budget is renewed right before they run, so no other task can

@@ -273,7 +273,9 @@ class Reading(IntEnum):
     rows have an `id`.
     """
     SELECTED = 5
-    """Newest first if the filters let few invocations pass, else by key."""
+    """Newest first if the filters let few invocations pass, else by key. For state: in the order
+    of the index of objects, if that saves reading.
+    """
     LAST_CHANGED_FIRST = 6
     """Invocations, in the order of the time at which they were modified."""
     FIRST_CHANGED_FIRST = 7
@@ -322,6 +324,8 @@ class ReadRows(Message, frozen=True):
     """The leader first proves by a record that it still leads. Otherwise a node that was cut off
     may answer with the rows of its former term.
     """
+    key_prefix: str = ""
+    """The state of objects whose keys do not begin so may be left out."""
 
     @property
     def is_timed(self) -> bool:

@@ -33,6 +33,7 @@
     co | …                                 see `workflow_transfer_table`
     sm | …                                 see `stream_table`
     xi | …                                 see `invocation_index`
+    xo | …                                 see `object_index`
     xr | invocation                        see `large_results`
 
 `owner` is hash of the key u64 | service | key, `invocation` is partition key u64 | uuid (16 bytes).

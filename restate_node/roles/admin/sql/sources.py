@@ -56,6 +56,7 @@ class Restriction:
     scopes: frozenset[str] | None = None
     is_unscoped: bool = False
     """Only rows outside of all scopes count."""
+    key_prefix: str = ""
 
 
 UNRESTRICTED = Restriction()

@@ -23,6 +23,7 @@ from restate_node.roles.worker.burst_throttle import BurstBudget
 from restate_node.roles.worker.invoker.failure_log import FailureLog
 from restate_node.roles.worker.invoker.leases import TermLeases
 from restate_node.roles.worker.invoker.slots import SlotPool
+from restate_node.roles.worker.loop_budget import LoopBudget, Result
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import MemoryBudget, Reservation
 from restate_node.runtime.meters import Meters
@@ -66,6 +67,7 @@ class InvokerServices:
     memory: MemoryBudget
     slots: SlotPool = field(kw_only=True)
     portions: BurstBudget = field(default_factory=BurstBudget, kw_only=True)
+    reads: LoopBudget = field(default_factory=LoopBudget, kw_only=True)
     meters: Meters = field(default_factory=Meters, kw_only=True)
     tracer: Tracer | None = field(default=None, kw_only=True)
     failing: FailureCounter = field(default_factory=FailureCounter, kw_only=True)
@@ -105,6 +107,10 @@ class RunContext:
         self.destinations = DestinationResolver(services.schema, services.defaults)
         self.session_options = SessionOptions(services.options.message_size_limit_bytes)
         self._logger = structlog.get_logger().bind()
+
+    def read(self, step: Callable[[], Result]) -> Awaitable[Result]:
+        """For a read that may wait for the disk: many runs begin in one turn of the loop."""
+        return self.services.reads.run(step, self.clock.monotonic)
 
     def logs_attempts(self) -> bool:
         return self._logger.is_enabled_for(logging.DEBUG)

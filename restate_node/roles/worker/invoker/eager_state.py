@@ -14,6 +14,7 @@ Driven by a run.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from restate_node.protocol.invocation.preload import ENTRY_BYTES_MIN
@@ -39,10 +40,14 @@ async def is_large(context: RunContext, owner: StateOwner) -> bool:
     """Whether the state exceeds `lazy-state-threshold`. Reads no more than that."""
     store, start = context.store, owner_prefix(STATE, owner)
     left_bytes = context.services.options.lazy_state_threshold_bytes
-    if (small := store.small_state(start)) is not None:
+    if start in store.cached_states:
+        small = store.small_state(start)
+    else:
+        small = await context.read(partial(store.small_state, start))
+    if small is not None:
         return _weight(store, small.all()) > left_bytes
     end = successor(start)
-    while page := store.scan(start, end, rows_max=PAGE_ROWS_MAX):
+    while page := await context.read(partial(store.scan, start, end, rows_max=PAGE_ROWS_MAX)):
         left_bytes -= _weight(store, page)
         if left_bytes < 0:
             return True
@@ -64,6 +69,7 @@ class EagerState:
     ) -> None:
         """`names`: copy only these entries. None copies all."""
         self._store = context.store
+        self._context = context
         self._encode = context.services.frames.state_entry
         self._limit_bytes = context.services.options.eager_state_size_limit_bytes
         self._prefix = self._next = prefix = owner_prefix(STATE, owner)
@@ -87,13 +93,15 @@ class EagerState:
 
     async def read(self, memory: Reservation) -> None:
         """Read all pages, and hold memory for them. A small state needs neither."""
+        if self._wanted is None and self._prefix not in self._store.cached_states:
+            await self._context.read(partial(self._store.small_state, self._prefix))
         if self._wanted is None and (small := self._store.small_state(self._prefix)) is not None:
             if page := small.all():
                 self._add(page)
             if not self._is_full:
                 self._next = self._end
             return
-        while not self._is_full and (page := self._page()):
+        while not self._is_full and (page := await self._context.read(self._page)):
             page_bytes = sum(len(key) + len(value) for key, value in page)
             kept_bytes = min(page_bytes, self._limit_bytes - self._size_bytes)
             if not memory.hold_now(held_bytes := memory.payload_bytes + kept_bytes):

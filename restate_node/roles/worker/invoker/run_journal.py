@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from restate_node.cluster.destination import Destination
@@ -98,13 +99,11 @@ class RunJournal:
     async def beginning(self, destination: Destination, failures: int) -> SessionStart:
         """See `Run.beginning`. `failures` is the number of failures since the last entry."""
         record = self._record()
-        chooses = destination.has_state and not destination.handler.tells_preload
-        left = 0 if chooses else ENTRIES_PER_TURN_MAX
-        ahead = await self._read_ahead(left) if record.entries > max(left, 1) else _NOTHING
+        ahead = await self._read_ahead() if record.entries > 1 else _NOTHING
         if not destination.has_state:
             return await self._with_memory(destination, failures, ahead, None)
         owner, names = owner_of(self._invocation, record), destination.handler.preload
-        if chooses:
+        if not destination.handler.tells_preload:
             names = await self._preload(destination, owner, ahead.entries)
         with closing(EagerState(self._context, owner, names)) as state:
             await state.read(self._memory)
@@ -128,26 +127,27 @@ class RunJournal:
         )
         return () if may_be_lazy and await is_large(self._context, owner) else None
 
-    async def _read_ahead(self, left: int) -> _PrefetchedEntries:
-        """Read all but at most `left` entries, and hold memory for them. They never change."""
+    async def _read_ahead(self) -> _PrefetchedEntries:
+        """Read all entries, and hold memory for them. They never change."""
         ahead = _PrefetchedEntries()
-        while True:
-            entries, start = self._record().entries, len(ahead.entries)
-            if entries - start <= left:
-                return ahead
-            stop = min(entries, start + ENTRIES_PER_TURN_MAX)
-            page = read_journal(self._context.store, self._invocation, stop, start)
+        while len(ahead.entries) < self._record().entries:
+            page = await self._context.read(partial(self._page, len(ahead.entries)))
             assert page, "a journal has the entries that its record counts"
             size_bytes = ahead.size_bytes + sum(len(entry.payload) for entry in page)
             if self._memory.hold_now(size_bytes):
                 ahead.entries += page
                 ahead.size_bytes = size_bytes
                 ahead.has_large |= any(MARK in entry.payload for entry in page)
-                if stop < entries:
+                if len(page) == ENTRIES_PER_TURN_MAX:
                     await asyncio.sleep(0)
             else:
                 del page  # others need the memory
                 await self._memory.hold(size_bytes)
+        return ahead
+
+    def _page(self, start: int) -> list[Entry]:
+        stop = min(self._record().entries, start + ENTRIES_PER_TURN_MAX)
+        return read_journal(self._context.store, self._invocation, stop, start)
 
     async def _with_memory(
         self,

@@ -266,7 +266,12 @@ class LeaderServices:
         clock, store = self._context.clock, self._store
         due_s = clock.monotonic() + PAGE_S_MAX
         view = PartitionView(
-            store.summaries, store.index, self.invoker, self._services, clock.unix_ms()
+            store.summaries,
+            store.index,
+            self.invoker,
+            self._services,
+            clock.unix_ms(),
+            store.objects,
         )
         return read_rows(view, request, lambda: clock.monotonic() > due_s)
 

@@ -4,21 +4,23 @@
 
 A page is read within one turn of the loop, so it is consistent in itself; two pages may show two
 moments. It is bounded in the rows and bytes that it looks at, and in time. Filters choose where to
-scan if the key begins with what is asked for, and drop rows otherwise. Only the columns that the
-reader looks at are made.
+scan if the key or an index begins with what is asked for, and drop rows otherwise. Only the columns
+that the reader looks at are made.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.flow.tree import COUNTER, QUEUE
+from restate_node.protocol.partition.object_index import ObjectIndex
 from restate_node.protocol.partition.rows.invocation_table import (
     INVOCATION,
     RUNNING,
@@ -43,6 +45,7 @@ from restate_node.protocol.partition.rows.tables import (
     StateOwner,
     owner_in,
     owner_prefix,
+    owner_prefix_in,
     service_prefix,
     successor,
 )
@@ -89,6 +92,8 @@ SCAN_ROWS_MAX: Final = 64
 _SIZED: Final = (str, bytes, LargeText, LargeCell)
 """Values that may be large."""
 SCAN_BYTES_MAX: Final = 256 * 1024
+FEW_OBJECTS: Final = 512
+"""Of one service in a partition. A scan finds more of them sooner than a seek for each."""
 
 
 class _TableLayout(msgspec.Struct, frozen=True):
@@ -120,15 +125,45 @@ def read_rows(
 def _read_page(
     view: PartitionView, kind: _TableLayout, request: ReadRows, is_late: Callable[[], bool]
 ) -> Rows:
-    wanted = _columns(kind.table, request)
     if request.reading is not Reading.BY_KEY and request.table in sql.LISTED_TABLES:
-        listed = read_listed(view, kind.table, request, wanted, is_late)
+        listed = read_listed(view, kind.table, request, _columns(kind.table, request), is_late)
         if listed is not None:
             return listed
+    if (index := view.objects) is not None and _selects_objects(index, request):
+        page = _page_of(view, kind, request, _object_ranges(index, request), is_late)
+        return replace(page, reading=Reading.SELECTED)
+    after = request.after + b"\x00"
+    ranges = [(max(prefix, after), successor(prefix)) for prefix in _prefixes(kind, request)]
+    return _page_of(view, kind, request, ranges, is_late)
+
+
+def _selects_objects(index: ObjectIndex, request: ReadRows) -> bool:
+    """The first page decides. Later requests repeat how it was read."""
+    is_asked = request.reading is Reading.SELECTED and request.table == sql.STATE.name
+    if not (is_asked and index.is_complete):
+        return False
+    beyond_few = islice(index.find(request.service, ""), FEW_OBJECTS, None)
+    return bool(request.after or request.key_prefix) or not any(beyond_few)
+
+
+def _object_ranges(index: ObjectIndex, request: ReadRows) -> Iterator[tuple[bytes, bytes]]:
+    first = owner_prefix_in(request.after)
+    for owner in index.find(request.service, request.key_prefix, first):
+        yield request.after + b"\x00" if owner == first else owner, successor(owner)
+
+
+def _page_of(
+    view: PartitionView,
+    kind: _TableLayout,
+    request: ReadRows,
+    ranges: Iterable[tuple[bytes, bytes]],
+    is_late: Callable[[], bool],
+) -> Rows:
+    wanted = _columns(kind.table, request)
     rows: list[list[Any]] = []
     size, examined, rows_max = 0, 0, min(request.rows_max, PAGE_ROWS_MAX)
     row_bytes_max, before = request.row_bytes_max or sys.maxsize, request.after
-    for found in _candidates(view, kind, request, wanted):
+    for found in _candidates(view, kind, ranges, wanted):
         for key, value in found:
             if (row_bytes := _row_bytes(view, kind, value, wanted)) > row_bytes_max:
                 return Rows(rows, before, large_row_bytes=row_bytes)
@@ -173,12 +208,10 @@ def _values(
 
 
 def _candidates(
-    view: PartitionView, kind: _TableLayout, request: ReadRows, wanted: Wanted
+    view: PartitionView, kind: _TableLayout, ranges: Iterable[tuple[bytes, bytes]], wanted: Wanted
 ) -> Iterator[list[tuple[bytes, bytes]]]:
-    """The stored rows that may match the request, after those of earlier pages."""
     keys_only = bool(kind.in_key) and wanted <= kind.in_key
-    for prefix in _prefixes(kind, request):
-        start, end = max(prefix, request.after + b"\x00"), successor(prefix)
+    for start, end in ranges:
         if start < end:
             yield from _scanned(view, start, end, keys_only=keys_only)
 

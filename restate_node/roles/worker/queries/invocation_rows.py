@@ -35,6 +35,7 @@ from restate_node.protocol.partition.invocations.operations import (
 )
 from restate_node.protocol.partition.invocations.stages import STAGES, Stage
 from restate_node.protocol.partition.invocations.termination import stop_of
+from restate_node.protocol.partition.object_index import ObjectIndex
 from restate_node.protocol.partition.rows.invocation_table import (
     InvocationRecord,
     decode_invocation,
@@ -86,6 +87,7 @@ class PartitionView(msgspec.Struct, frozen=True):
     invoker: Invoker
     services: InvokerServices
     now_ms: int = 0
+    objects: ObjectIndex | None = None
 
 
 def invocation_values(view: PartitionView, key: bytes, raw: bytes, wanted: Wanted) -> Values | None:

@@ -1,13 +1,16 @@
-"""Completes the index of a partition's store, after a release without the index wrote to it."""
+"""Completes the indexes of a partition's store, after a release without them wrote to it."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 import structlog
 
+from restate_node.protocol.partition.invocation_index import InvocationIndex
+from restate_node.protocol.partition.object_index import ObjectIndex
 from restate_node.protocol.partition.rows.tables import CorruptTable
 from restate_node.roles.worker.context import WorkerContext
 from restate_node.roles.worker.replica.partition_store import PartitionStore
@@ -21,22 +24,22 @@ PAUSE_S: Final = 0.005
 
 
 async def complete_index(store: PartitionStore, context: WorkerContext) -> None:
-    """Build what is missing, one store of the node at a time. Raises StoreError. Cancellation-safe:
-    the next life begins anew.
-    """
-    if store.index.is_complete:
+    """Build what is missing. Raises StoreError. Cancellation-safe."""
+    try:
+        await _complete(store.index, store.build_index, context.indexing)
+        await _complete(store.objects, store.build_object_index, context.indexing_objects)
+    except CorruptTable as error:
+        logger.warning("invocation index incomplete", partition=store.partition, reason=str(error))
+
+
+async def _complete(
+    index: InvocationIndex | ObjectIndex, build: Callable[[int], None], turn: asyncio.Lock
+) -> None:
+    """One store of the node at a time."""
+    if index.is_complete:
         return
-    async with context.indexing:
-        try:
-            while not store.index.is_complete:
-                with suppress(StoreBusy):  # the same step again, later
-                    store.build_index(STEP_ROWS)
-                await asyncio.sleep(PAUSE_S)
-        except CorruptTable as error:
-            logger.warning(
-                "invocation index incomplete",
-                partition=store.partition,
-                reason=str(error),
-            )
-            return
-    logger.debug("invocation index complete", partition=store.partition)
+    async with turn:
+        while not index.is_complete:
+            with suppress(StoreBusy):  # the same step again, later
+                build(STEP_ROWS)
+            await asyncio.sleep(PAUSE_S)

@@ -1,14 +1,14 @@
 """The database of one partition on one node.
 
     records of the log ─▶ Transaction ─ commit ─▶ `buffered_rows`: visible at once
-                                                    └─ when full ─▶ one WriteBatch, with the index
+                                                    └─ when full ─▶ one WriteBatch, with indexes
                                                                       └─ flush ─▶ durable LSN
 
 It has no write-ahead log of its own, because the partition's log is one: after a crash the store is
 as it was at its last flush, or a little later, and says itself which records it still needs. Since
 the applied LSN is written together with what was applied, each record is applied once (P3).
 
-The index follows only before a write or a query. So it never sees most of the stages that a short
+The indexes follow only before a write or a query. So they never see most of the stages that a short
 invocation passes.
 """
 
@@ -20,6 +20,7 @@ from operator import methodcaller
 from typing import Final
 
 from restate_node.protocol.partition.invocation_index import IndexUpdate, InvocationIndex
+from restate_node.protocol.partition.object_index import OBJECT_INDEX, ObjectIndex
 from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.invocation_table import INVOCATION
 from restate_node.protocol.partition.rows.large_results import (
@@ -102,6 +103,8 @@ class PartitionStore:
         self._partition = partition
         self._rows = BufferedRows(store)
         self._states = PrefixCache(self._rows, STATE_BYTES_MAX, cache_bytes * 3 // 4)
+        self.cached_states = self._states.prefixes
+        """For other objects, `small_state` may wait for the disk."""
         self._inboxes = PrefixCache(self._rows, INBOXES_BYTES_MAX, cache_bytes // 4)
         """One range with all inboxes, so that it also knows of objects that were never used."""
         self.corruption = self._rows.corruption
@@ -122,6 +125,9 @@ class PartitionStore:
         self._indexed = self.applied
         self._as_indexed: dict[bytes, bytes | None] = {}
         """The former rows of the invocations that have changed since the LSN `_indexed`."""
+        self._objects = ObjectIndex(self._rows, self.applied)
+        self._changed_objects: dict[bytes, bool] = {}
+        """Those that may have got their first entry, or lost their last one, since that LSN."""
         self._index_is_unflushed = False
         self._keeps_index = True
 
@@ -163,6 +169,12 @@ class PartitionStore:
         """For reading until the next commit; `build_index` completes it."""
         self._update_index()
         return self._index
+
+    @property
+    def objects(self) -> ObjectIndex:
+        """For reading until the next commit; `build_object_index` completes it."""
+        self._update_index()
+        return self._objects
 
     def get(self, key: bytes) -> bytes | None:
         row = self._rows.get(key)
@@ -213,14 +225,16 @@ class PartitionStore:
             if start[:KIND_BYTES] in _CACHED:
                 self._states.clear()
                 self._inboxes.clear()
+            if start[:KIND_BYTES] == tables.STATE:
+                self._changed_objects[start] = False
         self._rows.change(
             changes | beside if beside else changes, size_bytes := transaction.size_bytes
         )
         for key, row in cached:
             if key[:KIND_BYTES] == INBOX:
                 self._inboxes.changed(INBOX, key, row)
-            else:
-                self._states.changed(tables.owner_prefix_in(key), key, row)
+            elif not self._states.changed(owner := tables.owner_prefix_in(key), key, row):
+                self._changed_objects[owner] = row is not None
         self.applied, self._large_values = applied, transaction.large_values
         self.unflushed_bytes += size_bytes
         for listener in self.commit_listeners:
@@ -232,18 +246,18 @@ class PartitionStore:
         self._rows.write()
 
     def _update_index(self) -> None:
-        if self._indexed == self.applied or not self._keeps_index:
-            return
-        changed = [Mutation(key, self.summaries.get(key)) for key in self._as_indexed]
-        self._change_index(self._index.change(changed, self._as_indexed.get, self.applied))
-        self._indexed, self._as_indexed = self.applied, {}
+        if self._indexed != self.applied and self._keeps_index:
+            self._rows.change(self._objects.change(self._changed_objects, self.applied))
+            changed = [Mutation(key, self.summaries.get(key)) for key in self._as_indexed]
+            self._change_index(self._index.change(changed, self._as_indexed.get, self.applied))
+        self._indexed, self._as_indexed, self._changed_objects = self.applied, {}, {}
 
     def _change_index(self, change: IndexUpdate) -> None:
         self._rows.change({row.key: row.value for row in change.mutations})
         self._index.written(change)
 
     def abandon_index(self) -> None:
-        """Keep the index up to date no more. The next opening finds it outdated."""
+        """Keep the indexes up to date no more. The next opening finds them outdated."""
         self._keeps_index = False
 
     def build_index(self, rows_max: int) -> None:
@@ -255,6 +269,14 @@ class PartitionStore:
         if not self._index.has_begun:
             self._rows.clear(tables.INDEX, tables.successor(tables.INDEX))
         self._change_index(self._index.build(self.summaries, rows_max, self.applied))
+        self._index_is_unflushed = True
+
+    def build_object_index(self, rows_max: int) -> None:
+        """Index up to `rows_max` more entries of state. Raises StoreError, as `commit` does."""
+        self.write()
+        if not self._objects.has_begun:
+            self._rows.clear(OBJECT_INDEX, tables.successor(OBJECT_INDEX))
+        self._rows.change(self._objects.build(rows_max, self.applied))
         self._index_is_unflushed = True
 
     async def flush(self) -> None:

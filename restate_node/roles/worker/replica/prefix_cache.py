@@ -45,15 +45,22 @@ class CachedPrefix:
         keys = self._keys[first : min(first + rows_max, bisect_left(self._keys, end))]
         return [(key, self._rows[key]) for key in keys]
 
-    def put(self, key: bytes, row: bytes | None) -> None:
-        """Write a row, or delete it with None."""
-        if (former := self._rows.pop(key, None)) is not None:
+    def put(self, key: bytes, row: bytes | None) -> bool:
+        """Write a row, or delete it with None. True if there were rows, and still are."""
+        former = self._rows.pop(key, None)
+        if former is not None and row is not None:
+            self.size_bytes += len(row) - len(former)
+            self._rows[key] = row
+            return True
+        has_others = bool(self._rows)
+        if former is not None:
             self.size_bytes -= ROW_BYTES + len(key) + len(former)
             del self._keys[bisect_left(self._keys, key)]
         if row is not None:
             self.size_bytes += ROW_BYTES + len(key) + len(row)
             self._rows[key] = row
             insort(self._keys, key)
+        return has_others
 
 
 class PrefixCache:
@@ -64,6 +71,7 @@ class PrefixCache:
         self._range_bytes_max = min(range_bytes_max, bytes_max)
         self._bytes_max = bytes_max
         self._ranges: dict[bytes, CachedPrefix] = {}
+        self.prefixes = self._ranges.keys()
         self.size_bytes = 0
 
     def find(self, prefix: bytes) -> CachedPrefix | None:
@@ -79,17 +87,22 @@ class PrefixCache:
         self._add(prefix, found)
         return None if found.refusals_left else found
 
-    def changed(self, prefix: bytes, key: bytes, row: bytes | None) -> None:
-        """A row with that prefix was written, or deleted with None."""
-        if (known := self._ranges.get(prefix)) is not None and not known.refusals_left:
-            self._remove(prefix)
-            known.put(key, row)
-            is_small = known.size_bytes <= self._range_bytes_max
-            self._add(prefix, known if is_small else CachedPrefix(prefix, REFUSALS))
+    def changed(self, prefix: bytes, key: bytes, row: bytes | None) -> bool:
+        """A row with that prefix was written, or deleted with None. True if the prefix is known to
+        have had rows, and to have some still.
+        """
+        if (known := self._ranges.get(prefix)) is None or known.refusals_left:
+            return False
+        self.size_bytes -= self._ranges.pop(prefix).size_bytes
+        keeps_rows = known.put(key, row)
+        is_small = known.size_bytes <= self._range_bytes_max
+        self._add(prefix, known if is_small else CachedPrefix(prefix, REFUSALS))
+        return keeps_rows
 
     def clear(self) -> None:
         """Forget all ranges."""
-        self._ranges, self.size_bytes = {}, 0
+        self._ranges.clear()
+        self.size_bytes = 0
 
     def _read(self, prefix: bytes) -> CachedPrefix:
         found, start, end = CachedPrefix(prefix), prefix, successor(prefix)

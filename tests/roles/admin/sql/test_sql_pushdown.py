@@ -86,3 +86,19 @@ def test_too_many_values_are_not_worth_it() -> None:
     for value in range(1, VALUES_MAX + 1):
         expression |= text(str(value)) == KEY
     assert restriction_of(STATE, schema_of(STATE), expression).keys is None
+
+
+@pytest.mark.parametrize(
+    ("expression", "prefix"),
+    [
+        ((text("ab") <= KEY) & (text("ac") > KEY), "ab"),
+        ((text("ü") < KEY) & (text("ü\U0010ffff") > KEY) & (text("S") == SERVICE), "ü"),
+        ((text("ab") <= KEY) & (text("ac") >= KEY), ""),
+        ((text("ab") <= KEY) | (text("ac") > KEY), ""),
+        ((text("ab") <= KEY) & (text("ac") > SERVICE), ""),
+        ((text("") <= KEY) & (text("\ud7ff") > KEY), ""),
+    ],
+)
+def test_the_prefix_of_keys_is_found(expression: Expression, prefix: str) -> None:
+    """Goal: only a range that lies within a prefix narrows a read. How: table."""
+    assert restriction_of(STATE, schema_of(STATE), expression).key_prefix == prefix

@@ -9,7 +9,7 @@ from restate_node.roles.admin.sql.sources import UNRESTRICTED, Restriction
 from restate_node.types.execution.invocations import id_text, raw_id
 from restate_node.types.ids import PartitionId
 from restate_node.types.introspection import STATE, SYS_INVOCATION
-from restate_node.types.messages.invocations import ReadRows
+from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
 
@@ -53,7 +53,17 @@ def state_of(key: str, service: str | None = None) -> ReadRows:
         ),
         (
             Restriction(services=frozenset({"Log"})),
-            [ReadRows(PartitionId(p), "state", service="Log") for p in range(4)],
+            [
+                ReadRows(PartitionId(p), "state", service="Log", reading=Reading.SELECTED)
+                for p in range(4)
+            ],
+        ),
+        (
+            Restriction(key_prefix="a"),
+            [
+                ReadRows(PartitionId(p), "state", key_prefix="a", reading=Reading.SELECTED)
+                for p in range(4)
+            ],
         ),
         (
             Restriction(partition_keys=frozenset({1, 2, 1 << 63})),

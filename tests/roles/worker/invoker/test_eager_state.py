@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 
@@ -14,6 +15,8 @@ from restate_node.protocol.partition.rows import tables
 from restate_node.protocol.partition.rows.tables import StateOwner
 from restate_node.roles.worker.invoker import eager_state
 from restate_node.roles.worker.invoker.eager_state import EagerState
+from restate_node.roles.worker.loop_budget import PARTITIONS_TURN_S_MAX, LoopBudget
+from restate_node.roles.worker.replica.buffered_rows import BufferedRows
 from restate_node.roles.worker.replica.partition_store import PartitionStore
 from restate_node.runtime.memory_budget import SMALL_BYTES, MemoryBudget
 from restate_node.runtime.simulated.disk import SimDisk
@@ -34,6 +37,8 @@ class Partition:
     def __init__(self, store: PartitionStore) -> None:
         self.store = store
         self.budget = MemoryBudget(0)
+        self.now_s = 0.0
+        self._read = partial(LoopBudget().run, now_s=lambda: self.now_s)
 
     def write(self, entries: dict[str, bytes | None], owner=OWNER, *, clears=False) -> None:
         transaction = self.store.begin()
@@ -47,12 +52,13 @@ class Partition:
     def stored(self) -> dict[str, bytes]:
         return {entry.name: entry.value for entry in tables.state_of(self.store, OWNER)}
 
-    def copy(self, names=None, limit_bytes=1 << 30) -> closing[EagerState]:
+    def context(self, limit_bytes=1 << 30) -> SimpleNamespace:
         options = InvokerOptions(eager_state_size_limit_bytes=limit_bytes)
         services = SimpleNamespace(frames=service_control, options=options)
-        return closing(
-            EagerState(SimpleNamespace(store=self.store, services=services), OWNER, names)
-        )
+        return SimpleNamespace(store=self.store, services=services, read=self._read)
+
+    def copy(self, names=None, limit_bytes=1 << 30, owner=OWNER) -> closing[EagerState]:
+        return closing(EagerState(self.context(limit_bytes), owner, names))
 
 
 def entries_of(state: EagerState) -> dict[str, bytes]:
@@ -143,3 +149,33 @@ def test_a_page_waits_for_memory() -> None:
             assert 2 * SMALL_BYTES < memory.payload_bytes < 3 * SMALL_BYTES
 
     run(main)
+
+
+@pytest.mark.parametrize("asks_size", [False, True])
+@pytest.mark.parametrize("value", [b"small", bytes(10_000)], ids=len)
+def test_many_cold_objects_do_not_block_the_loop(monkeypatch, value, asks_size) -> None:
+    """Goal: a turn does not grow with the calls that begin in it. How: each scan takes 1 ms."""
+
+    async def main(partition: Partition) -> None:
+        def scan(*arguments, plain=BufferedRows.scan, **named):
+            partition.now_s += 0.001
+            return plain(*arguments, **named)
+
+        async def begin(owner: StateOwner) -> None:
+            assert not (asks_size and await eager_state.is_large(partition.context(), owner))
+            with partition.copy(owner=owner) as state:
+                await state.read(MemoryBudget(1 << 20).share())
+                assert entries_of(state) == {"a": value}
+
+        owners = [StateOwner(1, "Cart", str(number)) for number in range(100)]
+        for owner in owners:
+            partition.write({"a": value}, owner)
+        monkeypatch.setattr(BufferedRows, "scan", scan)
+        calls = asyncio.gather(*map(begin, owners))
+        while not calls.done():
+            began_s = partition.now_s
+            await asyncio.sleep(0)
+            assert partition.now_s - began_s < 3 * PARTITIONS_TURN_S_MAX  # It may span a renewal.
+        await calls
+
+    run(main, cache_bytes=1 << 20)

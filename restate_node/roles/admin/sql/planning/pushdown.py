@@ -17,13 +17,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime
 from itertools import pairwise
 from typing import Any, Final
 
 from restate_node.roles.admin.sql.arrow import DataType, Expression, Schema, ds, fs, pa, pc
 from restate_node.roles.admin.sql.sources import Restriction, Times
-from restate_node.types.introspection import LISTED_TABLES, STATUSES
+from restate_node.types.introspection import LISTED_TABLES, STATE, STATUSES
 from restate_node.types.sql_table import SqlTable
 
 VALUES_MAX: Final = 128
@@ -48,15 +49,30 @@ def restriction_of(table: SqlTable, schema: Schema, expression: Expression) -> R
         return _proved(expression, schema, column, guesses)
 
     scope = "scope" if "scope" in table.known else None
+    keys = proved(table.key_column, texts)
+    has_range = table.name == STATE.name and keys is None and "service_key" in text
     return Restriction(
         ids=proved(table.id_column, texts),
         services=proved(table.service_column, texts),
-        keys=proved(table.key_column, texts),
+        keys=keys,
+        key_prefix=_key_prefix(expression, schema, texts) if has_range else "",
         partition_keys=proved(table.partition_key_column, numbers),
         scopes=proved(scope, texts),
         is_unscoped=scope is not None and _must_be_null(expression, schema, scope),
         **(_of_invocations(table, schema, expression) if table.name in LISTED_TABLES else {}),
     )
+
+
+def _key_prefix(expression: Expression, schema: Schema, guesses: Sequence[str]) -> str:
+    """A guess with which each key that passes begins, as in `>= 'ab' and < 'ac'`."""
+    field, kind = pc.field("service_key"), schema.field("service_key").type
+    for guess in filter(None, reversed(guesses[:VALUES_MAX])):
+        with suppress(ValueError):  # Its last character has no successor.
+            end = guess[:-1] + chr(ord(guess[-1]) + 1)
+            elsewhere = [field < pa.scalar(guess, kind), field >= pa.scalar(end, kind)]
+            if not _satisfiable(expression, schema, elsewhere):
+                return guess
+    return ""
 
 
 def _must_be_null(expression: Expression, schema: Schema, column: str) -> bool:

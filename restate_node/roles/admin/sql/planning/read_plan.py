@@ -21,7 +21,7 @@ from restate_node.types.execution.invocations import (
     partition_key_of_id,
 )
 from restate_node.types.ids import PartitionId
-from restate_node.types.introspection import LISTED_TABLES
+from restate_node.types.introspection import LISTED_TABLES, STATE
 from restate_node.types.messages.invocations import Reading, ReadRows
 from restate_node.types.partition_keys import partition_key_of_key, partition_key_of_scope
 from restate_node.types.partitions import PartitionTable
@@ -64,6 +64,7 @@ def plan_reads(
             created_before_ms=None if last_ms is None else max(0, last_ms + 1),
             ended_from_ms=restriction.ended.first_ms,
             scope=scope,
+            key_prefix=restriction.key_prefix,
         )
         for partition in _holders(restriction, partitions)
     ]
@@ -86,6 +87,8 @@ def _reading(table: SqlTable, restriction: Restriction) -> Reading:
     """Choose how to read. Probably few retained invocations are unfinished, have failed, or match
     one handler or time. The leader checks that guess.
     """
+    if table.name == STATE.name and (restriction.key_prefix or _only(restriction.services)):
+        return Reading.SELECTED
     if restriction.reading is not Reading.BY_KEY or table.name not in LISTED_TABLES:
         return restriction.reading
     is_live = restriction.statuses is not None and "completed" not in restriction.statuses

@@ -11,6 +11,7 @@ import { stateEditor } from "./state_editor.js";
 
 const KEYS_MAX = 100;
 const KEYS_FRESH_MS = 10_000;
+const LAST_CHARACTER = "\u{10FFFF}"; // A range of keys uses the index, unlike a function.
 
 export function stateView({ service, key, scope, find }) {
   const form = { service, find };
@@ -103,7 +104,7 @@ async function readObjects(service, prefix) {
     );
   const exact = prefix ? await read(sql`service_key = ${prefix}`) : [];
   const others = await read(
-    prefix && sql`strpos(service_key, ${prefix}) = 1 and service_key <> ${prefix}`,
+    prefix && sql`service_key > ${prefix} and service_key < ${prefix + LAST_CHARACTER}`,
   );
   const name = ({ service, key, scope = "" }) => `${service} ${key} ${scope}`;
   return [
