@@ -9,8 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any, TypeVar, cast
+
+from msgspec import Struct
 
 from restate_node.bifrost.chain_writer import ChainWriter
 from restate_node.bifrost.log import Bifrost
@@ -50,8 +54,11 @@ from restate_node.types.log.chains import (
     ProviderKind,
     ReplicatedParams,
 )
+from restate_node.types.log.offsets import OLDEST_OFFSET
 from restate_node.types.log.records import RecordBatch, pack
 from restate_node.types.log.replication import ReplicationProperty
+from restate_node.types.messages.fabric import RpcCode, RpcFailure
+from restate_node.types.messages.log import LogletHeader, Status
 from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 from restate_node.wire.logs import encode_logs
 from restate_node.wire.metadata_keys import LOGS_KEY, NODES_CONFIGURATION_KEY
@@ -64,6 +71,11 @@ CLUSTER = "a-cluster"
 LOG = LogId(0)
 REPLICATION = ReplicationProperty.of_nodes(2)
 CACHE_BYTES = 1024 * 1024
+NO_ANSWER = RpcFailure(RpcCode.TIMEOUT, "no answer")
+
+
+def refusal(status: Status) -> LogletHeader:
+    return LogletHeader(status, OLDEST_OFFSET, OLDEST_OFFSET, False)
 
 
 def node_id(number: int) -> PlainNodeId:
@@ -172,6 +184,14 @@ class Host:
     def loglet(self, params: ReplicatedParams) -> Loglet:
         return self.provider.loglet(params)
 
+    @contextmanager
+    def answering(self, kind: type[Struct], answer: Struct | RpcFailure) -> Iterator[None]:
+        """Meanwhile, requests of this kind get that answer and have no effect."""
+        handlers = self.fabric.router._handlers
+        real, handlers[kind] = handlers[kind], lambda _peer, _request, reply: reply(answer)
+        yield
+        handlers[kind] = real
+
 
 class World(SimWorld):
     """All hosts, and the state that outlives them."""
@@ -261,6 +281,12 @@ class World(SimWorld):
         blob = encode_nodes_configuration(nodes)
         self.table.values[NODES_CONFIGURATION_KEY] = VersionedValue(nodes.version, blob)
 
+    def change(self, numbers: list[int], **fields: Any) -> None:
+        """Change the entries of these nodes. All hosts learn it at once."""
+        for number in numbers:
+            self.write(self.nodes.updated(replace(self.nodes.node(number), **fields), None))
+        self.learn()
+
     def learn(self) -> None:
         """Give the stored nodes configuration to all living hosts."""
         stored = self.table.values.get(NODES_CONFIGURATION_KEY)
@@ -288,6 +314,12 @@ async def appended(loglet: Loglet, what: RecordBatch) -> AppendResult:
     ended: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
     assert loglet.append(what, ended.set_result), "the window is full"
     return await ended
+
+
+async def started(loop: SimLoop, hosts: int = 3) -> World:
+    world = World(loop, hosts=hosts)
+    await world.start()
+    return world
 
 
 Story = Callable[[World], Awaitable[None]]

@@ -115,3 +115,15 @@ async def test_waiting_for_ever_is_an_error(restate: Cluster) -> None:
     await restate.register(app(signup(unused)))
     with pytest.raises(StuckError, match="Signup/ann/run running"), restate.waited_for():
         await restate.call("Signup/ann/run", "ann@example.com")
+
+
+async def test_a_rejected_awakeable_fails_its_handler(restate: Cluster) -> None:
+    """Goal: a test can refuse what a handler waits for. How: the payment of a signup."""
+    awakeables: list[str] = []
+    await restate.register(app(signup(awakeables.append)))
+    running = await restate.send("Signup/ann/run", "ann@example.com")
+    await restate.call("Signup/ann/click", "s3cret")
+    await restate.time.idle()
+    await restate.reject_awakeable(awakeables[0], "card declined")
+    with pytest.raises(HandlerFailed, match="card declined"):
+        await running.attach()

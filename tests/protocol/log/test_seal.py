@@ -56,3 +56,12 @@ def test_a_whole_zone_seals() -> None:
     tally.add(PlainNodeId(1), header(5, sealed=True))
     assert tally.add(PlainNodeId(2), header(5, sealed=True)) == SealPending()
     assert isinstance(tally.add(PlainNodeId(4), header(5, sealed=True)), SealDone)
+
+
+def test_a_seal_outlasts_its_node() -> None:
+    """Goal: a durable promise still counts. How: its node fails afterwards, and so does another."""
+    tally = SealQuorumTracker(copies(3, 2), NODES)
+    tally.add(N1, header(5, sealed=True))
+    tally.failed(N1, "timed out")
+    assert tally.failed(N2, "timed out") == SealPending()
+    assert tally.add(N3, header(4, sealed=True)) == SealDone(LogletOffset(5), LogletOffset(1))

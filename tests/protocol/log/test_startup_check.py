@@ -13,10 +13,11 @@ from restate_node.protocol.log.startup_check import (
     StartNormally,
     data_loss_text,
     decide_start,
+    may_await_repair,
 )
-from restate_node.types.ids import PlainNodeId
+from restate_node.types.ids import GenerationalNodeId, PlainNodeId, Version
 from restate_node.types.log.storage_marker import StorageMarker, decode_marker, encode_marker
-from restate_node.types.nodes import StorageState
+from restate_node.types.nodes import Node, NodesConfiguration, Role, StorageState
 
 ME = PlainNodeId(4)
 MINE = StorageMarker(ME, "2025-01-01T00:00:00Z")
@@ -72,3 +73,23 @@ def test_markers_survive_their_encoding_and_garbage_is_refused() -> None:
     for raw in (b"", b"{}", b'{"id": "x"}', b"\xff\xfe"):
         with pytest.raises(ValueError, match="storage marker"):
             decode_marker(raw)
+
+
+@pytest.mark.parametrize(
+    ("names", "has_moved", "waits"),
+    [
+        ("a b", False, True),
+        ("a b", True, False),
+        ("a", False, False),
+        ("a a/member-2", False, False),
+        ("a/member-2 a b", True, True),
+    ],
+)
+def test_who_waits_for_a_repair(names: str, has_moved: bool, waits: bool) -> None:
+    """Goal: only a node at its own address, beside another host. How: the first one is empty."""
+    nodes = [
+        Node(name, GenerationalNodeId(PlainNodeId(number), 1), "", frozenset({Role.LOG_SERVER}))
+        for number, name in enumerate(names.split(), start=1)
+    ]
+    cluster = NodesConfiguration(Version(1), "test", {node.id: node for node in nodes})
+    assert may_await_repair(nodes[0], cluster, has_moved=has_moved) is waits

@@ -99,6 +99,8 @@ SHORT: list[tuple[str, int, list[LogletInfo | None], tuple[int, ...], TailDecisi
      TailPending()),
     ("records may have been on the lost ones", 2, [info(5, 3, SEALED), SILENT, SILENT], (2, 3),
      TailPending()),
+    ("a lost one cannot prove the tail", 3,
+     [info(5, 3, SEALED), info(3, 3, SEALED), SILENT, SILENT], (2, 3, 4), TailPending()),
 ]  # fmt: skip
 
 
@@ -151,6 +153,20 @@ def test_a_lowered_replication(
     for number, reported in enumerate(said, start=1):
         if reported is not None:
             tally.add(PlainNodeId(number), reported)
+    assert tally.decide() == expected
+
+
+@pytest.mark.parametrize(("second", "expected"), [(SILENT, TailPending()), (info(4), NeedsSeal())])
+def test_a_lowered_replication_needs_a_reliable_seal(
+    second: LogletInfo | None, expected: TailDecision
+) -> None:
+    """Goal: the seal of a node that lost its data ends no loglet. How: 4 copies on 5 nodes."""
+    lost = PlainNodeId(5)
+    tally = TailQuorumTracker(copies(5, 4, lost=[lost]), lowered=copies(5, 1, lost=[lost]))
+    tally.add(PlainNodeId(1), info(5, 3, SEALED))
+    tally.add(lost, info(3, 3, SEALED))
+    if second is not None:
+        tally.add(PlainNodeId(2), second)
     assert tally.decide() == expected
 
 

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from restate_node.protocol.raft.core import IllegalState, RaftCore
+from restate_node.protocol.raft.log import RaftLog
 from restate_node.protocol.raft.options import RaftOptions
 from restate_node.protocol.raft.ready import Busy, ProposalId, ProposalRefused, RestoredState
 from restate_node.protocol.raft.voters import VoteResult, majority_value, tally
@@ -21,7 +22,10 @@ from restate_node.types.raft import (
     HardState,
     Heartbeat,
     Index,
+    InstallSnapshot,
+    InstallSnapshotReply,
     PreVote,
+    PreVoteReply,
     RaftMessage,
     Snapshot,
     SnapshotMeta,
@@ -289,3 +293,66 @@ def test_unsent_replies_are_bounded() -> None:
         core.receive(Heartbeat(PEER, ME, Term(1), Index(0), 0))
     ready = core.take_ready()
     assert ready is not None and len(ready.messages) == 3
+
+
+def snapshot_at(index: int) -> Snapshot:
+    return Snapshot(SnapshotMeta(Index(index), Term(1), THREE), b"state at %d" % index)
+
+
+@pytest.mark.parametrize(("granted_for", "term"), [(5, 5), (6, 6), (7, 5)])
+def test_a_pre_vote_counts_only_for_its_term(granted_for: int, term: int) -> None:
+    """Goal: a grant of another election starts no term. How: ask for term 6, and get a grant."""
+    core = replica()
+    core.campaign()
+    core.receive(PreVoteReply(PEER, ME, Term(granted_for), True))
+    assert core.status().term == term
+
+
+@pytest.mark.parametrize(("storage_id", "term"), [(100, 6), (101, 5)])
+def test_lost_storage_does_not_take_over(storage_id: int, term: int) -> None:
+    """Goal: only a voter votes for itself. How: the leader hands over to a replaced disk."""
+    core = replica(storage_id=storage_id)
+    core.receive(TimeoutNow(PEER, ME, Term(5)))
+    assert core.status().term == term
+
+
+def test_a_late_snapshot_takes_nothing_back() -> None:
+    """Goal: committed entries stay. How: the snapshot at 2 arrives after that at 4."""
+    core = replica()
+    for index in (4, 2):
+        core.receive(InstallSnapshot(PEER, ME, Term(5), snapshot_at(index)))
+        assert work(core) == (InstallSnapshotReply(ME, PEER, Term(5), Index(4)),)
+
+
+def test_a_restart_skips_the_entries_of_its_snapshot() -> None:
+    """Goal: no entry is applied twice. How: a crash came between snapshot and truncation."""
+    log = RaftLog(snapshot_at(2), entries(1, 1, 5), Index(0))
+    assert (log.applied, log.committed, log.last_index, log.term(Index(3))) == (2, 2, 3, 5)
+
+
+def test_late_work_of_the_driver_leaves_a_newer_snapshot() -> None:
+    """Goal: the log never goes back. How: a write and a compaction end after that snapshot."""
+    log = RaftLog(snapshot_at(4), (), Index(4))
+    log.persisted(entries(1, 1))
+    log.compact(Index(2), snapshot_at(2))
+    assert (log.snapshot, log.base_index, log.stable) == (snapshot_at(4), 4, 4)
+
+
+@pytest.mark.parametrize(("calm_ticks", "timeout"), [(0, 40), (800, 20), (1200, 10), (2000, 10)])
+def test_the_election_timeout_follows_failed_terms(calm_ticks: int, timeout: int) -> None:
+    """Goal: slow voters get time, and failovers become fast again. How: three terms commit
+    nothing; then a leader stays for a while, and falls silent.
+    """
+    core = replica()
+    for term in (6, 7, 8):
+        core.receive(Heartbeat(PEER, ME, Term(term), Index(0), 0))
+    for _ in range(calm_ticks):
+        core.tick()
+        core.receive(Heartbeat(PEER, ME, Term(8), Index(0), 0))
+        work(core)
+    work(core)
+    silent_ticks = 0
+    while not work(core):
+        core.tick()
+        silent_ticks += 1
+    assert timeout <= silent_ticks <= 1.5 * timeout

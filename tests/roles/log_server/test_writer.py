@@ -64,3 +64,24 @@ async def test_each_sync_is_measured(loop: SimLoop) -> None:
     assert writer.group_writes.read()[:2] == (1, 3)
     assert writer.group_bytes.read()[:2] == (1, 3 * ROW.size_bytes)
     assert 0 < writer.sync_seconds.read().total < 1
+
+
+@simulated()
+async def test_rows_whose_sync_meets_a_full_disk_are_written_again(loop: SimLoop) -> None:
+    """Goal: they are confirmed later, and keep their order. How: the disk fills during the sync."""
+    volume = SimVolume("host", loop.streams.stream("disk"))
+    store = LogStore.open(SimDisk(volume, loop.boot("host"))).store
+    answers: list[object] = []
+    writer = Writer(store, answers.append)
+    running = asyncio.create_task(writer.run())
+    volume.stall(2)
+    writer.stage([ROW], answers.append)
+    await asyncio.sleep(1)
+    volume.capacity_bytes = 0
+    writer.stage([LARGE_ROW, Put(METADATA, ROW.key, b"newer")], answers.append)
+    await asyncio.sleep(5)
+    assert answers == []
+    volume.capacity_bytes = None
+    await asyncio.sleep(5)
+    assert answers == [True, True] and store.get(METADATA, ROW.key) == b"newer"
+    running.cancel()
