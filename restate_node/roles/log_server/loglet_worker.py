@@ -105,6 +105,7 @@ class LogletWorker:
         self._writer = writer
         self._on_deleted = on_deleted
         self._writes = 0
+        self._durable_trim_point = state.trim_point
         self._doubtful: list[OffsetRange] = []
         self._tail_waiters: list[_TailWaiter] = []
         self._in_flight_waiters: list[tuple[LogletOffset, Reply]] = []
@@ -184,10 +185,12 @@ class LogletWorker:
                 row = persisted_row(self.state.loglet, persist)
                 point = persist.trim_point
                 self._write([row], lambda done: self._trim_written(point, records, reply, done))
+            case AlreadyTrimmed() if trim.trim_point > self._durable_trim_point:
+                self._write([], partial(self._answer_trim, reply))  # behind the earlier trim
             case AlreadyTrimmed():
-                reply(TrimReply(self.state.header(), self.state.trim_point))
+                self._answer_trim(reply, done=True)
             case Reject(status):
-                reply(TrimReply(self.state.header(status), self.state.trim_point))
+                reply(TrimReply(self.state.header(status), self._durable_trim_point))
             case _:
                 assert_never(decision)
 
@@ -361,12 +364,16 @@ class LogletWorker:
         self, trim_point: LogletOffset, records: int, reply: Reply, done: bool
     ) -> None:
         if done:
+            self._durable_trim_point = trim_point
             self.state.durable(LogletOffset(trim_point + 1))
             self._wake_in_flight_waiters()
             self._wake_tail_waiters()
             self._delete_below(trim_point, records)
+        self._answer_trim(reply, done)
+
+    def _answer_trim(self, reply: Reply, done: bool) -> None:
         status = Status.OK if done else Status.DISABLED
-        reply(TrimReply(self.state.header(status), self.state.trim_point))
+        reply(TrimReply(self.state.header(status), self._durable_trim_point))
 
     def _delete_below(self, trim_point: LogletOffset, records: int) -> None:
         """Delete the trimmed rows. If a corrupted row prevents it, they stay: the trim is valid all

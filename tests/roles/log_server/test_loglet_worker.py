@@ -496,3 +496,92 @@ def test_committed_records_can_be_read_while_they_are_only_staged() -> None:
         assert [(await answer).status for answer in answers] == [Status.OK, Status.OK]
 
     tell(story)
+
+
+def test_repeated_stores_are_confirmed_only_when_durable() -> None:
+    """Goal: a retry stores nothing twice, and promises nothing early. How: overlapping stores in
+    two slow syncs.
+    """
+
+    async def story(server: Server) -> None:
+        server.volume.slow_seconds = 1.0
+        first = server.send(store(1, 2))
+        await asyncio.sleep(0.5)
+        overlapping, repeated = server.send(store(2, 3)), server.send(store(3, 2))
+        await first
+        assert server.send(store(1, 2)).result().status is Status.OK
+        assert not repeated.done()
+        assert (await overlapping).local_tail == (await repeated).local_tail == 5
+        assert server.reborn().stored() == [(1, 2), (3, 2)]
+
+    tell(story)
+
+
+@pytest.mark.parametrize(
+    ("message", "status"),
+    [
+        (Seal(LOGLET, OTHER), Status.SEQUENCER_MISMATCH),
+        (TrimLoglet(LOGLET, LogletOffset(3), LogletOffset(3)), Status.MALFORMED),
+    ],
+)
+def test_a_rejected_request_changes_nothing(message: Seal | TrimLoglet, status: Status) -> None:
+    """Goal: no seal for another sequencer, and no trim beyond the tail. How: a table."""
+
+    async def story(server: Server) -> None:
+        await server.send(store(1, 2))
+        assert (await server.send(message)).status is status
+        await server.send(store(3, 1))
+        assert server.reborn().offsets() == [1, 2, 3]
+
+    tell(story)
+
+
+@pytest.mark.parametrize(("fails", "confirmed"), [(False, 2), (True, 0)])
+def test_only_a_durable_trim_point_is_confirmed(fails: bool, confirmed: int) -> None:
+    """Goal: a trim point that callers count survives a crash. How: a retry during a slow sync."""
+
+    async def story(server: Server) -> None:
+        await server.send(store(1, 3))
+        server.volume.stall(2.0)
+        server.volume.faults = DiskFaults(sync_error_probability=fails)
+        answers: list[TrimReply] = []
+        for _ in range(2):
+            trim = TrimLoglet(LOGLET, LogletOffset(2), LogletOffset(4))
+            server.worker.handle_trim(trim, answers.append)
+            await asyncio.sleep(0.5)
+        assert not answers
+        await asyncio.sleep(2)
+        assert [answer.trim_point for answer in answers] == [confirmed, confirmed]
+
+    tell(story)
+
+
+def test_a_backfill_that_cannot_read_stops_the_loglet() -> None:
+    """Goal: no later store confirms its records. How: the rows beside the gap are unreadable."""
+
+    async def story(server: Server) -> None:
+        await server.send(store(10, 2, known=10))
+        image = server.volume.stores["log-store"]
+        image.is_damaged = True
+        assert (await server.send(store(8, 6, repair=True))).status is Status.DISABLED
+        image.is_damaged = False
+        later = await server.send(store(14, 1))
+        assert (later.status, later.local_tail) == (Status.DISABLED, 12)
+
+    tell(story)
+
+
+def test_a_store_that_reopens_without_synced_records_takes_no_more() -> None:
+    """Goal: no record is confirmed behind lost ones. How: they vanish while the disk is full."""
+
+    async def story(server: Server) -> None:
+        await server.send(store(1, 2))
+        server.volume.capacity_bytes = 0
+        waiting = server.send(store(3, 1))
+        await asyncio.sleep(5)
+        assert server.volume.damage_log("log-store")
+        server.volume.capacity_bytes = None
+        assert (await waiting).status is Status.DISABLED
+        assert "has lost records" in str(server.failures[0])
+
+    tell(story)
