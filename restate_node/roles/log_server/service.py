@@ -166,8 +166,8 @@ class LogServer:
             raise RpcFailure(RpcCode.FAILED, str(error)) from None
         if self.state is LogServerState.FAIL_SAFE:
             worker.fail_safe()
+        self._evict()  # First, or it could drop the new worker, which its caller is about to use.
         self._workers[loglet] = worker
-        self._evict()
         return worker
 
     def loaded(self) -> list[LogletWorker]:
@@ -224,7 +224,7 @@ class LogServer:
         self._fabric.router.on(kind, handle)
 
     def _evict(self) -> None:
-        if len(self._workers) <= LOGLETS_IN_MEMORY_MAX:
+        if len(self._workers) < LOGLETS_IN_MEMORY_MAX:
             return
         idle = next((loglet for loglet, worker in self._workers.items() if worker.is_idle), None)
         if idle is not None:
