@@ -363,8 +363,9 @@ class Bifrost:
         self, log: LogId, segment: SegmentIndex, tail: Lsn, context: Mapping[str, str]
     ) -> Lsn:
         marker = SealLog(log, segment, tail, self._clock.unix_ms(), context)
-        if isinstance(await self._chain_writer.edit(marker), ChainEdited | ChainUnchanged):
-            return tail
+        outcome = await self._chain_writer.edit(marker)
+        if isinstance(outcome, ChainEdited | ChainUnchanged):
+            return outcome.chain.tail.base_lsn  # Another marker may have come first.
         raise LogUnavailable(f"the chain of log {log} changed meanwhile; retry")
 
     async def _close_for_reader(self, log: LogId, segment: SegmentIndex) -> None:
@@ -447,8 +448,6 @@ class Bifrost:
             return
         end = chain.end_of(segment)
         last = point if end is None else min(point, Lsn(end - 1))
-        if last < segment.base_lsn:
-            return
         try:
             await self.loglet_of(segment).trim(to_offset(segment.base_lsn, last))
         except LogletUnavailable:

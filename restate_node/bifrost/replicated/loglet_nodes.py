@@ -59,11 +59,6 @@ class LogletNodes:
         return tuple(node for node in self.params.nodeset if node in checker.effective)
 
     @property
-    def writable(self) -> tuple[PlainNodeId, ...]:
-        checker = self.checker
-        return tuple(node for node in self.params.nodeset if node in checker.writable)
-
-    @property
     def under_repair(self) -> tuple[PlainNodeId, ...]:
         """Nodes that accept records of repairs, but no other writes."""
         me = self._metadata.me
