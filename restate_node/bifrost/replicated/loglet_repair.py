@@ -102,7 +102,7 @@ class LogletRepair:
         return RepairTask(work.log, work.base_lsn, work.params, tail)
 
     async def run(self) -> LogletOffset:
-        """Restore the loglet. Returns the highest trim point of its peers. Raises IngressError,
+        """Restore the loglet. Returns the highest trim point of its peers. Raises RepairRefused,
         TargetFailed.
         """
         position, attempts = OLDEST_OFFSET, 0
@@ -123,8 +123,9 @@ class LogletRepair:
 
     async def _advance(self, position: LogletOffset) -> LogletOffset:
         """Restore the window at `position`, and return where the next begins. Raises
-        _TransientError, IngressError, TargetFailed.
+        _TransientError, RepairRefused, TargetFailed.
         """
+        copied = self._copied
         for _ in range(2):
             verdict = await self._judge(position)
             match verdict:
@@ -146,6 +147,7 @@ class LogletRepair:
                     )
                 case _:
                     assert_never(verdict)
+        self._copied = copied  # Copies that do not stay are no progress.
         where = self._where(position, position)
         raise _TransientError(f"{where}: copied records are missing again; repeat the repair")
 
@@ -154,7 +156,7 @@ class LogletRepair:
             self._progress.plan(PlannedCopy(self._work.log, self._work.params.loglet_id, step))
 
     def _no_server_has(self, first: LogletOffset, tail: LogletOffset) -> None:
-        """Raise IngressError if all peers have answered. Otherwise raise _TransientError, and ask
+        """Raise RepairRefused if all peers have answered. Otherwise raise _TransientError, and ask
         all peers again.
         """
         where = self._where(first, tail)
