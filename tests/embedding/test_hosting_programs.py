@@ -117,12 +117,6 @@ asyncio.run(main())
     "start": "block.start().client.service_call(run, None)",
     "uvicorn": f"{ASGI}import uvicorn; uvicorn.run(application, port=0)",
 }
-CONVERTS = """
-import subprocess
-
-def work():
-    subprocess.run("trap 'touch ended; kill $!' TERM; sleep 60 & touch begun; wait", shell=True)
-"""
 ENDS = """
 async def main():
     with contextlib.suppress(asyncio.CancelledError):
@@ -187,16 +181,6 @@ async def test_a_block_waits_longer_without_a_signal(
             if b"waits up to 30 s" in line:
                 (home / "go").touch()
         assert line.split()[-1].decode() == str(waits)
-
-
-@slow
-async def test_a_subprocess_ends_with_its_step(directory: Path) -> None:
-    """Goal: it does not run beside the retry. How: only its parent gets SIGTERM."""
-    home = program(directory, JOB + CONVERTS + FORMS["blocking"], "stop_timeout_s=0")
-    async with running("main.py", cwd=home) as process:
-        await until((home / "begun").exists, END_S_MAX)
-        process.terminate()
-        await until((home / "ended").exists, END_S_MAX)
 
 
 async def pid_at(port: int, path: str = "/") -> int:

@@ -124,13 +124,13 @@ def _stop_at_signals(time_s: float) -> None:
     """Cancel the calling task. A step in a thread cannot be cancelled, so the process ends after
     that time in any case, and at a second signal.
     """
-    task, deadline = asyncio.current_task(), threading.Timer(time_s, _exit, [0])
+    task, deadline = asyncio.current_task(), threading.Timer(time_s, os._exit, [0])
     assert task is not None
     deadline.daemon = True
 
     def stop(number: int, _: object) -> None:
         if deadline.is_alive():
-            _exit(128 + number)
+            os._exit(128 + number)
         deadline.start()
         if not task.done():
             task.get_loop().call_soon_threadsafe(task.cancel)
@@ -140,11 +140,6 @@ def _stop_at_signals(time_s: float) -> None:
             signal.signal(number, stop)
     own_pid = os.getpid()
     child_processes.reset_in_forks(lambda: os.getpid() == own_pid)
-
-
-def _exit(code: int) -> None:
-    child_processes.terminate_subprocesses()
-    os._exit(code)
 
 
 def _with_flags(message: str) -> str:

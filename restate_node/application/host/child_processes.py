@@ -8,6 +8,8 @@ jobs, and end in the middle of them. So it inherits `VARIABLE`, which names what
     subprocess, uvloop      put it into the environment
 
 The parent's own environment cannot carry it: the children of a reloader or a web server must serve.
+
+The `reaper` learns of each such process, unless it comes from a plain `os.fork`.
 """
 
 from __future__ import annotations
@@ -21,24 +23,23 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cache, wraps
 from typing import Any, Final
-from weakref import WeakKeyDictionary, WeakSet
 from zlib import crc32
 
+from restate_node.application.host.reaper_client import ReaperClient
 from restate_node.application.steps.attempt import CURRENT
-from restate_node.application.steps.step import CURRENT_STEP, StepTask
 from restate_node.import_hook import after_import
 
 VARIABLE: Final = "_RESTATE_NODE_PARENT_SERVES"
 _SPAWN: Final = "multiprocessing.spawn"
+_PROCESS: Final = "multiprocessing.process"
 _POOLS: Final = ("multiprocessing.pool", "concurrent.futures.process")
 """Their threads replace the processes of a pool, without the context of the step."""
 _ARGUMENTS_BEFORE_ENV: Final = 10
 
 _served: Final = set[str]()
-_subprocesses: Final = WeakKeyDictionary[StepTask, WeakSet[Any]]()
+_reaper: Final = ReaperClient()
 
 
 def mark_children(destination: object) -> None:
@@ -49,15 +50,6 @@ def mark_children(destination: object) -> None:
 
 def is_child_of_step(destination: object) -> bool:
     return _name_of(destination) in os.environ.get(VARIABLE, "").split()
-
-
-def terminate_subprocesses() -> None:
-    """This process exits now. Those of its unfinished steps would run beside the retries."""
-    with suppress(RuntimeError):  # A thread has just started another.
-        for step, children in list(_subprocesses.items()):
-            for child in list(children) if step.is_running else ():
-                with suppress(OSError):
-                    child.terminate()
 
 
 def is_fork_server() -> bool:
@@ -120,8 +112,10 @@ def _is_in_step() -> bool:
 def _install() -> None:
     reset_in_forks(_is_in_step, _begin_fork)
     after_import(_SPAWN, _mark_spawned)
-    _mark_subprocesses(subprocess.Popen, "__init__", _ARGUMENTS_BEFORE_ENV)
-    after_import("uvloop", _mark_uvloop)
+    os.register_at_fork(after_in_child=_reaper.reset)
+    after_import(_PROCESS, _watch_multiprocessing)
+    _wrap_popen(subprocess.Popen)
+    after_import("uvloop", _wrap_uvloop)
 
 
 def _begin_fork() -> None:
@@ -149,22 +143,51 @@ def _mark_spawned() -> None:
     spawn.get_preparation_data = get_preparation_data
 
 
-def _mark_uvloop() -> None:
-    for method in ("subprocess_exec", "subprocess_shell"):
-        _mark_subprocesses(sys.modules["uvloop"].Loop, method)
-
-
-def _mark_subprocesses(owner: object, method: str, arguments_max: int = sys.maxsize) -> None:
-    plain = getattr(owner, method)
+def _watch_multiprocessing() -> None:
+    module: Any = sys.modules[_PROCESS]
+    plain = module.BaseProcess.start
 
     @wraps(plain)
-    def start(self: object, *arguments: Any, **named: Any) -> Any:
-        if CURRENT.get() is not None and len(arguments) <= arguments_max:
-            given = named.get("env")
-            named["env"] = {**(os.environ if given is None else given), VARIABLE: _marks()}
-        result = plain(self, *arguments, **named)
-        if (step := CURRENT_STEP.get()) is not None and hasattr(self, "terminate"):
-            _subprocesses.setdefault(step, WeakSet()).add(self)
-        return result
+    def start(self: Any) -> None:
+        is_of_pool = getattr(getattr(self, "_target", None), "__module__", "") in _POOLS
+        plain(self)
+        (_reaper.watch_pool_worker if is_of_pool else _reaper.watch_child)(self.pid)
 
-    setattr(owner, method, start)
+    module.BaseProcess.start = start
+    for child in module.active_children():  # Those of a pool that a module has made at its import.
+        if "PoolWorker" in child.name and child._parent_pid == os.getpid():
+            _reaper.watch_pool_worker(child.pid)
+
+
+def _wrap_popen(popen: Any) -> None:
+    plain = popen.__init__
+
+    @wraps(plain)
+    def start(self: Any, *arguments: Any, **named: Any) -> None:
+        is_env_named = len(arguments) <= _ARGUMENTS_BEFORE_ENV
+        plain(self, *arguments, **(_marked(named) if is_env_named else named))
+        _reaper.watch_child(self.pid)
+
+    popen.__init__ = start
+
+
+def _wrap_uvloop() -> None:
+    def wrapped(plain: Any) -> Any:
+        @wraps(plain)
+        async def start(*arguments: Any, **named: Any) -> Any:
+            transport, protocol = await plain(*arguments, **_marked(named))
+            _reaper.watch_child(transport.get_pid())
+            return transport, protocol
+
+        return start
+
+    loop = sys.modules["uvloop"].Loop
+    loop.subprocess_exec = wrapped(loop.subprocess_exec)
+    loop.subprocess_shell = wrapped(loop.subprocess_shell)
+
+
+def _marked(named: dict[str, Any]) -> dict[str, Any]:
+    if CURRENT.get() is None:
+        return named
+    given = named.get("env")
+    return named | {"env": {**(os.environ if given is None else given), VARIABLE: _marks()}}

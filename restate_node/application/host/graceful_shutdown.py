@@ -23,7 +23,6 @@ from types import FrameType
 from typing import ClassVar, NoReturn
 
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
-from restate_node.application.host.child_processes import terminate_subprocesses
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.steps import threads
@@ -106,7 +105,6 @@ class GracefulShutdown:
 
         def end_after_last(_: object = None) -> None:
             if all(leave.done() for leave in leaves):
-                terminate_subprocesses()
                 os.kill(os.getpid(), signal.SIGTERM)
                 os._exit(128 + signal.SIGTERM)  # A container's first process ignores the signal.
 
@@ -155,7 +153,6 @@ def _exit(code: int) -> NoReturn:
     for output in (sys.stdout, sys.stderr):
         with suppress(Exception):
             output.flush()
-    terminate_subprocesses()
     os._exit(code)
 
 

@@ -71,6 +71,10 @@ class Attempt:
         self._started: dict[StepTask, None] = {}
         """They may use what its handler has opened."""
 
+    @property
+    def is_process_ending(self) -> bool:
+        return self._owner.is_ending
+
     def run_in_thread(
         self, executor: Executor | None, work: Callable[[], Any]
     ) -> asyncio.Future[Any]:

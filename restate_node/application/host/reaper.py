@@ -1,0 +1,93 @@
+"""A program that ends the processes of unfinished steps, which would run beside the retries.
+
+The worker cannot do that itself: a web server may kill it, and a step that saw its child die would
+report that as its outcome. So it writes lines to this program's input, which closes at its exit:
+
+    watch OWNER PID    a step, or the worker itself, has started this process
+    spare OWNER        the step has finished
+    end OWNER          the worker has given the step up
+
+It imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+POLL_S: Final = 0.5
+"""An ended process is forgotten within this time, long before another gets its id."""
+KILL_AFTER_S: Final = 5.0
+
+
+class Reaper:
+    """Each process gets SIGTERM with its descendants, and SIGKILL if it stays."""
+
+    def __init__(self) -> None:
+        self._owners: dict[int, str] = {}
+        self._kill_at_s: dict[int, float] = {}
+
+    def run(self, source: int) -> None:
+        rest = b""
+        while True:
+            if select.select([source], [], [], POLL_S)[0]:
+                if not (data := os.read(source, 1 << 16)):
+                    break
+                *lines, rest = (rest + data).split(b"\n")
+                for line in lines:
+                    self._obey(*line.decode().split())
+            self._poll()
+        self._terminate(self._owners)
+        while self._kill_at_s:
+            time.sleep(POLL_S)
+            self._poll()
+
+    def _obey(self, verb: str, owner: str, started: str = "") -> None:
+        if verb == "watch":
+            self._owners[int(started)] = owner
+            return
+        if verb == "end":
+            self._terminate(pid for pid, its in self._owners.items() if its == owner)
+        self._owners = {pid: its for pid, its in self._owners.items() if its != owner}
+
+    def _terminate(self, pids: Iterable[int]) -> None:
+        """Parents come first, so that a shell does not go on to its next command."""
+        children, tree = _children_by_parent(), list(pids)
+        for pid in tree:
+            tree += children.pop(pid, ())
+            if _send(pid, signal.SIGTERM):
+                self._kill_at_s[pid] = time.monotonic() + KILL_AFTER_S
+
+    def _poll(self) -> None:
+        self._owners = {pid: owner for pid, owner in self._owners.items() if _send(pid, 0)}
+        for pid, at_s in list(self._kill_at_s.items()):
+            is_due = at_s <= time.monotonic()
+            if not _send(pid, signal.SIGKILL if is_due else 0) or is_due:
+                del self._kill_at_s[pid]
+
+
+def _children_by_parent() -> dict[int, list[int]]:
+    """Empty on a system without Linux's /proc."""
+    children: dict[int, list[int]] = {}
+    for name in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
+        with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:
+            parent = int(stat.read().rpartition(b")")[2].split()[1])
+            children.setdefault(parent, []).append(int(name))
+    return children
+
+
+def _send(pid: int, number: int) -> bool:
+    try:
+        os.kill(pid, number)
+    except OSError:
+        return False
+    return True
+
+
+if __name__ == "__main__" and not os.fork():  # The worker's `os.wait()` must not wait for it.
+    Reaper().run(0)

@@ -1,0 +1,79 @@
+"""Tells the `reaper` of this process about the children of steps. The first child starts it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+from contextlib import suppress
+from contextvars import Context
+from typing import Final
+
+from restate_node.application.connection.local_dialer import interpreter
+from restate_node.application.errors import ConfigurationError
+from restate_node.application.host.log_forwarding import logger
+from restate_node.application.steps.attempt import CURRENT, Attempt
+from restate_node.application.steps.step import CURRENT_STEP, StepTask
+
+PROGRAM: Final = os.path.join(os.path.dirname(__file__), "reaper.py")
+
+
+class ReaperClient:
+    """For any thread."""
+
+    def __init__(self) -> None:
+        self._pipe: tuple[int, ...] = ()
+        """Its reading end stays open here, so no write causes SIGPIPE."""
+        self.reset()
+
+    def reset(self) -> None:
+        """A fork MUST call this: the reaper waits until the pipe is closed."""
+        for end in self._pipe:
+            with suppress(OSError):
+                os.close(end)
+        self._pipe = ()
+        self._starting = threading.Lock()
+        self._steps: set[StepTask] = set()
+
+    def watch_child(self, pid: int) -> None:
+        """It belongs to the calling step, if there is one."""
+        attempt, step = CURRENT.get(), CURRENT_STEP.get()
+        if attempt is not None and step is not None and step.is_running:
+            self._write(f"watch {id(step)} {pid}")
+            with suppress(RuntimeError):  # The step has outlasted its loop.
+                attempt.loop.call_soon_threadsafe(self._follow, step, attempt)
+
+    def watch_pool_worker(self, pid: int) -> None:
+        """Any code may use its pool, so it ends only with this process."""
+        self._write(f"watch pool {pid}")
+
+    def _follow(self, step: StepTask, attempt: Attempt) -> None:
+        def report(_: object) -> None:
+            self._steps.discard(step)
+            is_cancelled = step.is_async and step.result is None and step.error is None
+            verb = "end" if is_cancelled and attempt.is_process_ending else "spare"
+            self._write(f"{verb} {id(step)}")
+
+        if step not in self._steps:
+            self._steps.add(step)
+            step.ended().add_done_callback(report)
+
+    def _write(self, line: str) -> None:
+        with self._starting:
+            if not self._pipe:
+                self._pipe = os.pipe()
+                os.set_blocking(self._pipe[1], False)
+                Context().run(_start, self._pipe[0])  # It is no child of the step.
+        with suppress(OSError):
+            os.write(self._pipe[1], f"{line}\n".encode())
+
+
+def _start(source: int) -> None:
+    nothing = subprocess.DEVNULL
+    try:
+        command = [interpreter(), "-I", "-S", PROGRAM]
+        subprocess.check_call(
+            command, stdin=source, stdout=nothing, stderr=nothing, start_new_session=True
+        )
+    except (OSError, subprocess.CalledProcessError, ConfigurationError) as error:
+        logger.warning("the child processes of steps may outlive this process: %s", error)
