@@ -119,6 +119,7 @@ asyncio.run(main())
 }
 ENDS = """
 async def main():
+    HANDLER
     with contextlib.suppress(asyncio.CancelledError):
         async with block as node:
             await node.client.service_send(run, None)
@@ -126,8 +127,11 @@ async def main():
             ENDING
     print("after the block:", os.path.exists("go"), flush=True)
 
-asyncio.run(main())
+import uvloop
+(uvloop if sys.argv[1] == "uvloop" else asyncio).run(main())
 """
+OWN_HANDLERS = "signal.signal(2, lambda *_: None); signal.signal(15, lambda *_: None)"
+ON_LOOP = "asyncio.get_running_loop().add_signal_handler(15, (stop := asyncio.Event()).set)"
 
 
 def program(directory: Path, text: str, options: str = "") -> Path:
@@ -168,15 +172,25 @@ async def test_two_interrupts_end_a_program(
 
 @slow
 @pytest.mark.parametrize(
-    ("ending", "waits"),
-    [("pass", True), ("raise asyncio.CancelledError", False), ("signal.signal(15, print)", False)],
+    ("loop", "handler", "ending", "waits"),
+    [
+        ("asyncio", "", "pass", True),
+        ("asyncio", "", "raise asyncio.CancelledError", False),
+        ("asyncio", "", OWN_HANDLERS, False),
+        ("asyncio", OWN_HANDLERS, "pass", True),
+        ("asyncio", OWN_HANDLERS, "signal.raise_signal(15)", False),
+        ("asyncio", OWN_HANDLERS, "signal.raise_signal(2)", False),
+        ("asyncio", ON_LOOP, "signal.raise_signal(15); await stop.wait()", False),
+        ("uvloop", ON_LOOP, "signal.raise_signal(15); await stop.wait()", False),
+        ("uvloop", ON_LOOP, "pass", True),
+    ],
 )
 async def test_a_block_waits_longer_without_a_signal(
-    directory: Path, ending: str, waits: bool
+    directory: Path, loop: str, handler: str, ending: str, waits: bool
 ) -> None:
     """Goal: the code after it follows the step. How: end the step when the block logs its wait."""
-    home = program(directory, JOB + ENDS.replace("ENDING", ending))
-    async with running("main.py", cwd=home) as process, asyncio.timeout(END_S_MAX):
+    home = program(directory, JOB + ENDS.replace("ENDING", ending).replace("HANDLER", handler))
+    async with running("main.py", loop, cwd=home) as process, asyncio.timeout(END_S_MAX):
         while b"after the block" not in (line := await process.stdout.readuntil()):
             if b"waits up to 30 s" in line:
                 (home / "go").touch()

@@ -13,9 +13,10 @@ from restate_node.application.api.node import EmbeddedNode
 from restate_node.application.connection.dialer import Dialer
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.host.child_processes import is_child_of_step, mark_children
-from restate_node.application.host.graceful_shutdown import GracefulShutdown, known_to_signals
+from restate_node.application.host.graceful_shutdown import SignalWatch, known_to_signals
 from restate_node.application.host.log_forwarding import logger
-from restate_node.application.steps.attempt_runner import HandlerConfig
+from restate_node.application.host.recycling import RequestLimit
+from restate_node.application.steps.attempt_runner import END_POLL_S, HandlerConfig
 from restate_node.application.steps.loop_hooks import LoopHooks
 from restate_node.application.versions.code_version import CodeVersion
 from restate_node.runtime.waiters import wait_at_most
@@ -86,16 +87,21 @@ class ClientConfig:
         keep_threads: Callable[[ReconnectingClient], Awaitable[None]],
     ) -> None:
         """The code after a block may close what its steps use, so it waits longer than a signal
-        allows. A program that handles SIGTERM does not say whether that has ended the block.
+        allows.
         """
-        is_signalled = link.is_interrupted or GracefulShutdown.is_left_to_program()
-        wait_s = 0.0 if is_signalled or not self.handlers else self.handlers.block_timeout_s
+        wait_s = self.handlers.block_timeout_s if self.handlers else 0.0
         end_s = link.loop.time() + wait_s
+
+        def may_wait() -> bool:
+            is_urgent = link.is_interrupted or RequestLimit.is_reached
+            return link.loop.time() < end_s and not (is_urgent or SignalWatch.may_have_fired())
+
         await link.leave()
         try:
-            if wait_s and link.in_threads:
+            if link.in_threads and may_wait():
                 logger.warning(BLOCK_WAITS, wait_s, link.in_threads[0].invocation)
-                await wait_at_most(end_s - link.loop.time(), link.outlast_threads())
+            while link.in_threads and may_wait():
+                await wait_at_most(END_POLL_S, link.outlast_threads())
         finally:
             await (keep_threads(link) if link.in_threads else link.outlast_threads())
 

@@ -8,7 +8,7 @@ import math
 import os
 import sys
 from collections.abc import Iterable, Mapping
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from restate_node.application.errors import ConfigurationError
 from restate_node.application.host.child_processes import is_child_of_step, is_fork_server
 from restate_node.application.host.graceful_shutdown import (
     GracefulShutdown,
+    SignalWatch,
     before_pools_close,
     has_running_steps,
     interruptible,
@@ -245,8 +246,8 @@ class Embedding:
 
     def __init__(self, config: ClientConfig) -> None:
         self._config = config
-        self._blocks: list[tuple[ReconnectingClient, AsyncExitStack]] = []
-        self._blocking_blocks: list[tuple[BlockingNode, ExitStack]] = []
+        self._blocks: list[tuple[ReconnectingClient, AsyncExitStack, SignalWatch]] = []
+        self._blocking_blocks: list[tuple[BlockingNode, ExitStack, SignalWatch]] = []
 
     @property
     def runs_handlers(self) -> bool:
@@ -265,24 +266,25 @@ class Embedding:
             end.opened()
             if config.is_lazy:
                 link.spawn(end.follow_sdk(link))
-            self._blocks.append((link, block.pop_all()))
+            self._blocks.append((link, block.pop_all(), SignalWatch()))
         return node
 
     async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
-        link, block = self._blocks.pop()
+        link, block, signals = self._blocks.pop()
         link.note_end(error)
-        with interruptible():
+        with closing(signals), interruptible():
             await block.aclose()
 
     def __enter__(self) -> BlockingNode:
         node = BlockingNode(self._config)
-        self._blocking_blocks.append((node, _opened(node)))
+        self._blocking_blocks.append((node, _opened(node), SignalWatch()))
         return node
 
     def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
-        node, block = self._blocking_blocks.pop()
+        node, block, signals = self._blocking_blocks.pop()
         node._note_end(error)  # pyright: ignore[reportPrivateUsage]
-        block.close()
+        with closing(signals):
+            block.close()
 
     def start(self) -> BlockingNode:
         """Enter the blocking form until the program ends, or until `close` of the result. Its

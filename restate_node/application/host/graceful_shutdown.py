@@ -19,13 +19,16 @@ import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
+from functools import wraps
 from types import FrameType
-from typing import ClassVar, NoReturn
+from typing import ClassVar, NoReturn, TypeAlias
 
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.host.log_forwarding import logger
 from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.steps import threads
+
+SignalHandler: TypeAlias = Callable[[int, FrameType | None], object]
 
 _links: dict[ReconnectingClient, int] = {}
 """The open links, each with its process: a fork must not use those of its parent."""
@@ -80,8 +83,7 @@ class GracefulShutdown:
     async def follow_sdk(self, link: ReconnectingClient) -> None:
         """On a lazy link, the SDK gets its first request after `opened`."""
         await link.until_linked()
-        module = getattr(signal.getsignal(signal.SIGTERM), "__module__", "")
-        if str(module).startswith("restate."):
+        if _has_sdk_handler():
             self.opened()
 
     @classmethod
@@ -113,6 +115,56 @@ class GracefulShutdown:
             leave.add_done_callback(end_after_last)
 
 
+class SignalWatch:
+    """Records whether a signal has reached the handlers of a program that handles SIGTERM."""
+
+    _open: ClassVar[list[SignalWatch]] = []
+
+    def __init__(self) -> None:
+        self._has_fired = False
+        self._chained: dict[int, tuple[object, SignalHandler]] = {}
+        """Our handler of each signal, and the program's."""
+        if _is_main_thread() and GracefulShutdown.is_left_to_program():
+            for number in (signal.SIGTERM, signal.SIGINT):
+                former = signal.getsignal(number)
+                if callable(former) and former is not signal.default_int_handler:
+                    self._chain(number, former)
+            self._open.append(self)
+
+    def close(self) -> None:
+        with suppress(ValueError):
+            self._open.remove(self)
+        for number, (own, former) in self._chained.items():
+            if _is_main_thread() and signal.getsignal(number) is own:
+                signal.signal(number, former)
+
+    @classmethod
+    def may_have_fired(cls) -> bool:
+        """Also if that is unknown, as when the program has set its handler within the block."""
+        watches = list(cls._open)
+        if any(watch._has_fired for watch in watches):
+            return True
+        is_known = any(watch._is_chained() for watch in watches)
+        return GracefulShutdown.is_left_to_program() and not is_known
+
+    def _is_chained(self) -> bool:
+        own, _ = self._chained[signal.SIGTERM]
+        return signal.getsignal(signal.SIGTERM) is own or _has_sdk_handler()
+
+    def _chain(self, number: int, former: SignalHandler) -> None:
+        @wraps(former)
+        def handle(number: int, frame: FrameType | None) -> None:
+            self._has_fired = True
+            former(number, frame)
+
+        self._chained[number] = handle, former
+        signal.signal(number, handle)
+
+
+def _has_sdk_handler() -> bool:
+    return str(getattr(signal.getsignal(signal.SIGTERM), "__module__", "")).startswith("restate.")
+
+
 @contextmanager
 def interruptible() -> Generator[None]:
     """Within the block, Ctrl-C ends a process that has threads of steps."""
@@ -134,7 +186,7 @@ def before_last_wait() -> None:
     _exit_at_interrupt()
 
 
-def _exit_at_interrupt() -> Callable[[int, FrameType | None], object] | None:
+def _exit_at_interrupt() -> SignalHandler | None:
     """KeyboardInterrupt would end only one of several waits. Returns the replaced handler."""
     former = signal.getsignal(signal.SIGINT)
     if not (callable(former) and _is_main_thread()) or hasattr(sys, "ps1"):
