@@ -98,6 +98,31 @@ def application(environment, respond):
     respond("200 OK", [])
     return [json.dumps(os.getpid()).encode()]
 """
+LAST_VIEW = """
+from restate_node.application.host import recycling
+recycling.LAST_REQUESTS_S = 600
+
+@jobs.handler()
+async def inner(ctx):
+    await ctx.run_typed("wait", lambda: threading.Event().wait(0.3))
+
+@jobs.handler()
+async def outer(ctx):
+    await ctx.service_call(inner, None)
+
+node = restate_node.embedded(restate.app([jobs]), "data").start()
+
+def application(environment, respond):
+    if environment["PATH_INFO"] == "/last":
+        node.client.service_send(run, None)
+        node.client.service_call(outer, None)
+        node.result(node.client.service_send(outer, None).invocation_id)
+        list(node.stream(node.client.service_send(inner, None).invocation_id))
+        node.client.service_send(inner, None, idempotency_key="k")
+        node.client.service_call(inner, None, idempotency_key="k")
+    respond("200 OK", [])
+    return [json.dumps({"has_begun": os.path.exists("begun")}).encode()]
+"""
 FORMS = {
     "blocking": """
 with block as node:
@@ -248,3 +273,14 @@ async def test_the_job_of_the_last_request_runs_once(directory: Path) -> None:
         (home / "go").touch()
         await pid_at(port, "/result")
     assert (home / "begun").read_text() == "."
+
+
+@slow
+async def test_the_last_request_begins_only_what_it_waits_for(directory: Path) -> None:
+    """Goal: its long job waits for the next worker. How: it waits for others in each way."""
+    (port,), home = free_ports(1), program(directory, JOB + LAST_VIEW)
+    command = "-m", "gunicorn", f"--bind={HOST}:{port}", "--max-requests=2", "main"
+    async with running(*command, cwd=home):
+        await until(lambda: fetch(port, "GET", "/"), END_S_MAX)
+        assert await fetch(port, "GET", "/last") == {"has_begun": False}
+        await until((home / "begun").exists, END_S_MAX)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from uuid import UUID
 
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import ConfigurationError
+from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.host.tracing import trace_headers
 from restate_node.runtime.terminal import visible
 from restate_node.sdk import python_sdk
@@ -32,6 +34,7 @@ SERIES_CALLS: Final = 64
 """The length of a series: calls in a row that prefer one partition, and so share its writes."""
 HEAD_BYTES_MAX: Final = 2 * 1024 * 1024
 REASON_CHARACTERS_MAX: Final = 1000
+SEND_TO_SERVICE: Final = re.compile("/[^/]+/[^/]+/send")
 PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
 
@@ -102,6 +105,8 @@ class IngressClient:
         if not target.isascii():
             target = percent_encoded(target)
         answer = await self._link.ask(method, target, list(fields.items()), content)
+        if RequestLimit.is_reached and answer.status == HTTPStatus.ACCEPTED:
+            _note_send(target, fields, answer.body)
         return SdkResponse(answer.status, answer.body)
 
     def _new_ticket(self) -> str:
@@ -110,6 +115,12 @@ class IngressClient:
             self._series = drawn[:SERIES_BYTES]
         self._count += 1
         return (self._series + drawn[SERIES_BYTES:]).hex()
+
+
+def _note_send(target: str, fields: Mapping[str, str], answer: bytes) -> None:
+    """Without a key of any kind, no later call queues behind it, or joins it."""
+    if SEND_TO_SERVICE.fullmatch(target) and "idempotency-key" not in fields:
+        RequestLimit.note_invocation(json.loads(answer)["invocationId"], is_awaited=False)
 
 
 def percent_encoded(target: str) -> str:
@@ -140,12 +151,9 @@ async def sdk_client(ingress: IngressClient, application: object) -> RestateClie
     def post(
         *arguments: object, key: object = None, delay: int | None = None, **named: object
     ) -> Any:
-        return sdk_post(*arguments, key=_key_text(key), delay=delay and max(0, delay), **named)
+        if isinstance(key, int | UUID):  # A row's primary key, but the SDK takes only text.
+            key = str(key)
+        return sdk_post(*arguments, key=key, delay=delay and max(0, delay), **named)
 
     client.post = post
     return client
-
-
-def _key_text(key: object) -> object:
-    """The primary key of a row is a common key, but the SDK takes only text."""
-    return str(key) if isinstance(key, int | UUID) else key

@@ -22,6 +22,7 @@ from restate_node.application.api.schedules import (
 )
 from restate_node.application.connection.reconnecting_client import ReconnectingClient
 from restate_node.application.errors import ConfigurationError, OutcomeUnknownError
+from restate_node.application.host.recycling import RequestLimit
 from restate_node.application.streams.reader import read_stream
 from restate_node.application.streams.relay import StreamRelay, open_relay
 from restate_node.runtime.terminal import visible
@@ -87,6 +88,7 @@ class EmbeddedNode:
             TimeoutError: It has not ended in time, and goes on.
         """
         path = f"/restate/invocation/{_segment(invocation_id)}"
+        RequestLimit.note_invocation(invocation_id, is_awaited=True)
         if timeout_s is not None and timeout_s <= 0:
             answer = await self._ingress.request("GET", f"{path}/output", {}, b"")
             if answer.status_code == NOT_READY:
@@ -178,6 +180,7 @@ class EmbeddedNode:
             Its events, up to `end`.
         """
         path = f"/restate/invocation/{_segment(invocation_id)}/stream"
+        RequestLimit.note_invocation(invocation_id, is_awaited=True)
         return read_stream(self._link, f"{path}?status=true" if status else path, after or "")
 
     async def relay(self, invocation_id: str, headers: Mapping[str, str]) -> StreamRelay:
@@ -191,6 +194,7 @@ class EmbeddedNode:
             The status, the headers and the body of the response.
         """
         path = f"/restate/invocation/{_segment(invocation_id)}/stream?status=true"
+        RequestLimit.note_invocation(invocation_id, is_awaited=True)
         return await open_relay(self._link, path, headers)
 
     async def cancel(self, invocation_id: str) -> bool:

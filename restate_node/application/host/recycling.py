@@ -29,10 +29,19 @@ class RequestLimit(int):
     is_reached: ClassVar[bool] = False
     """This process is being replaced."""
     _reached_s: ClassVar[float] = 0.0
+    _is_awaited: ClassVar[dict[str, bool]] = {}
+    """For the invocations that its last requests have named."""
 
     @classmethod
-    def expects_exit(cls) -> bool:
-        return cls.is_reached and time.monotonic() - cls._reached_s < LAST_REQUESTS_S
+    def note_invocation(cls, invocation: str, *, is_awaited: bool) -> None:
+        if cls.is_reached:
+            cls._is_awaited[invocation] = is_awaited
+
+    @classmethod
+    def defers(cls, invocation: str, *, has_open_calls: bool) -> bool:
+        """Whether its steps wait for the next worker. A call may need any that is not noted."""
+        is_awaited = cls._is_awaited.get(invocation, has_open_calls)
+        return not is_awaited and time.monotonic() - cls._reached_s < LAST_REQUESTS_S
 
     def __new__(cls, requests: int, is_busy: Callable[[], bool]) -> RequestLimit:
         return super().__new__(cls, requests)

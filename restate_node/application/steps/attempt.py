@@ -48,8 +48,8 @@ class AttemptOwner(Protocol):
         """Whether a further step would end before the process does."""
         ...
 
-    def leaves_steps_to_successor(self) -> bool:
-        """Whether a process that gunicorn replaces should begin no step now."""
+    def leaves_steps_to_successor(self, execution: Execution) -> bool:
+        """Whether a process that gunicorn replaces should begin none of its steps now."""
         ...
 
     def submit(self, handler: str, job: Job) -> None: ...
@@ -121,7 +121,7 @@ class Attempt:
             elif self._owner.is_ending and not self._owner.has_time_for(execution.handler):
                 await self._hand_back_soon()
                 continue
-            elif RequestLimit.is_reached and self._owner.leaves_steps_to_successor():
+            elif RequestLimit.is_reached and self._owner.leaves_steps_to_successor(execution):
                 await (
                     self._hand_back_soon() if self._owner.is_ending else asyncio.sleep(STOP_POLL_S)
                 )

@@ -177,9 +177,13 @@ class AttemptRunner:
         )
         return self._now_s() + needed_s < self._end_s
 
-    def leaves_steps_to_successor(self) -> bool:
-        """See `AttemptOwner`. But its last requests may wait for these very steps."""
-        return self.is_ending or (not self._other_calls and RequestLimit.expects_exit())
+    def leaves_steps_to_successor(self, execution: Execution) -> bool:
+        """See `AttemptOwner`. But its last requests may wait for these steps, or for their slot."""
+        if self.is_ending:
+            return True
+        if self._other_calls and len(self._in_slots) == self._limit:
+            return False
+        return RequestLimit.defers(execution.invocation, has_open_calls=self._other_calls > 0)
 
     @asynccontextmanager
     async def calling(self) -> AsyncGenerator[None]:
