@@ -19,8 +19,8 @@ PATH = "/invoke/Job/run"
 
 
 async def set_limits(lab, limits: dict[str, int]) -> None:
-    (worker,) = lab.workers.values()
-    await worker.run(worker.link.ask("POST", LIMITS, (), json.dumps(limits).encode()))
+    for worker in lab.workers.values():
+        await worker.run(worker.link.ask("POST", LIMITS, (), json.dumps(limits).encode()))
 
 
 @in_lab
@@ -70,6 +70,55 @@ async def test_a_trial_starts_no_timer_and_stores_no_state(lab):
     await set_limits(lab, {PATH: 1})
     assert await calling == "done" and len(seen) == 2
     await until(lambda: sent == [str(seen[1]).encode()])
+
+
+@in_lab
+async def test_a_trial_ends_at_a_call(lab):
+    """Goal: it ties no backlog to its version. How: the trial's call would not replay."""
+    seen, called = [], []
+
+    async def handler(ctx):
+        if ctx.key() == "callee":
+            return called.append(ctx.request().body)
+        seen.append(now := str(asyncio.get_running_loop().time()).encode())
+        await ctx.generic_call("Job", "run", now, key="callee")
+        return await ctx.run_typed("render", lambda: None)
+
+    await lab.open(handler, ("node-1",), invocation_retry_policy=ONCE)
+    await set_limits(lab, {PATH: 0, PATH + TRIALS: 2})
+    calling = asyncio.ensure_future(lab.call("key"))
+    await asyncio.sleep(5)
+    assert len(seen) == 1 and not called
+    await set_limits(lab, {PATH: 2})
+    await calling
+    assert called == seen[1:]
+
+
+@in_lab
+async def test_a_step_beside_the_call_of_a_trial_runs_once(lab):
+    """Goal: the trial's end loses no step. How: it begins at several times around that end."""
+    called = []
+
+    async def handler(ctx):
+        if (key := ctx.key()).startswith("callee"):
+            return called.append(key)
+
+        async def step():
+            if key not in lab.starts:  # A replay must not wait outside of the journal.
+                await asyncio.sleep(float(key))
+            await lab.step(ctx, key, 0.5)
+
+        call = ctx.generic_call("Job", "run", b"1", key=f"callee{key}")
+        return len(await asyncio.gather(step(), call))
+
+    await lab.open(handler, ("node-1", "node-1"), invocation_retry_policy=ONCE)
+    await set_limits(lab, {PATH: 0, PATH + TRIALS: 9})
+    keys = ["0", "0.00001", "0.0001", "0.001", "0.01", "0.1"]
+    calling = asyncio.gather(*map(lab.call, keys))
+    await asyncio.sleep(5)
+    await set_limits(lab, {})
+    await calling
+    assert lab.starts == dict.fromkeys(keys, 1) and len(called) == len(keys)
 
 
 @in_lab

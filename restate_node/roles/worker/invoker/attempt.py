@@ -30,6 +30,8 @@ from restate_node.protocol.partition.effects import EntriesStored
 from restate_node.protocol.partition.rows.value_table import ValueDeleted
 from restate_node.protocol.sticky_keys import FanOutKeys
 from restate_node.roles.worker.invoker.commands import (
+    HELD,
+    HELD_IN_TRIAL,
     WITH_TARGET,
     CommandRefused,
     check,
@@ -91,19 +93,6 @@ _PLAIN: Final = frozenset(
     (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION, MessageType.OUTPUT_COMMAND)
 )
 """The most frequent entries. Every handler may have them, and they name no target."""
-_HELD: Final = (MessageType.RUN_COMMAND,)
-_HELD_IN_TRIAL: Final = (
-    *_HELD,
-    MessageType.GET_EAGER_STATE_COMMAND,
-    MessageType.GET_EAGER_STATE_KEYS_COMMAND,
-    MessageType.SET_STATE_COMMAND,
-    MessageType.CLEAR_STATE_COMMAND,
-    MessageType.SLEEP_COMMAND,
-    MessageType.ONE_WAY_CALL_COMMAND,
-)
-"""A trial that is handed back drops them. Stored, they would tie the whole backlog to this version,
-and start its timers.
-"""
 _PAYLOAD: Final = attrgetter("payload")
 
 
@@ -433,6 +422,8 @@ class Attempt:
                 self.awaiting = event.point
                 self._is_notified = False
             elif isinstance(event, said.AttemptSuspended):
+                if self._is_trial and self._only_holds_call(entries):
+                    raise ServiceError(self._destination.address, FailureCause.DECLINED, "a call")
                 end = Suspended(event.point, self._entries_read_at_suspension())
             elif self._deadlines.is_asked and obeys_request_to_suspend(event.failure):
                 failure = Interrupted(event.failure, self._deadlines.was_inactive)
@@ -451,7 +442,12 @@ class Attempt:
         """Hold them back if they only begin steps."""
         if self._acknowledge or len(self._held) + len(entries) >= REPORT_ENTRIES_MAX:
             return False
-        kinds = _HELD_IN_TRIAL if self._is_trial else _HELD
+        if self._is_trial:
+            kinds = HELD_IN_TRIAL
+            if self._only_holds_call(entries):
+                self.suspend()  # After an abort, the worker could still begin a step.
+        else:
+            kinds = HELD
         for entry in entries:
             if entry.kind not in kinds or len(entry.payload) > PARSED_BYTES_MAX:
                 return False
@@ -460,6 +456,12 @@ class Attempt:
         for entry in entries:
             self._held.append((entry, self._last_activity))
         return True
+
+    def _only_holds_call(self, entries: list[ProposedEntry]) -> bool:
+        """Whether a call is not stored yet, and no step would be lost with it."""
+        kinds = {entry.kind for entry in entries} | {entry.kind for entry, _ in self._held}
+        has_steps = self._session is None or self._session.has_open_steps
+        return MessageType.CALL_COMMAND in kinds and kinds <= {*HELD_IN_TRIAL} and not has_steps
 
     def _take_held(self) -> list[ProposedEntry]:
         self._context.timeouts.cancel(self.report_held)
