@@ -9,7 +9,7 @@ import pytest
 from wsproto import ConnectionType, WSConnection, events
 
 import restate_node
-from restate_node.application.connection import happy_eyeballs
+from restate_node.application.connection import cluster_dialer, happy_eyeballs
 from restate_node.application.connection.cluster_sockets import retry_after_s
 from restate_node.runtime.link.websocket import WebSocket
 from tests.ports import HOST, free_ports
@@ -73,3 +73,21 @@ async def test_retry_after_spares_only_its_address() -> None:
     ):
         await until(lambda: paths.count(b"/0/") >= 3)
     assert paths.count(b"/100/") == 1
+
+
+async def test_retry_after_costs_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Goal: a worker that has just lost its link dials on. How: count the refusals."""
+    monkeypatch.setattr(cluster_dialer, "LEASE_S", 600)
+    (port,), dials = free_ports(1), []
+
+    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            dials.append(await reader.readuntil(b"\r\n\r\n"))
+            writer.write(b"HTTP/1.1 503 Busy\r\nRetry-After: 300\r\n\r\n")
+
+    async with (
+        await asyncio.start_server(refuse, HOST, port),
+        restate_node.connect(None, f"http://{HOST}:{port}", lazy=True) as node,
+    ):
+        node._link._dialer.report_loss(None)
+        await until(lambda: len(dials) >= 3)

@@ -38,7 +38,7 @@ from restate_node.runtime.link.requests import ask
 from restate_node.runtime.link.stream import StreamBroken
 from restate_node.runtime.real.resolver import AddressInfo, getaddrinfo
 from restate_node.types.backoff import Backoff
-from restate_node.types.workers.link import JOIN, PING_S, REDIAL_S, TOKEN, JoinRequest
+from restate_node.types.workers.link import JOIN, LEASE_S, PING_S, REDIAL_S, TOKEN, JoinRequest
 from restate_node.version import __version__
 
 RESOLUTION_DELAY_S: Final = 0.05
@@ -69,6 +69,8 @@ class ClusterDialer:
         self._failures = 0
         self._refusals: dict[tuple[NodeAddress, bool], tuple[float, str]] = {}
         """Until when each address is not dialled, through the proxy or directly, and why."""
+        self._lease_end_s = -inf
+        """Until then a dial may save running steps, so `Retry-After` is ignored."""
         self._uses_proxy = True
         """What the next join tries first. `HTTPS_PROXY` may be meant only for other hosts."""
         self._sent: str | None = None
@@ -124,6 +126,7 @@ class ClusterDialer:
     def report_loss(self, reason: str | None) -> None:
         """See `Dialer`."""
         if reason is None:
+            self._lease_end_s = asyncio.get_running_loop().time() + LEASE_S
             logger.warning("the link to the cluster is lost, and is opened again")
         else:
             logger.warning("%s", reason)
@@ -166,7 +169,7 @@ class ClusterDialer:
                 discard=lambda opened: opened[0].close(),
             )
         except TransientConnectError as error:
-            if error.retry_after_s:
+            if error.retry_after_s and now_s() > self._lease_end_s:
                 self._refusals[address, uses_proxy] = now_s() + error.retry_after_s, str(error)
             raise
         link = owner.new_link()

@@ -16,9 +16,9 @@ from typing import Final
 
 from restate_node.types.ids import GenerationalNodeId
 from restate_node.types.messages.workers import HolderState, LeaseHolder
+from restate_node.types.workers import link
 
-LEASE_S: Final = 5.0
-"""For a worker to reconnect after its link has dropped, or after its node has started again."""
+LEASE_S: Final = link.LEASE_S
 SILENT_LEASE_S: Final = 1.0
 """After the node has closed a silent link. The worker has had the silence to reconnect."""
 DEAD_NODE_LEASE_S: Final = 15.0

@@ -26,6 +26,8 @@ MAGIC: Final = b"RSTL"
 PING_S: Final = 3.0
 SILENT_S_MAX: Final = 12
 """On TCP, the worker sends pings. The node closes a link on which nothing arrives so long."""
+LEASE_S: Final = 5.0
+"""For a worker to reconnect after its link has dropped, or after its node has started again."""
 REDIAL_S: Final = 9
 """A worker gives up a silent link earlier than the node does, so it returns within its lease."""
 TAKE_BACK_S: Final = 2
