@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from operator import itemgetter
 from typing import Final, TypeVar
 
 PARTITIONS_TURN_S_MAX: Final = 0.010
@@ -28,16 +29,19 @@ class LoopBudget:
 
     def __init__(self) -> None:
         self._spent_s = 0.0
-        self._line: list[asyncio.Future[None]] = []
+        self._round = 0
+        self._line: list[tuple[int, asyncio.Future[None]]] = []
+        """Each with the round in which its task began to wait."""
 
     async def room_for(self, seconds: float) -> None:
         """Wait until the budget has room for a step that may take this long. Cancellation-safe."""
         assert seconds <= PARTITIONS_TURN_S_MAX, "a step fits into a turn"
+        since = self._round
         while self._spent_s + seconds > PARTITIONS_TURN_S_MAX:
             loop = asyncio.get_running_loop()
             if not self._line:
                 loop.call_soon(self._wake)
-            self._line.append(renewed := loop.create_future())
+            self._line.append((since, renewed := loop.create_future()))
             await renewed
 
     def spend(self, seconds: float) -> None:
@@ -56,11 +60,13 @@ class LoopBudget:
 
     def _wake(self) -> None:
         """Wake the waiting tasks. The budget is renewed right before they run, so no other task can
-        spend it first. The first waiter has usually spent the previous budget, so it runs last.
+        spend it first. Those of earlier rounds go ahead. The first waiter has usually spent the
+        previous budget, so it is the last of its round.
         """
         asyncio.get_running_loop().call_soon(self._renew)
         (first, *others), self._line = self._line, []
-        for renewed in (*others, first):
+        self._round += 1
+        for _, renewed in sorted((*others, first), key=itemgetter(0)):
             if not renewed.done():
                 renewed.set_result(None)
 

@@ -63,3 +63,19 @@ async def test_short_steps_do_not_starve_a_long_one() -> None:
     await asyncio.wait_for(budget.room_for(PARTITIONS_TURN_S_MAX), 5)
     for task in others:
         task.cancel()
+
+
+async def test_newcomers_do_not_overtake_those_who_wait() -> None:
+    """Goal: under overload, each wait ends. How: more steps arrive in each turn than it can run."""
+    budget, served, tasks = LoopBudget(), list[int](), list[asyncio.Task[None]]()
+
+    async def step(turn: int) -> None:
+        await budget.room_for(SLICE_S)
+        budget.spend(SLICE_S)
+        served.append(turn)
+
+    for turn in range(20):
+        tasks += [asyncio.create_task(step(turn)) for _ in range(2 * SLICES_PER_TURN)]
+        await asyncio.sleep(0)
+    await asyncio.gather(*tasks)
+    assert max(abs(turn - due) for turn, due in zip(served, sorted(served), strict=True)) <= 2
