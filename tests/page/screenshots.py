@@ -96,7 +96,8 @@ def photograph(page: Page, name: str, directory: Path | None) -> None:
             page.set_viewport_size(SIZES[size])
             page.emulate_media(color_scheme=scheme)
             file.parent.mkdir(parents=True, exist_ok=True)
-            picture = page.screenshot(full_page=(name, size) == ("overview", "desktop"))
+            is_whole = size == "desktop" and name in ("overview", "dead-node")
+            picture = page.screenshot(full_page=is_whole)
             Image.open(BytesIO(picture)).save(file, lossless=True)
 
 
@@ -106,7 +107,9 @@ def main(directory: Path | None = None) -> None:
         shop.cluster(Path(data), 3, partitions=12) as [node, _, last],
         chromium() as browser,
     ):
-        page = browser.new_page(reduced_motion="reduce", locale="en-GB", timezone_id="UTC")
+        page = browser.new_page(
+            reduced_motion="reduce", locale="en-GB", timezone_id="UTC", device_scale_factor=2
+        )
         page.set_default_timeout(2 * shop.WITHIN_S * 1000)
 
         def take(name: str, view: View) -> None:
@@ -123,7 +126,7 @@ def main(directory: Path | None = None) -> None:
             take(name, view)
         last.kill()
         page.get_by_text("is down: calls continue").wait_for()
-        take("dead-node", View("cluster", "4 calls wait"))
+        take("dead-node", View("cluster", "Payment/charge"))
 
 
 if __name__ == "__main__":
