@@ -156,7 +156,7 @@ class EmbeddedNode:
             handler: The name of their handler.
             key: The key of their object or workflow.
             status: As in `restatectl invocations list`: a cancelled or killed call is `stopped`.
-            limit: The most to return.
+            limit: The most to return, by default 100.
 
         Returns:
             The newest ones that match all arguments.
