@@ -226,3 +226,14 @@ async def test_a_segment_without_log_servers_can_be_trimmed(loop: SimLoop) -> No
     world, book = await with_five_records(loop)
     world.change([1, 2, 3], storage_state=StorageState.DISABLED)
     assert await book.host.run(book.host.bifrost.trim(LOG, 5)) == 5
+
+
+@simulated()
+async def test_an_unproven_tail_needs_all_its_copies(loop: SimLoop) -> None:
+    """Goal: one copy does not end such a loglet. How: both other log servers have lost data."""
+    world = await half_stored(loop)
+    world.kill(1)
+    world.change([1, 3], storage_state=StorageState.DATA_LOSS)
+    host = world.hosts[2]
+    with pytest.raises(LogletUnavailable, match="too few writable log servers"):
+        await host.run(host.loglet(world.params()).seal())
