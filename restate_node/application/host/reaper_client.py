@@ -61,11 +61,13 @@ class ReaperClient:
     def _write(self, line: str) -> None:
         with self._starting:
             if not self._pipe:
-                self._pipe = os.pipe()
-                os.set_blocking(self._pipe[1], False)
-                Context().run(_start, self._pipe[0])  # It is no child of the step.
+                source, sink = os.pipe()
+                os.set_blocking(sink, False)
+                self._pipe = (sink,)  # gevent starts it with a fork, which calls `reset`.
+                Context().run(_start, source)  # It is no child of the step.
+                self._pipe = source, sink
         with suppress(OSError):
-            os.write(self._pipe[1], f"{line}\n".encode())
+            os.write(self._pipe[-1], f"{line}\n".encode())
 
 
 def _start(source: int) -> None:
