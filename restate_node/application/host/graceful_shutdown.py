@@ -119,13 +119,13 @@ class SignalWatch:
     """Records whether a signal has reached the handlers of a program that handles SIGTERM."""
 
     _open: ClassVar[list[SignalWatch]] = []
+    _chained: ClassVar[dict[int, tuple[object, SignalHandler]]] = {}
+    """Our handler of each signal, and the program's. Blocks that overlap share them."""
 
     def __init__(self) -> None:
         self._has_fired = False
-        self._chained: dict[int, tuple[object, SignalHandler]] = {}
-        """Our handler of each signal, and the program's."""
         if _is_main_thread() and GracefulShutdown.is_left_to_program():
-            for number in (signal.SIGTERM, signal.SIGINT):
+            for number in () if self._open else (signal.SIGTERM, signal.SIGINT):
                 former = signal.getsignal(number)
                 if callable(former) and former is not signal.default_int_handler:
                     self._chain(number, former)
@@ -134,8 +134,9 @@ class SignalWatch:
     def close(self) -> None:
         with suppress(ValueError):
             self._open.remove(self)
-        for number, (own, former) in self._chained.items():
-            if _is_main_thread() and signal.getsignal(number) is own:
+        while _is_main_thread() and self._chained and not self._open:
+            number, (own, former) = self._chained.popitem()
+            if signal.getsignal(number) is own:
                 signal.signal(number, former)
 
     @classmethod
@@ -144,20 +145,19 @@ class SignalWatch:
         watches = list(cls._open)
         if any(watch._has_fired for watch in watches):
             return True
-        is_known = any(watch._is_chained() for watch in watches)
+        own, _ = cls._chained.get(signal.SIGTERM, (None, None))
+        is_known = watches and (signal.getsignal(signal.SIGTERM) is own or _has_sdk_handler())
         return GracefulShutdown.is_left_to_program() and not is_known
 
-    def _is_chained(self) -> bool:
-        own, _ = self._chained[signal.SIGTERM]
-        return signal.getsignal(signal.SIGTERM) is own or _has_sdk_handler()
-
-    def _chain(self, number: int, former: SignalHandler) -> None:
+    @classmethod
+    def _chain(cls, number: int, former: SignalHandler) -> None:
         @wraps(former)
         def handle(number: int, frame: FrameType | None) -> None:
-            self._has_fired = True
+            for watch in cls._open:
+                watch._has_fired = True
             former(number, frame)
 
-        self._chained[number] = handle, former
+        cls._chained[number] = handle, former
         signal.signal(number, handle)
 
 
