@@ -291,12 +291,9 @@ async def test_ingestion(node: NodeProcess) -> None:
         unsent.put(first)
         assert next(call).HasField("last_committed")
         write_tokens(node.directory)
+        ask = channel.unary_unary(LAST_RECORDS_PATH).future  # It reaches the member of the stream.
+        await until(lambda: ask(b"", WITHIN_S, about("feed")).code() is codes.UNAUTHENTICATED)
         async with Client() as client:
-
-            async def is_revoked() -> bool:
-                return (await client.ask(node.ingress, "GET /Mirror/none", "feed")).status == 401
-
-            await until(is_revoked)
             unsent.put(second)
             unsent.put(None)
             assert end_of(call) is codes.UNAUTHENTICATED

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import io
 import json
+import mmap
 import time
 from pathlib import Path
 
@@ -184,7 +185,8 @@ async def test_strain_sees_a_block_and_memory() -> None:
     gc.collect()  # What earlier tests have left must not be freed meanwhile.
     with straining() as strain:
         await asyncio.sleep(0.05)
-        kept = bytearray(b"x") * 40_000_000
+        kept = mmap.mmap(-1, 40_000_000, mmap.MAP_PRIVATE)  # The heap would reuse resident pages.
+        kept[::1000] = b"x" * 40_000
         end = time.thread_time() + 0.05
         while time.thread_time() < end:
             pass

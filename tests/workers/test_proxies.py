@@ -173,6 +173,7 @@ async def test_strangers_are_disconnected(site: Site) -> None:
         (UPGRADE, b"101", ping * (UNAUTHENTICATED_BYTES_MAX // len(ping))),
     ):
         context = ssl.create_default_context(cafile=site.ca_file)
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as in a worker
         reader, writer = await asyncio.open_connection(HOST, site.port, ssl=context)
         with closing(writer):
             writer.write(request)
