@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from restate_node.bifrost import appender
 from restate_node.bifrost.errors import AppendFailed
 from restate_node.bifrost.replicated import provider
+from restate_node.fabric.fabric import Fabric
 from restate_node.protocol.log.sequencer import SequencerOptions
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.types.log.offsets import LogletTail, TailState
@@ -16,6 +18,7 @@ from restate_node.types.messages.log import (
     Append,
     AppendReply,
     AppendStatus,
+    Store,
 )
 from tests.bifrost.log_world import LOG, World, appended, batch, started
 from tests.bifrost.test_log_scenarios import Writer, read_until
@@ -119,3 +122,57 @@ async def test_a_forgotten_sequencer_never_starts_again(loop: SimLoop, monkeypat
     assert (await host.run(appended(again, batch("c")))).status is AppendStatus.NOT_SEQUENCER
     assert await host.run(again.find_tail()) == LogletTail(TailState.SEALED, 3)
     assert await host.run(read(again, 1, 3)) == ["a", "b"]
+
+
+@simulated()
+async def test_a_later_group_waits_for_an_earlier_one(loop: SimLoop, monkeypatch) -> None:
+    """Goal: the tail passes no unconfirmed record. How: the replies to the first group are late."""
+    submit = Fabric.submit
+
+    def delay(fabric: Fabric, target, request, on_reply, **named) -> None:
+        if isinstance(request, Store) and request.first_offset == 1:
+            on_reply = partial(loop.call_later, 1.5, on_reply)
+        submit(fabric, target, request, on_reply, **named)
+
+    monkeypatch.setattr(Fabric, "submit", delay)
+    world = await started(loop)
+    host, appends = world.hosts[1], []
+    loglet = host.loglet(world.params())
+    for text in "ab":
+        appends.append(host.spawn(appended(loglet, batch(text))))
+        await asyncio.sleep(0.5)
+    assert not any(one.done() for one in appends) and loglet.known_tail.value.offset == 1
+    assert [one.first_offset for one in await asyncio.gather(*appends)] == [1, 2]
+    assert loglet.known_tail.value.offset == 3
+
+
+@simulated()
+async def test_a_full_appender_has_room_after_the_commit(loop: SimLoop, monkeypatch) -> None:
+    """Goal: callers wait that long. How: one record fills it, while the disks stall."""
+    monkeypatch.setattr(appender, "FULL_BYTES", 1)
+    book, pending = await with_append_in_flight(loop)
+    waiting = book.host.spawn(book.appender.room())
+    await asyncio.sleep(0.1)
+    assert not waiting.done()
+    await asyncio.wait_for(waiting, 10)
+    assert not book.appender.is_full and await pending == 2
+
+
+@simulated()
+async def test_a_cancelled_append_keeps_its_place(loop: SimLoop) -> None:
+    """Goal: its record is in the log once, and the next follows. How: cancel it in flight."""
+    book, pending = await with_append_in_flight(loop)
+    assert pending.cancel()
+    await book.write(1)
+    assert await book.host.run(read_until(book.host, 4)) == book.records | {2: "in flight"}
+
+
+async def with_append_in_flight(loop: SimLoop) -> tuple[Book, asyncio.Task[int]]:
+    world = await started(loop)
+    book = Book(world)
+    await book.write(1)
+    for node in world.hosts:
+        world.volume(node).stall(0.5)
+    pending = book.host.spawn(book.appender.append(batch("in flight")))
+    await asyncio.sleep(0.1)
+    return book, pending

@@ -7,15 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from restate_node.bifrost.loglet import Loglet
+from restate_node.bifrost.loglet import AppendResult, Loglet
 from restate_node.fabric.fabric import Fabric
 from restate_node.runtime.simulated.hosts import CrashKind
 from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.cluster.metadata import MetadataKind
 from restate_node.types.log.replication import ReplicationProperty
-from restate_node.types.messages.log import AppendStatus, Store
+from restate_node.types.messages.log import AppendStatus, Status, Store
 from restate_node.types.nodes import StorageState
-from tests.bifrost.log_world import World, appended, batch, node_id, tell
+from tests.bifrost.log_world import World, appended, batch, node_id, refusal, tell
 from tests.bifrost.test_replicated_faults import read, with_retries_sealed
 
 ALONE = {"replication": ReplicationProperty.of_nodes(1), "nodeset": (node_id(1),)}
@@ -100,5 +100,23 @@ def test_a_removed_log_server_gets_no_group() -> None:
         nodes = world.nodes.updated(replace(node, storage_state=StorageState.GONE), None)
         host.cache.install(MetadataKind.NODES_CONFIGURATION, nodes)
         assert (await host.run(appended(loglet, batch("a")))).status is AppendStatus.RECONFIGURE
+
+    tell(story)
+
+
+def test_a_group_refused_after_the_seal_is_not_sent_again() -> None:
+    """Goal: a sealed sequencer stores nothing more. How: the log server's refusal is late."""
+
+    async def story(world: World) -> None:
+        host, loglet, replies = world.hosts[1], own_loglet(world), []
+        host.fabric.router.forget(Store)
+        host.fabric.router.on(Store, lambda _peer, _store, reply: replies.append(reply))
+        ended = host.spawn(appended(loglet, batch("a")))
+        await asyncio.sleep(1)
+        assert (await host.run(loglet.seal())).offset == 1
+        replies.pop()(refusal(Status.DROPPED))
+        await asyncio.sleep(5)
+        assert await ended == AppendResult(AppendStatus.SEALED, maybe_written=True)
+        assert replies == []
 
     tell(story)

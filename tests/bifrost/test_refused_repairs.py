@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import ExitStack
 from typing import Any
 
@@ -13,12 +14,14 @@ from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.runtime.simulated.volume import DiskFaults
 from restate_node.types.messages.log import (
     GetChecksums,
+    GetLogletInfo,
     GetRecords,
     Records,
     Status,
     Store,
 )
 from restate_node.types.nodes import StorageState
+from restate_node.wire.metadata_keys import NODES_CONFIGURATION_KEY
 from tests.bifrost.log_world import NO_ANSWER, Host, refusal, started
 from tests.bifrost.test_log_server_repair import (
     Book,
@@ -105,4 +108,27 @@ async def test_a_failed_disk_does_not_return_to_service(loop: SimLoop) -> None:
     _, host = await with_lost_server(loop)
     host.log_server.writer.fail(StoreError("EIO"))
     assert "disk failed" in await host.run(host.repaired.return_to_service(state_of(host)))
+    assert state_of(host) is StorageState.DATA_LOSS
+
+
+@simulated()
+async def test_a_missing_nodes_configuration_changes_no_state(loop: SimLoop) -> None:
+    """Goal: the server still counts as lost. How: the metadata store lacks the key."""
+    host = await lose(await started(loop), 3)
+    del host.world.table.values[NODES_CONFIGURATION_KEY]
+    assert await host.run(host.repaired.refresh()) is None
+    assert state_of(host) is StorageState.DATA_LOSS
+
+
+@pytest.mark.parametrize("silent", [1, 2])
+@simulated()
+async def test_a_dry_run_needs_the_tail_of_only_one_peer(loop: SimLoop, silent: int) -> None:
+    """Goal: it plans to copy all records of an open loglet. How: one peer is silent."""
+    world = await started(loop)
+    await Book(world).write(5)
+    await asyncio.sleep(3)
+    host = await lose(world, 3)
+    with world.hosts[silent].answering(GetLogletInfo, NO_ANSWER):
+        progress = await repair(host, dry_run=True)
+    assert (progress.phase, progress.records_copied) == (RepairPhase.DONE, 5)
     assert state_of(host) is StorageState.DATA_LOSS

@@ -11,7 +11,7 @@ import pytest
 from restate_node.bifrost.errors import LogUnavailable, ReconfigurationError
 from restate_node.bifrost.log import ANY_SEGMENT
 from restate_node.bifrost.loglet import LogletUnavailable
-from restate_node.protocol.log.chain import SealLog
+from restate_node.protocol.log.chain import ExtendLog, SealLog
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.types.log.offsets import LogletTail, TailState
 from restate_node.types.log.replication import ReplicationProperty
@@ -237,3 +237,30 @@ async def test_an_unproven_tail_needs_all_its_copies(loop: SimLoop) -> None:
     host = world.hosts[2]
     with pytest.raises(LogletUnavailable, match="too few writable log servers"):
         await host.run(host.loglet(world.params()).seal())
+
+
+@simulated()
+async def test_a_loglet_of_provisioning_nodes_is_empty(loop: SimLoop) -> None:
+    """Goal: its tail needs no quorum. How: the sequencer and another log server are dead."""
+    world = await started(loop)
+    world.change([1, 2, 3], storage_state=StorageState.PROVISIONING)
+    world.kill(1)
+    world.kill(2)
+    host = world.hosts[3]
+    assert await host.run(host.loglet(world.params()).find_tail()) == LogletTail(TailState.OPEN, 1)
+
+
+@simulated()
+async def test_a_writer_gets_no_segment_that_was_sealed_meanwhile(loop: SimLoop) -> None:
+    """Goal: its next attempt continues at the marker. How: N2 extends and seals the log first."""
+    world, book = await with_five_records(loop)
+    host, other = book.host, world.hosts[2]
+    for node in world.hosts:
+        world.volume(node).stall(0.5)
+    opening = host.spawn(host.bifrost.open_segment(LOG, 0))
+    for edit in (ExtendLog(LOG, 0, 6, world.params(2, segment=1), 0), SealLog(LOG, 1, 6, 0)):
+        await other.run(other.chain_writer.edit(edit))
+    with pytest.raises(LogUnavailable, match="log 0 is sealed"):
+        await opening
+    await book.write(1)
+    assert await host.run(read_until(host, 7)) == book.records

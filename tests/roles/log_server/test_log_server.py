@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from restate_node.cluster.store_generations import StoreGenerations
 from restate_node.protocol.log.loglet_store import PersistedLoglet
@@ -31,7 +32,7 @@ from restate_node.types.messages.log import (
     Status,
 )
 from restate_node.types.nodes import StorageState
-from tests.bifrost.log_world import Host, started
+from tests.bifrost.log_world import LOG, Host, started
 from tests.bifrost.test_log_server_repair import (
     state_of,
 )
@@ -160,3 +161,45 @@ async def test_a_rewrite_needs_space_and_outlasts_a_busy_disk(loop: SimLoop) -> 
     host = await world.restart(1)
     assert await host.run(read(host.loglet(world.params(sequencer=2)), 1, 2)) == ["a"]
     assert not StoreGenerations(disk_of(host)).is_behind(DIRECTORY)
+
+
+@simulated()
+async def test_an_older_copy_stays_lost_after_a_crash(loop: SimLoop) -> None:
+    """Goal: the next start refuses too. How: the state was set, but not the store's generation."""
+    world = await started(loop)
+    host = world.hosts[1]
+    await host.run(write_own_marker(host.log_store, host.me, host.clock))
+    await StoreGenerations(disk_of(host)).record_start([], 1)
+    host = await world.restart(1, StorageState.DATA_LOSS)
+    assert StoreGenerations(disk_of(host)).is_behind(DIRECTORY)
+    with pytest.raises(StartupError, match="it has lost its data"):
+        await start_mode(host)
+    assert state_of(host) is StorageState.DATA_LOSS
+    assert not StoreGenerations(disk_of(host)).is_behind(DIRECTORY)
+
+
+@simulated()
+async def test_an_interrupted_provisioning_is_completed(loop: SimLoop) -> None:
+    """Goal: the server starts, and keeps its marker. How: a crash before the state was set."""
+    world = await started(loop)
+    host = world.hosts[1]
+    await host.run(write_own_marker(host.log_store, host.me, host.clock))
+    marker = host.log_store.marker()
+    await asyncio.sleep(1)
+    host = await world.restart(1, StorageState.PROVISIONING)
+    assert await start_mode(host) is StartMode.WHOLE
+    assert (state_of(host), host.log_store.marker()) == (StorageState.READ_WRITE, marker)
+
+
+@simulated()
+async def test_closing_a_log_leaves_later_segments_open(loop: SimLoop) -> None:
+    """Goal: only the earlier loglet refuses records. How: both are in memory."""
+    world = await started(loop)
+    host = world.hosts[1]
+    loglets = [world.params(segment=index).loglet_id for index in (0, 1)]
+    for loglet in loglets:
+        host.log_server.worker(loglet)
+    await host.run(host.log_server.close_logs({LOG: 0}))
+    for loglet, status in zip(loglets, (Status.SEALED, Status.OK), strict=True):
+        request = replace(store_at(world, 1, 1, "a", 1), loglet=loglet)
+        assert (await host.run(host.fabric.call(1, request, LogletHeader))).status is status

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,11 +15,14 @@ from restate_node.roles.log_server.log_store import (
     DIRECTORY,
     LogStore,
     Put,
+    Rows,
     persisted_row,
     position_of,
+    run_key,
     run_row,
 )
 from restate_node.roles.log_server.rewrite import DAMAGED, rewrite
+from restate_node.roles.log_server.salvage import PROBES_MAX, SalvageReader
 from restate_node.roles.log_server.writer import Writer
 from restate_node.runtime.ports import LOCK_FILE, StoreCorrupted, StoreError
 from restate_node.runtime.real.clock import RealClock
@@ -156,3 +160,28 @@ async def test_a_bad_block_of_pointers_loses_only_its_runs(tmp_path: Path) -> No
     assert store.corruption.rows == {rows[blob].key, rows[block[0]].key} and not failures
     running.cancel()
     await store.store.close()
+
+
+def test_rows_after_long_damage_are_salvaged() -> None:
+    """Goal: one empty row stands for the damage, and the search is bounded. How: twice as many
+    unreadable offsets as probes, between two sound rows.
+    """
+    damaged, probed = range(4, 2 * PROBES_MAX), []
+    before, after = (run_row(1, StoredRun(first, 3, b"abc"), 1) for first in (1, 4 * PROBES_MAX))
+
+    def get(_family: str, key: bytes) -> None:
+        probed.append(key)
+        if position_of(key)[1] in damaged:
+            raise StoreCorrupted("bad block")
+
+    def scan(_family: str, start: bytes, _end: bytes, *, rows_max: int, **_: object) -> Rows:
+        if start <= before.key and rows_max == 1:
+            return [(before.key, before.value)]
+        if position_of(start)[1] < damaged.stop:
+            raise StoreCorrupted("bad block")
+        return [(after.key, after.value)] if start <= after.key else []
+
+    reader = SalvageReader(SimpleNamespace(get=get, scan=scan), 1, 0, is_gapless=False)
+    rows = [row for page in reader.pages() for row in page]
+    assert rows == [(before.key, before.value), (run_key(1, 4), b""), (after.key, after.value)]
+    assert len(probed) <= 1 + PROBES_MAX

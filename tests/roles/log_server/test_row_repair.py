@@ -148,3 +148,29 @@ async def test_a_sound_row_is_left_alone(loop: SimLoop) -> None:
     await restore(host)
     await restore(host)
     assert records(host) == "abc"
+
+
+@simulated()
+async def test_no_repair_begins_while_the_writer_pauses(loop: SimLoop) -> None:
+    """Goal: the row stays, and its loglet is not ended in vain. How: pause as a rewrite does."""
+    host = await with_corrupted_row(loop, is_loaded=False)
+    async with host.log_server.writer.paused():
+        with pytest.raises(CorruptionRepairError, match="takes no writes"):
+            await restore(host)
+        assert host.log_store.is_damaged(ROW) and len(segments(host)) == 1
+    await host.log_server.writer.resumed()
+    await restore(host)
+    assert records(host) == "abc"
+
+
+@simulated()
+async def test_no_row_is_deleted_while_the_writer_pauses(loop: SimLoop) -> None:
+    """Goal: no deletion is left pending. How: the row of a dropped loglet, during a pause."""
+    host = await with_corrupted_row(loop)
+    await host.run(host.bifrost.reconfigure(LOG, 0, ANY_SEGMENT))
+    await host.run(host.bifrost.drop_trimmed(LOG, 3))
+    async with host.log_server.writer.paused():
+        with pytest.raises(CorruptionRepairError, match="takes no writes"):
+            await asyncio.wait_for(restore(host), 10)
+    await host.log_server.writer.resumed()
+    assert host.log_server.writer.settle() and host.log_store.is_damaged(ROW)
