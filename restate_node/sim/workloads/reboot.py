@@ -24,6 +24,7 @@ async def run(world: World, rng: Random, is_well: Callable[[], bool]) -> None:
     recorder = world.recorder
     host, other = rng.sample([one for one in world.hosts if one not in world.options.members], 2)
     client = next(life for life in world.lives if life.host == other)
+    await _outlast_detours(world)
     recorder.add(RebootStarted(recorder.now(), host))
     world.crash(host, CrashKind.POWER_LOST)
     await world.loop.spawn(client.incarnation, _write(client), "caller beside a reboot")
@@ -33,6 +34,13 @@ async def run(world: World, rng: Random, is_well: Callable[[], bool]) -> None:
         await asyncio.sleep(PAUSE_SECONDS)
         calm = calm + 1 if is_well() else 0
     recorder.add(RebootEnded(recorder.now(), calm > 0))
+
+
+async def _outlast_detours(world: World) -> None:
+    """After a cut, a detour stays in use for a while. Its loss would be a second fault."""
+    for _ in range(round(RECOVERY_SECONDS / PAUSE_SECONDS)):
+        if any(life.node.parts.membership.broken_links() for life in world.lives):
+            await asyncio.sleep(PAUSE_SECONDS)
 
 
 async def _write(life: NodeIncarnation) -> None:
