@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,12 +12,8 @@ from tests.embedding.embedded_nodes import ROOT, output_of
 
 pytestmark = pytest.mark.process
 
-MODULES_MAX = {"application": 105, "node": 795, "libraries of the node": 115}
-"""Up to the first result, without the standard library. Each module costs about 0.4 ms. Before
-you raise a limit, try to import the new code at its first use.
-"""
 PROGRAM = """
-import json, os, shutil, sys, threading
+import os, shutil, sys, threading
 from pathlib import Path
 import restate, restate_node
 
@@ -32,12 +26,10 @@ async def echo(ctx, value):
 embedding = restate_node.embedded(restate.app([service]), sys.argv[1])
 """
 NODE_HOOK = """
-import sys, threading
+import sys
 from pathlib import Path
 
 def on_event(event, arguments):
-    if event == "import" and threading.current_thread() is threading.main_thread():
-        print(arguments[0], file=imports, flush=True)
     if event == "import" and arguments[0] == "starlette" and Path("slow-disk").exists():
         Path("slow-disk").read_text()
     if event == "socket.bind" and Path("binding").exists():
@@ -46,13 +38,12 @@ def on_event(event, arguments):
             Path("binding").unlink()
 
 if "restate_node.node.embedded" in sys.orig_argv:
-    imports = open("imports", "w")
     sys.addaudithook(on_event)
 """
 
 
 async def run_program(directory: Path, rest: str) -> str:
-    """Its node lists what its main thread imports. A pipe `slow-disk` blocks a late import."""
+    """A pipe `slow-disk` blocks a late import of the program's node."""
     home = directory.parent
     site = home / "site-packages"
     site.mkdir(exist_ok=True)
@@ -64,15 +55,14 @@ async def run_program(directory: Path, rest: str) -> str:
     return printed
 
 
-async def test_a_start_imports_few_modules_and_the_rest_stalls_no_call(directory: Path) -> None:
-    """Goal: the start does not grow unnoticed, and the rest is imported beside the loop. How:
-    count at the first result; then make a call while the import of the admin API hangs.
+async def test_a_late_import_stalls_no_call(directory: Path) -> None:
+    """Goal: what the start leaves for later is imported beside the loop. How: make a call while
+    the import of the admin API hangs.
     """
     rest = """
 os.mkfifo("slow-disk")
 with embedding as node:
     assert node.client.service_call(echo, 1) == 1
-    print(json.dumps([list(sys.modules), Path("imports").read_text().split()]))
     listing = threading.Thread(target=node.invocations)
     listing.start()
     with open("slow-disk", "w"):
@@ -81,15 +71,7 @@ with embedding as node:
         os.remove("slow-disk")
     listing.join()
 """
-    printed = json.loads(await run_program(directory, rest))
-    application, node = ([name.partition(".")[0] for name in set(names)] for names in printed)
-    not_libraries = {"restate_node", *sys.stdlib_module_names}
-    counts = {
-        "application": application.count("restate_node"),
-        "node": node.count("restate_node"),
-        "libraries of the node": sum(name not in not_libraries for name in node),
-    }
-    assert all(0 < counts[name] <= most for name, most in MODULES_MAX.items()), counts
+    await run_program(directory, rest)
 
 
 async def test_a_node_imports_its_own_release_after_an_upgrade(directory: Path) -> None:

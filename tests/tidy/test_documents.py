@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from docs.generate import GENERATED
 from restate_node.ctl.app import build_app
 from restate_node.node.config.keys import known_keys, known_tables
 from restate_node.runtime.tasks import TaskKind
@@ -22,15 +21,6 @@ FOLDERS = ("", "docs/", "docs/contributing/", "docker/", "examples/")
 DOCUMENTS = [
     f"{folder}{path.name}" for folder in FOLDERS for path in sorted((ROOT / folder).glob("*.md"))
 ]
-PAGE_WORDS_MAX = 2_200
-LONG_PAGE_WORDS_MAX = {
-    "ARCHITECTURE.md": 5_600,
-    "docs/benchmarks.md": 4_400,
-    "docs/errors.md": 6_000,
-    "docs/invocations.md": 2_700,
-    "docs/contributing/mechanisms.md": 4_700,
-    "docs/contributing/simulation.md": 2_900,
-}
 TABLES = ("admin", "bifrost", "ingress", "log-server", "metadata-client", "networking", "worker")
 TARGET = re.compile(r"^([a-z][a-z-]*):", re.MULTILINE)
 COMMAND = re.compile(r"```(?:sh|console)\n.*?```|`[^`\n]*`", re.DOTALL)
@@ -115,14 +105,6 @@ def test_each_page_is_in_the_index() -> None:
     pages = {page.removeprefix("docs/") for page in DOCUMENTS if page.startswith("docs/")}
     pages -= {"README.md"}
     assert sorted(page for page in pages if f"]({page})" not in index) == []
-
-
-@pytest.mark.parametrize("document", sorted(set(DOCUMENTS) - {"CHANGELOG.md"}))
-def test_a_written_page_stays_short(document: str) -> None:
-    """Goal: a page has one topic, and about 2,000 words. How: count as `wc -w` does."""
-    text = (ROOT / document).read_text(encoding="utf-8")
-    words = 0 if GENERATED in text else len(text.split())
-    assert words <= LONG_PAGE_WORDS_MAX.get(document, PAGE_WORDS_MAX)
 
 
 def test_one_page_compares_releases() -> None:

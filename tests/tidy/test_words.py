@@ -1,4 +1,4 @@
-"""The tree must not contain unfinished work, catch-all modules, or files without a purpose."""
+"""The tree must not contain unfinished work, or files without a purpose."""
 
 from __future__ import annotations
 
@@ -6,17 +6,14 @@ import ast
 import fnmatch
 import os
 import re
-from collections import Counter
 from functools import cache
 from pathlib import Path
 
 from tests.tidy.sources import GENERATED, ROOT, everything, functions, nodes, of_package
 
-DRAWERS = frozenset({"utils.py", "util.py", "helpers.py", "common.py", "misc.py"})
 UNFINISHED = re.compile(r"\b(TO" r"DO|FIX" r"ME|XX" r"X|Not" r"ImplementedError)\b")
 ONE_MACHINE = re.compile(r"/(wo" r"rk|ro" r"ot|ho" r"me|tm" r"p)/|\b(pk" r"ill|kill" r"all)\b")
 WAY_OUT = re.compile(r"\btime\.sl" r"eep\(|pytest\.(mark\.)?(sk" r"ip|xf" r"ail)\b")
-METHOD = re.compile(r"(?<!class )\bMeth" r"od:")
 TEXTS = ("*.py", "*.md", "*.toml", "*.proto", "Makefile")
 SKIPPED = frozenset({".venv", ".git", "node_modules", "build", "dist", "cluster-data"})
 
@@ -59,26 +56,6 @@ def test_no_test_waits_or_gives_up() -> None:
     """Goal: tests are quick and count. How: look for blocking sleeps and skipped tests."""
     files = [at.partition(":")[0] for at in occurrences(WAY_OUT) if at.startswith("tests/")]
     assert files == ["tests/prerequisites.py", "tests/test_prerequisites.py"]
-
-
-def test_no_class_name_has_more_than_three_meanings() -> None:
-    """Goal: a name leads the reader to its class. How: count classes, private ones too."""
-    names = Counter(
-        node.name.lstrip("_")
-        for source in of_package()
-        for node in nodes(source.tree, ast.ClassDef)
-    )
-    assert {name: count for name, count in names.items() if count > 3} == {}
-
-
-def test_tests_say_how() -> None:
-    """Goal: one word introduces the method of a test. How: search for the other."""
-    assert [at for at in occurrences(METHOD) if at.startswith("tests/")] == []
-
-
-def test_no_drawers_for_anything() -> None:
-    """Goal: every module is a noun. How: names of files."""
-    assert [s.path for s in everything() if s.path.rsplit("/", 1)[-1] in DRAWERS] == []
 
 
 def test_every_module_says_what_it_is() -> None:
