@@ -31,6 +31,8 @@ class Format(IntEnum):
     """Release 0.6.0."""
     SEVENTH = 7
     """Release 0.7.0."""
+    EIGHTH = 8
+    """Release 0.8.0."""
 
 
 @unique

@@ -17,6 +17,7 @@ RELEASES: Final = {
     "0.4.0": "51db0a69",
     "0.5.0": "3a192dc7",
     "0.6.0": "aaa0e3f1",
+    "0.7.0": "7bb5ef8f",
 }
 """This release opens their data, and runs beside their nodes."""
 ROOT: Final = Path(__file__).parents[2]
