@@ -1,7 +1,7 @@
 """Checks and installs what `.ci/prerequisites.toml` lists.
 
 A test names its prerequisites with `pytest.mark.needs`, and a fixture with `require`. Without one,
-the test is skipped. Under `CI=true` it fails.
+the test is skipped. Under `CI=true` each skip fails (`tests/skips.py`).
 
     python -m tests.prerequisites quick | all | NAME...
 
@@ -65,19 +65,14 @@ PREREQUISITES: Final = {
     name: Prerequisite(name, **fields)
     for name, fields in tomllib.loads((ROOT / ".ci/prerequisites.toml").read_text("utf-8")).items()
 }
-IS_CI: Final = os.environ.get("CI") == "true"
-"""Read once, because tests of `restatectl` change the variable."""
 _is_met = cache(Prerequisite.is_met)
 
 
 def require(*names: str) -> None:
-    """Skip the test if one is missing. Under `CI=true`, fail it."""
+    """Skip the test if one is missing."""
     for prerequisite in (PREREQUISITES[name] for name in names):
         if not _is_met(prerequisite):
-            reason = f"needs {prerequisite.name}: {prerequisite.advice()}"
-            if IS_CI:
-                pytest.fail(reason, pytrace=False)
-            pytest.skip(reason)
+            pytest.skip(f"needs {prerequisite.name}: {prerequisite.advice()}")
 
 
 def extend_path() -> None:
